@@ -24,7 +24,7 @@ use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId, SlotRange};
 use tetrarch_peer::Encoded;
 use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState, weakest_voters};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 pub use drain::Drain;
 pub use join::READER_WOULD_VOTE;
@@ -53,7 +53,7 @@ impl NodeReport {
             VoterSets::Joint(sets) => Some((status.group, sets.clone())),
             VoterSets::Uniform | VoterSets::Unknown => None,
         });
-        codec::encode(self, &[&codec::encode(&joint.collect::<JointChanges>(), &[])])
+        codec::encode(self, &[&codec::encode(&joint.collect_btree::<JointChanges>(), &[])])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
@@ -216,7 +216,7 @@ impl Admin {
         let (mut view, (placement, upgrade)) =
             tokio::join!(self.nodes_and_groups(), self.placement(false));
         let answering = view.nodes.iter().filter(|node| node.answered.is_some());
-        view.forget_leaders_without_majority(&answering.map(|node| node.id).collect());
+        view.forget_leaders_without_majority(&answering.map(|node| node.id).collect_btree());
         ClusterView { placement, upgrade, ..view }
     }
 
@@ -236,7 +236,7 @@ impl Admin {
         let process_of = |node: &NodeId| self.coordinator.groups.process_of(*node);
         let asked: Vec<_> = routes.catalog.nodes.keys().map(process_of).collect();
         let mut reports: BTreeMap<NodeId, NodeReport> =
-            join_all(others).await.into_iter().flatten().collect();
+            join_all(others).await.into_iter().flatten().collect_btree();
         reports.insert(here, self.report());
         let mut view = merge(&routes.catalog, here, &reports);
         for (node, asked) in view.nodes.iter_mut().zip(asked) {
@@ -359,7 +359,7 @@ fn group_overview(
         last,
         voters: members.map_or_else(|| entry.replicas.clone(), |status| status.voters.clone()),
         voter_sets: members.map_or_else(
-            || vec![entry.replicas.iter().copied().collect()],
+            || vec![entry.replicas.iter().copied().collect_btree()],
             |members| with_known_sets(members, statuses).voter_sets(catalog),
         ),
         learners: members.map(|status| status.learners.clone()).unwrap_or_default(),

@@ -28,7 +28,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{CallChannel, Encoded, Suspicion};
 use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::clock::ms;
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::limits::USAGE_FIRST_MAX;
 use tetrarch_service::request_counts::NamespaceRequests;
@@ -291,7 +291,7 @@ fn sick_nodes(
         (*id, Sickness { symptom: found.symptom, age_ms, time_ms: found.time_ms })
     };
     let (suspects, assessment) = (node.transport.suspects().borrow().clone(), assessment.borrow());
-    let mut sick: BTreeMap<_, _> = assessment.nodes.iter().map(sickness).collect();
+    let mut sick: BTreeMap<_, _> = assessment.nodes.iter().map(sickness).collect_btree();
     // Beside a dead node there is no healthy majority to compare with, but nobody must take this one for dead too.
     if !assessment.is_unfit(node.node) {
         let is_blocked = |(id, why): &(&NodeId, &Suspicion)| {

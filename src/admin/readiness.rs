@@ -17,7 +17,7 @@ use tetrarch_consensus::fitness::Symptom;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspicion;
 use tetrarch_placement::weakest_voters;
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 use tetrarch_service::routing::route::RoutingTable;
 
 /// The kinds of requests that a node can serve.
@@ -163,7 +163,7 @@ impl Admin {
         let findings = self.coordinator.groups.findings();
         let is_quarantined = |group| findings.get(&group).is_some_and(Finding::is_quarantine);
         let statuses = self.coordinator.groups.statuses();
-        let hosted: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect();
+        let hosted: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect_btree();
         // A leader that is only remembered from before a restart may lead no more: the local groups
         // must have received a leader that a quorum has confirmed since.
         let led: BTreeMap<GroupId, NodeId> = statuses
@@ -172,7 +172,7 @@ impl Admin {
             .filter(|(group, _)| {
                 self.coordinator.groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX)
             })
-            .collect();
+            .collect_btree();
         let mut unserved = Unserved::default();
         for (group, entry) in &routes.catalog.groups {
             let is_reached = |node: &&NodeId| self.coordinator.transport.is_connected(**node);

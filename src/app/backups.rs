@@ -13,6 +13,7 @@ use tetrarch_backup::{Host, Schedule, ScheduleStatus, run_schedule};
 use tetrarch_client::{Client, ClientError, ClientOptions, ConnectionOptions, ExpectedCluster};
 use tetrarch_config::Config;
 use tetrarch_model::GroupId;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::metrics::Metrics;
 
 /// The schedule of a node, with the token that allows its backups.
@@ -92,7 +93,7 @@ impl Backups {
                     .into_iter()
                     .flat_map(|it| it.members)
                     .map(|it| it.address)
-                    .collect()
+                    .collect_btree()
             }),
             last_backup: Box::new(move || tetrarch_admin::BackupRecords(&service).last_backup()),
             lineage: Box::new(move || tetrarch_http::local_lineage(&same)),

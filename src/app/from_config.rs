@@ -15,8 +15,8 @@ use tetrarch_http::{AuditLog, HttpOptions};
 use tetrarch_peer::PeerSecurity;
 use tetrarch_peer::handshake::candidate::CandidateCheck;
 use tetrarch_placement::NodeAttributes;
-use tetrarch_runtime::Env;
 use tetrarch_runtime::machine::memory_limit_bytes;
+use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_service::memory::MemoryBudget;
 
 /// Returns what the node reports of itself to the driver of replica changes.
@@ -89,7 +89,7 @@ pub(super) fn raft_timing(config: &Config, groups: u64) -> RaftTiming {
 pub(super) fn plan(config: &Config) -> BootstrapPlan {
     match &config.entry {
         ClusterEntry::Found(settings) => BootstrapPlan {
-            founders: settings.members.iter().cloned().collect(),
+            founders: settings.members.iter().cloned().collect_btree(),
             groups: settings.groups,
             replicas: settings.replicas,
         },

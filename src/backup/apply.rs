@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use tetrarch_client::BatchOp;
 use tetrarch_model::{NamespaceId, Row, rows};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::checkpoint::KeyChange;
 use tetrarch_wire::Op;
 
@@ -39,7 +40,7 @@ pub(super) async fn key_ops(
     let puts =
         |keys: Vec<SavedKey>| keys.iter().map(|it| put(&it.key, &it.row, it.ttl_ms)).collect();
     let all = saved_keys(repository, chunk, leases, is_wanted).await?;
-    Ok(all.into_iter().map(|(namespace, keys)| (namespace, puts(keys))).collect())
+    Ok(all.into_iter().map(|(namespace, keys)| (namespace, puts(keys))).collect_btree())
 }
 
 /// Returns the keys of a chunk, for the wanted namespaces.

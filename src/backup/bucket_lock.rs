@@ -39,7 +39,7 @@ use super::limits::{
 };
 use super::location::Change;
 use super::names::{self, LOCKS};
-use tetrarch_runtime::{Env, Instant, causes};
+use tetrarch_runtime::{CollectBTree, Env, Instant, causes};
 
 /// The ending of the object that says that a lock has ended.
 const RELEASED: &str = "released";
@@ -150,7 +150,7 @@ impl BucketLock {
         timeout(LOCK_RELEASE_WAIT_MAX, removals.count()).await.ok();
 
         let released: BTreeSet<_> =
-            recent.iter().filter(|part| part.is_release).map(|part| part.lock).collect();
+            recent.iter().filter(|part| part.is_release).map(|part| part.lock).collect_btree();
         let mut held = recent.iter().filter(|part| !released.contains(part.lock));
         Ok(held.all(|part| part.change == Change::Add && change == Change::Add))
     }

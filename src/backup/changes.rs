@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 
 use tetrarch_client::ClientError;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
 use tetrarch_wire::{CutView, NamespaceDetails};
 
@@ -212,7 +213,7 @@ impl BackupReader<'_> {
 /// Returns the index up to which each group was read.
 fn indexes(groups: &[GroupRows], followed: &[GroupChanges]) -> BTreeMap<u64, u64> {
     let rows = groups.iter().map(|group| (group.group, group.applied));
-    rows.chain(followed.iter().map(|changes| (changes.group, changes.last))).collect()
+    rows.chain(followed.iter().map(|changes| (changes.group, changes.last))).collect_btree()
 }
 
 fn is_gone(error: &ClientError) -> bool {

@@ -19,6 +19,7 @@ use futures_util::TryStreamExt;
 use tetrarch_client::{Client, ClientError, Item, ScanRequest};
 use tetrarch_etcd_client::{EtcdClient, Status};
 use tetrarch_model::floor::SHORT_REVISION_MAX;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{
     NamespaceCreate, Outcome, RestoreAdvance, RestoreFinish, RestoreKeys, RestoreProgress,
     RestoreRequest, RestoreRun, RestoreSource, RestoreTarget,
@@ -228,8 +229,10 @@ impl EtcdCopy<'_> {
             for it in &keys {
                 contents.add(&it.key, &it.value, it.revision);
             }
-            let leases =
-                keys.iter().filter_map(|it| Some((it.lease, *leases.get(&it.lease)?))).collect();
+            let leases = keys
+                .iter()
+                .filter_map(|it| Some((it.lease, *leases.get(&it.lease)?)))
+                .collect_btree();
             self.write(&Load { keys, leases }.keys_request(self.name)).await?;
             self.copied.bytes = contents.bytes;
             (self.progress)(

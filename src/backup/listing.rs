@@ -14,7 +14,7 @@ use super::location::Location;
 use super::manifest::Manifest;
 use super::names::{self, BACKUPS};
 use super::repository::Repository;
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// An object with an exact name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,9 @@ impl Repository {
     /// Returns the ids of all backups with the names of their manifests, the oldest first.
     pub(super) async fn names(&self) -> Result<BTreeMap<String, Path>, BackupError> {
         let found = self.list(&Path::from(BACKUPS)).await?.into_iter();
-        Ok(found.filter_map(|name| Some((names::backup_id(&name)?.to_owned(), name))).collect())
+        Ok(found
+            .filter_map(|name| Some((names::backup_id(&name)?.to_owned(), name)))
+            .collect_btree())
     }
 
     /// Returns the ids of all backups, the oldest first.

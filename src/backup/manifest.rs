@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
@@ -186,7 +187,7 @@ impl Manifest {
     /// Returns the index up to which the backup has each group.
     pub fn indexes(&self) -> BTreeMap<u64, u64> {
         let rows = self.groups.iter().map(|group| (group.group, group.applied));
-        rows.chain(self.changes.iter().map(|changes| (changes.group, changes.last))).collect()
+        rows.chain(self.changes.iter().map(|changes| (changes.group, changes.last))).collect_btree()
     }
 
     /// Brings the backup to a later restore point. An idle point changes only the lineage and the members.

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{NodeView, StatusDocument};
 
 use super::limits::NODE_CLOCKS_DIFFER_MS;
@@ -50,8 +51,8 @@ impl Members {
             Some((node.id, Process { id, started_ms, seen_ms }))
         };
         Self {
-            addresses: nodes.clone().map(|node| node.address.clone()).collect(),
-            processes: nodes.filter_map(process).collect(),
+            addresses: nodes.clone().map(|node| node.address.clone()).collect_btree(),
+            processes: nodes.filter_map(process).collect_btree(),
             last_backup_ms: cluster.last_backup_ms,
         }
     }

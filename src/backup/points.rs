@@ -29,7 +29,7 @@ use super::position::Position;
 use super::repository::{Repository, damaged};
 use parts::Parts;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{CollectBTree, Env, causes};
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
 /// What an archive has stored last.
@@ -346,7 +346,7 @@ fn marked(lineage: Option<Lineage>) -> Result<Option<Lineage>, BackupError> {
 /// of eventual namespaces and of those without history: these have what the backup has.
 fn continues(old: &[NamespaceDetails], new: &[NamespaceDetails]) -> bool {
     let eventual = |all: &[NamespaceDetails]| -> BTreeSet<u64> {
-        all.iter().filter(|one| one.mode == "eventual").map(|one| one.id).collect()
+        all.iter().filter(|one| one.mode == "eventual").map(|one| one.id).collect_btree()
     };
     let is_alike = |new: &NamespaceDetails| {
         let old = old.iter().find(|old| old.id == new.id);

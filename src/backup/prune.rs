@@ -20,7 +20,7 @@ use super::repository::Repository;
 use super::retention::{KeptFor, Removal};
 use super::sources::Unfinished;
 use super::survey::{Condition, Stored, Survey};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// What a clean-up has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -134,8 +134,10 @@ impl PrunePlan {
         if staying.is_empty() || staying.iter().any(|one| one.condition == Condition::Damaged) {
             return (Vec::new(), Vec::new());
         }
-        let ids: BTreeSet<_> = staying.iter().map(|backup| Some(backup.id.as_str())).collect();
-        let used: BTreeSet<_> = staying.iter().flat_map(|backup| backup.chunks.keys()).collect();
+        let ids: BTreeSet<_> =
+            staying.iter().map(|backup| Some(backup.id.as_str())).collect_btree();
+        let used: BTreeSet<_> =
+            staying.iter().flat_map(|backup| backup.chunks.keys()).collect_btree();
         let Survey { points, chunks, .. } = &self.survey;
         (
             points.iter().filter(|point| !ids.contains(&backup_id(&point.name))).collect(),
@@ -238,7 +240,7 @@ impl Repository {
     /// Removes the folders of points that were removed, unless they have other files.
     async fn remove_folders(&self, points: &[Path]) {
         let Location::Directory(directory) = &self.location else { return };
-        let ids: BTreeSet<&str> = points.iter().filter_map(backup_id).collect();
+        let ids: BTreeSet<&str> = points.iter().filter_map(backup_id).collect_btree();
         for folder in ids.into_iter().map(|id| directory.join(POINTS).join(id)) {
             let removed = on_disk(move || std::fs::remove_dir(folder));
             self.waits.during("remove", &"a folder of restore points", removed).await.ok();

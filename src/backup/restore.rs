@@ -35,7 +35,7 @@ use super::sources::{Part, Unfinished};
 use targets::{Target, restores};
 use tetrarch_client::Client;
 use tetrarch_model::rows;
-use tetrarch_runtime::{Env, boxed};
+use tetrarch_runtime::{CollectBTree, Env, boxed};
 use tetrarch_storage::checkpoint::RowTotals;
 use tetrarch_wire::{RestoreFinish, RestoreRequest};
 use writer::{Stop, Writer};
@@ -238,13 +238,13 @@ async fn begin(
         .flatten()
         .filter_map(|it| Some((it.progress.name.clone(), it.namespace.revision_floor?)));
     let begin = RestoreRequest {
-        etcd_revisions_above: own.collect(),
+        etcd_revisions_above: own.collect_btree(),
         namespaces: targets.iter().flatten().map(Target::request).collect(),
         revisions_above: revisions.max().unwrap_or(0),
     };
     let begun = client.request_restore(&begin).await.map_err(failed("cannot begin the restore"))?;
     let mut known: BTreeMap<_, _> =
-        begun.namespaces.into_iter().map(|one| (one.name.clone(), one)).collect();
+        begun.namespaces.into_iter().map(|one| (one.name.clone(), one)).collect_btree();
     for target in targets.iter_mut().flatten() {
         target.progress = known.remove(&target.progress.name).ok_or(BackupError::Superseded)?;
         target.alias = format!("{}{}", begun.prefix, target.progress.name);

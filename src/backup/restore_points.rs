@@ -14,7 +14,7 @@ use super::listing::is_lost;
 use super::manifest::{Manifest, Point};
 use super::names::{POINTS, point_time_ms};
 use super::repository::{Repository, damaged};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The digits of a point's time in its name, so that names are in order.
 const TIME_DIGITS: usize = 15;
@@ -29,7 +29,7 @@ impl Repository {
     /// Returns the names of the points of a backup by their times.
     pub(super) async fn points(&self, backup: &str) -> Result<BTreeMap<u64, Path>, BackupError> {
         let found = self.list(&Path::from(format!("{POINTS}/{backup}"))).await?;
-        Ok(found.into_iter().filter_map(|name| Some((point_time_ms(&name)?, name))).collect())
+        Ok(found.into_iter().filter_map(|name| Some((point_time_ms(&name)?, name))).collect_btree())
     }
 
     /// Brings a backup of one moment to its last point with a change that is not later than a time. Returns the
@@ -94,7 +94,7 @@ impl Repository {
                 point => point?,
             };
             if !point.changes.is_empty() {
-                return Ok(point.changes.iter().map(|one| (one.group, one.last)).collect());
+                return Ok(point.changes.iter().map(|one| (one.group, one.last)).collect_btree());
             }
             let Some(before) = point_ms.checked_sub(1) else { break };
             until_ms = point.follows_ms.map_or(before, |follows| follows.min(before));

@@ -14,6 +14,7 @@ use super::limits::CLOCK_ERROR_S;
 use super::position::Ancestry;
 use super::repository::Repository;
 use super::survey::{Condition, Stored};
+use tetrarch_runtime::CollectBTree;
 
 /// Which backups a clean-up removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,7 +92,8 @@ impl Repository {
         removal: &Removal,
         now_ms: u64,
     ) -> Result<Vec<Decision<'a>>, BackupError> {
-        let clusters: BTreeSet<&Option<String>> = backups.iter().map(|one| &one.cluster).collect();
+        let clusters: BTreeSet<&Option<String>> =
+            backups.iter().map(|one| &one.cluster).collect_btree();
         let mut decisions = Vec::new();
         for cluster in clusters {
             let own: Vec<&Stored> = backups.iter().filter(|one| one.cluster == *cluster).collect();

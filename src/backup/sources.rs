@@ -16,7 +16,7 @@ use super::listing::is_lost;
 use super::manifest::{Manifest, Selection, is_recorded};
 use super::position::Position;
 use super::repository::Repository;
-use tetrarch_runtime::{boxed, causes};
+use tetrarch_runtime::{CollectBTree, boxed, causes};
 use tetrarch_wire::NamespaceDetails;
 
 /// Namespaces that a restore takes from one backup.
@@ -112,7 +112,7 @@ impl Choice {
     pub fn parts(&self) -> Vec<Part<'_>> {
         let parts = self.manifests.iter().enumerate().map(|(index, manifest)| {
             let own = self.namespaces.iter().filter(|source| source.manifest == index);
-            let selection = own.map(|own| (own.name.clone(), own.target.clone())).collect();
+            let selection = own.map(|own| (own.name.clone(), own.target.clone())).collect_btree();
             Part { manifest, selection }
         });
         // An empty selection would stand for all namespaces.
@@ -258,7 +258,7 @@ impl Repository {
                     (stored.indexes, stored.position) =
                         (backup.indexes(), Position::of_backup(&backup));
                     let namespaces = backup.namespaces.into_iter();
-                    stored.namespaces = namespaces.map(|one| (one.id, one.name)).collect();
+                    stored.namespaces = namespaces.map(|one| (one.id, one.name)).collect_btree();
                     (stored.began_ms, stored.moment_ms) = (backup.began_ms, backup.moment_ms);
                     stored.cluster = backup.cluster;
                 }

@@ -14,6 +14,7 @@ use super::manifest::{Chunk, Manifest, Point};
 use super::names::{BACKUPS, CHUNKS, POINTS, backup_id, point_time_ms};
 use super::position::Position;
 use super::repository::{Repository, chunk_name};
+use tetrarch_runtime::CollectBTree;
 
 /// All objects of a location but its locks.
 #[derive(Debug)]
@@ -88,7 +89,7 @@ impl Repository {
         for objects in [&mut manifests, &mut points] {
             objects.sort_by(|a, b| a.name.cmp(&b.name));
         }
-        let present: BTreeSet<&Path> = chunks.iter().map(|chunk| &chunk.name).collect();
+        let present: BTreeSet<&Path> = chunks.iter().map(|chunk| &chunk.name).collect_btree();
         let mut backups = Vec::new();
         for manifest in manifests {
             let id = backup_id(&manifest.name).unwrap_or_default().to_owned();
@@ -132,7 +133,7 @@ impl Repository {
         points: Vec<Object>,
     ) -> Result<(), BackupError> {
         backup.cluster.clone_from(&manifest.cluster);
-        backup.namespaces = manifest.namespaces.iter().map(|one| one.name.clone()).collect();
+        backup.namespaces = manifest.namespaces.iter().map(|one| one.name.clone()).collect_btree();
         backup.gaps.clone_from(&manifest.gaps);
         backup.position = Position::of_backup(&manifest);
         backup.first = manifest.indexes();

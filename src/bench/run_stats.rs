@@ -17,7 +17,7 @@ use super::results::{
 };
 use super::stats::{LatencyHistogram, OperationStats, ratio};
 use crate::limits::{BENCH_EXAMPLES_MAX, BENCH_IN_TIME};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// The statistics of one kind of operation.
 #[derive(Debug, Default)]
@@ -258,7 +258,7 @@ fn availability(to: &mut Availability, seconds: &[Second], fault: Option<(Durati
     }
     to.share = ratio(in_time, intended);
     to.during_fault =
-        during.into_iter().map(|(site, (part, of))| (site, ratio(part, of))).collect();
+        during.into_iter().map(|(site, (part, of))| (site, ratio(part, of))).collect_btree();
 }
 
 fn staleness(mut staleness: Staleness, age: &LatencyHistogram) -> Option<Staleness> {

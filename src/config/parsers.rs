@@ -15,6 +15,7 @@ use crate::units::{self, BYTES, MIB, MS, ValueError};
 use tetrarch_backup::Location;
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::zone::check_node_zone;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_units::parse_duration;
 
 type Parsed<T> = Result<T, ValueError>;
@@ -152,7 +153,8 @@ pub(super) fn etcd_listeners(text: &str) -> Parsed<Vec<(String, SocketAddr)>> {
             .map_err(|error| ValueError::new(error, remedy))?;
         Ok((name.to_owned(), address.parse().map_err(|_malformed| error())?))
     })?;
-    let addresses: BTreeSet<&SocketAddr> = listeners.iter().map(|(_, address)| address).collect();
+    let addresses: BTreeSet<&SocketAddr> =
+        listeners.iter().map(|(_, address)| address).collect_btree();
     if addresses.len() < listeners.len() {
         return Err(ValueError::new(
             "it names an address twice",

@@ -16,7 +16,7 @@ use crate::raft::groups::Groups;
 use crate::raft::types::AppendRequest;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Rejected, Transport};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::budget::{DiskPressure, DiskUsage};
 
 /// What a node knows of full disks, beside its own budget.
@@ -36,7 +36,7 @@ pub(crate) async fn follow_others(groups: &Groups) {
         let reports = node_report::ask_all(groups, unfit).await.into_iter();
         *groups.full_disks.others.write() = reports
             .filter_map(|(node, report)| Some((node, report.ok()?.later.pressure)))
-            .collect();
+            .collect_btree();
     }
 }
 

@@ -18,6 +18,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::raft::groups::Groups;
 use super::raft::status::{GroupStatus, Role};
 use tetrarch_model::GroupId;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::metrics::Metrics;
 
 /// Reads the state of the groups when the metrics are scraped.
@@ -74,11 +75,11 @@ impl Collector for GroupCollector {
                 statuses.retain(|status| catalog.groups.contains_key(&status.group));
                 let all = catalog.groups.iter();
                 let placed = all.filter(|(_, entry)| entry.replicas.contains(&groups.node()));
-                placed.map(|(group, _)| *group).collect()
+                placed.map(|(group, _)| *group).collect_btree()
             }
             None => [GroupId::SYSTEM].into(),
         };
-        let open: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect();
+        let open: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect_btree();
         for (name, help, read) in GROUP_GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for status in &statuses {
@@ -99,7 +100,7 @@ impl Collector for GroupCollector {
         let help = "1 if the replicas of the group differ, or that of this node is quarantined";
         let mut family =
             encoder.encode_descriptor("group_diverged", help, None, MetricType::Gauge)?;
-        let diverged: BTreeSet<GroupId> = groups.findings().into_keys().collect();
+        let diverged: BTreeSet<GroupId> = groups.findings().into_keys().collect_btree();
         for group in expected.union(&diverged) {
             let labels = [("group", group.to_string())];
             let is_diverged = i64::from(diverged.contains(group));

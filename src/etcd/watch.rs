@@ -32,6 +32,7 @@ use tetrarch_etcd_client::messages::{self, WatchCreateRequest, WatchRequest, Wat
 use tetrarch_http::OtherAudit;
 use tetrarch_model::etcd::{Refusal, Span};
 use tetrarch_placement::Right;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_service::{Context, Service};
 
 /// The id in a response that belongs to no watch, or to all.
@@ -337,7 +338,7 @@ impl WatchStream {
         due.retain(|id, _| self.watches.has(*id));
         if is_common {
             let revision = due.values().min().filter(|_| due.len() == self.watches.count());
-            due = revision.map(|revision| (NO_WATCH, *revision)).into_iter().collect();
+            due = revision.map(|revision| (NO_WATCH, *revision)).into_iter().collect_btree();
         }
         for (watch_id, revision) in due {
             self.push(revision, WatchResponse { watch_id, ..Default::default() });

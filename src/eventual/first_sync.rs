@@ -20,8 +20,8 @@ use crate::shard::types::ReadError;
 use tetrarch_model::{NamespaceId, NodeId, codec};
 use tetrarch_placement::links::{holders, links};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry, NodeState};
-use tetrarch_runtime::Tasks;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
+use tetrarch_runtime::{CollectBTree, Tasks};
 use tetrarch_storage::GroupId;
 use tetrarch_storage::log::{EncodedLogId, Entry, Log, OfflineLog};
 
@@ -52,7 +52,7 @@ pub(crate) struct FirstSyncs {
 /// Returns the ids of all eventual namespaces.
 fn eventual(catalog: &Catalog) -> BTreeSet<NamespaceId> {
     let entries = catalog.entries().filter(|entry| entry.mode == Mode::Eventual);
-    entries.map(|entry| entry.id).collect()
+    entries.map(|entry| entry.id).collect_btree()
 }
 
 /// Returns whether a node joins a cluster that may have eventual namespaces. A catalog that is older
@@ -72,7 +72,7 @@ fn updated(known: Option<&JoinRecord>, catalog: &Catalog, me: NodeId) -> Option<
             // After a crash the catalog may be older than the list, and lack some namespaces yet.
             let there = eventual(catalog);
             let is_left = |id: &NamespaceId| there.contains(id) || *id >= catalog.next_namespace;
-            let awaited = known.awaited.iter().copied().filter(is_left).collect();
+            let awaited = known.awaited.iter().copied().filter(is_left).collect_btree();
             Some(JoinRecord { awaited, ..known.clone() })
         }
         None if !matches!(state, None | Some(NodeState::Joining)) => None,

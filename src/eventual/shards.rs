@@ -30,7 +30,7 @@ use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
 use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeEntry, NodeState};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
-use tetrarch_runtime::{Env, Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Env, Instant, boxed};
 use tetrarch_storage::budget::DiskPressure;
 use tetrarch_storage::log::Log;
 use tetrarch_storage::{GroupId, State};
@@ -82,7 +82,7 @@ fn shard_settings(
     let present = catalog.present_nodes();
     let leaves = |state| matches!(state, NodeState::Leaving | NodeState::Replaced { .. });
     let lasting = catalog.present_nodes().filter(|(_, known)| !leaves(known.state));
-    let lasting: BTreeSet<NodeId> = lasting.map(|(node, _)| node).collect();
+    let lasting: BTreeSet<NodeId> = lasting.map(|(node, _)| node).collect_btree();
     let topology = catalog.topology_of(entry);
     let readers = readers(&topology, &holders(&catalog.nodes));
     let member = |node, known: &NodeEntry| {
@@ -92,12 +92,12 @@ fn shard_settings(
     let all: BTreeSet<Member> = present
         .filter(|(node, _)| !readers.contains(node))
         .map(|(node, known)| member(node.0, known))
-        .collect();
+        .collect_btree();
     let gone = catalog.nodes.iter().filter(|(_, known)| known.state == NodeState::Removed);
     let removed = gone
         .map(|(node, known)| member(node.0, known))
         .filter(|member| !all.contains(member))
-        .collect();
+        .collect_btree();
     let mut hash = Xxh3::new();
     // Links decide which nodes are read replicas, so an earlier list of members may return. The
     // epoch makes its version a new one.
@@ -164,7 +164,7 @@ impl Shards {
     pub(crate) fn names(&self) -> BTreeMap<NamespaceId, String> {
         let catalog = self.config.catalog.borrow();
         let all = catalog.iter().flat_map(|catalog| &catalog.namespaces);
-        all.map(|(name, entry)| (entry.id, name.clone())).collect()
+        all.map(|(name, entry)| (entry.id, name.clone())).collect_btree()
     }
 
     /// Returns the shard of a namespace, if it is open here.
@@ -321,7 +321,8 @@ impl Shards {
         wanted: &BTreeMap<NamespaceId, (DataType, ShardSettings)>,
     ) -> Result<(), ReadError> {
         let ShardsConfig { log, state, .. } = &self.config;
-        let groups: BTreeSet<GroupId> = log.groups().into_iter().chain(state.groups()).collect();
+        let groups: BTreeSet<GroupId> =
+            log.groups().into_iter().chain(state.groups()).collect_btree();
         // Group 0 belongs to no namespace: `first_sync` uses it.
         let known = storage_group_id(NamespaceId(1))..storage_group_id(catalog.next_namespace);
         for group in groups.into_iter().filter(|group| known.contains(group)) {
@@ -402,7 +403,8 @@ impl Shards {
             return;
         }
         let live = self.config.log.stats().live_bytes;
-        let due: BTreeSet<GroupId> = self.config.state.checkpoints_due().into_iter().collect();
+        let due: BTreeSet<GroupId> =
+            self.config.state.checkpoints_due().into_iter().collect_btree();
         let each = EVENTUAL_LOGS_BYTES / u64::try_from(shards.len()).unwrap_or(u64::MAX);
         let mut each = each.max(EVENTUAL_LOG_BYTES_MIN).min(self.config.log_bytes);
         if self.config.state.disk_pressure(&self.config.log) >= DiskPressure::Scarce {

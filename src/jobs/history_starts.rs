@@ -17,7 +17,7 @@ use crate::Jobs;
 use tetrarch_eventual::stream::WALL_CLOCK;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
 use tetrarch_service::{Context, ServiceError};
@@ -88,12 +88,12 @@ impl Jobs {
             groups.map(|(group, epoch)| self.unfenced_group(group, epoch)).collect();
         let results: Vec<_> =
             stream::iter(fences).buffer_unordered(EPOCH_FENCE_PARALLEL_MAX).collect().await;
-        let failed: BTreeSet<GroupId> = results.into_iter().flatten().collect();
+        let failed: BTreeSet<GroupId> = results.into_iter().flatten().collect_btree();
         catalog
             .undated_namespaces()
             .filter(|(entry, _)| holders_of(catalog, entry).iter().any(|it| failed.contains(it)))
             .map(|(entry, _)| entry.id)
-            .collect()
+            .collect_btree()
     }
 
     /// Fences a group, and returns it if that fails.
@@ -143,7 +143,7 @@ fn groups_to_erase(catalog: &Catalog, except: &BTreeSet<NamespaceId>) -> Vec<Gro
         .undated_namespaces()
         .filter(|(it, _)| it.recorded_since > 0 && !except.contains(&it.id));
     Vec::from_iter(
-        was_off.flat_map(|(entry, _)| holders_of(catalog, entry)).collect::<BTreeSet<_>>(),
+        was_off.flat_map(|(entry, _)| holders_of(catalog, entry)).collect_btree::<BTreeSet<_>>(),
     )
 }
 

@@ -25,7 +25,7 @@ use crate::limits::SWITCH_STEP_MAX;
 use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::restore::{RestoreCommand, RestoreProgress, RestoreTarget, restore_alias};
 use tetrarch_placement::{Catalog, CatalogCommand, CatalogReply, Mode, NamespaceEntry};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorCode, ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
@@ -95,7 +95,7 @@ impl Jobs {
         let floors =
             names.iter().filter_map(|name| catalog.floors.get(&catalog.namespaces.get(name)?.id));
         let floor = floors.map(|floor| floor.number).max().unwrap_or(floor);
-        Ok(RestoreRun { run, floor, progress: progress.collect() })
+        Ok(RestoreRun { run, floor, progress: progress.collect_btree() })
     }
 
     async fn start_restore(

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use crate::limits::JSON_DEPTH_MAX;
+use tetrarch_runtime::CollectBTree;
 
 /// A JSON value.
 #[derive(Clone, Debug, PartialEq)]
@@ -141,7 +142,8 @@ impl Json {
                         positions.get(name).is_some_and(|known| known.means(value))
                     })
                 };
-                a.len() == b.len() && same(&b.iter().map(|(name, value)| (name, value)).collect())
+                a.len() == b.len()
+                    && same(&b.iter().map(|(name, value)| (name, value)).collect_btree())
             }
             (a, b) => a == b,
         }

@@ -37,7 +37,7 @@ use super::frame::WriteHalf;
 use crate::limits::{LAB_LINE_BYTES, LAB_PIECE_BYTES};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::clock::ShiftedClock;
-use tetrarch_runtime::{Clock, Rng, Tasks};
+use tetrarch_runtime::{Clock, CollectBTree, Rng, Tasks};
 
 /// The HTTP path at which a test program configures the node's simulated links and its clock.
 pub const LAB_PATH: &str = "/internal/lab";
@@ -110,7 +110,7 @@ impl NetworkFaults {
             lines.delay = delay.flatten().unwrap_or(lines.delay);
             lines.jitter = jitter.flatten().unwrap_or(lines.jitter);
             if let Some(cut) = &command.cut {
-                lines.cut = cut.iter().copied().map(NodeId).collect();
+                lines.cut = cut.iter().copied().map(NodeId).collect_btree();
             }
         });
         if let Some(ms) = command.clock_ms {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use super::catalog::GroupEntry;
 use super::slots::ranges;
 use tetrarch_model::{GroupId, NodeId, SlotRange};
+use tetrarch_runtime::CollectBTree;
 
 /// Returns the entries of group 0 and of groups 1 to `groups`.
 ///
@@ -54,7 +55,7 @@ pub(super) fn assign_in_order(
     let data = ranges(groups)
         .into_iter()
         .map(|(group, range)| (group, entry(group, nodes, wanted, vec![range])));
-    std::iter::once((GroupId::SYSTEM, system)).chain(data).collect()
+    std::iter::once((GroupId::SYSTEM, system)).chain(data).collect_btree()
 }
 
 /// Returns a group's entry, with replicas on consecutive nodes from its preferred one on.

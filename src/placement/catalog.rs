@@ -21,6 +21,7 @@ use crate::limits::{HISTORY_MS_DEFAULT, VALUE_BYTES_MAX};
 use tetrarch_model::eventual::DataType;
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_DEFAULT;
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 pub use tetrarch_types::Layout;
 
@@ -326,7 +327,7 @@ impl Catalog {
 
 impl GroupEntry {
     fn check(&self, catalog: &Catalog) -> Result<(), String> {
-        let distinct: BTreeSet<_> = self.replicas.iter().collect();
+        let distinct: BTreeSet<_> = self.replicas.iter().collect_btree();
         if distinct.len() != self.replicas.len() || distinct.is_empty() {
             return Err(format!("replicas {:?} are not distinct nodes", self.replicas));
         }

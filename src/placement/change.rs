@@ -23,6 +23,7 @@ use super::node_checks::{check_address, check_founders};
 use crate::Feature;
 use crate::limits::{NODES_KNOWN_MAX, NODES_MAX};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot};
+use tetrarch_runtime::CollectBTree;
 
 /// Whether a command changed anything.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -237,7 +238,7 @@ impl Catalog {
                 let (address, incarnation) = (address.clone(), *incarnation);
                 (*node, NodeEntry { address, incarnation, state: NodeState::Active })
             })
-            .collect();
+            .collect_btree();
         let default = NamespaceEntry::default_at(self.epoch + 1);
         self.namespaces.insert(DEFAULT_NAMESPACE.to_owned(), default);
         self.next_namespace = NamespaceId(2);
@@ -402,7 +403,7 @@ impl Catalog {
     /// that hold groups and have completed their replacement.
     fn finish_replacement(&mut self) {
         let holders: BTreeSet<NodeId> =
-            self.groups.values().flat_map(|entry| entry.replicas.iter().copied()).collect();
+            self.groups.values().flat_map(|entry| entry.replicas.iter().copied()).collect_btree();
         // Once replicas move by themselves, `FinishRemoval` ends a replacement: the node may have
         // writes of eventual namespaces that no other node has.
         let is_ended = !self.allows(Feature::Placement);
@@ -431,7 +432,7 @@ impl Catalog {
                 None
             }
         };
-        self.nodes.values().filter_map(successor).collect()
+        self.nodes.values().filter_map(successor).collect_btree()
     }
 
     pub(super) fn state_of(&self, node: NodeId) -> Result<NodeState, CatalogRejection> {

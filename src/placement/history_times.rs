@@ -18,6 +18,7 @@ use super::feature::Feature;
 use super::restore::RestoreCommand;
 use crate::limits::{HISTORY_MS_MAX, RETIRED_CLOCK_MARGIN_MS, SHORT_HISTORY_MS_MAX};
 use tetrarch_model::{Command, GroupId, Maintenance, NamespaceId};
+use tetrarch_runtime::CollectBTree;
 
 /// The time of an event. A pending one is greater than all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -189,8 +190,8 @@ impl Catalog {
         let pending = EventTime::Pending(epoch);
         let recorded = self.namespaces.values().filter(|entry| has_history(entry));
         self.history_times = HistoryTimes {
-            starts: recorded.map(|entry| (entry.id, pending)).collect(),
-            commits: self.resharding.lineage.iter().map(|past| (past.id, pending)).collect(),
+            starts: recorded.map(|entry| (entry.id, pending)).collect_btree(),
+            commits: self.resharding.lineage.iter().map(|past| (past.id, pending)).collect_btree(),
             dropped: None,
             unmarked: Unmarked::None,
             erased: BTreeMap::new(),

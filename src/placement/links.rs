@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::catalog::{Catalog, NodeEntry, NodeState};
 use super::topology::{LinkMode, Topology};
 use tetrarch_model::NodeId;
+use tetrarch_runtime::CollectBTree;
 
 /// A directed link: one node reads another one's writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +49,7 @@ impl Link {
 /// that are being replaced, since the others must still receive their writes.
 pub fn holders(nodes: &BTreeMap<NodeId, NodeEntry>) -> BTreeSet<NodeId> {
     let present = nodes.iter().filter(|(_, entry)| entry.state != NodeState::Removed);
-    present.map(|(&node, _)| node).collect()
+    present.map(|(&node, _)| node).collect_btree()
 }
 
 /// Returns the site of each holder, named by its lowest node id. Nodes share a site if their zones have the same
@@ -59,7 +60,7 @@ pub fn sites(catalog: &Catalog) -> BTreeMap<NodeId, NodeId> {
         None | Some("") => (node, node),
         Some(name) => (node, *lowest.entry(name).or_insert(node)),
     };
-    holders(&catalog.nodes).into_iter().map(with_site).collect()
+    holders(&catalog.nodes).into_iter().map(with_site).collect_btree()
 }
 
 /// Returns every link of a topology between these nodes.
@@ -98,8 +99,8 @@ pub fn links(topology: &Topology, nodes: &BTreeSet<NodeId>) -> Vec<Link> {
 /// A node without any link is not among them: its owner has isolated it on purpose.
 pub fn readers(topology: &Topology, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let links = links(topology, nodes);
-    let senders: BTreeSet<_> = links.iter().map(|link| link.from).collect();
-    links.iter().map(|link| link.to).filter(|to| !senders.contains(to)).collect()
+    let senders: BTreeSet<_> = links.iter().map(|link| link.from).collect_btree();
+    links.iter().map(|link| link.to).filter(|to| !senders.contains(to)).collect_btree()
 }
 
 /// Returns whether writes of every node reach every other one at any time, without a request.
@@ -138,7 +139,7 @@ fn ring(nodes: &BTreeSet<NodeId>) -> Vec<Link> {
         .zip(next)
         .flat_map(|(&a, &b)| [(a, b), (b, a)])
         .filter(|(from, to)| from != to)
-        .collect();
+        .collect_btree();
     pairs.into_iter().map(|(from, to)| Link::at_once(from, to, LinkScope::All)).collect()
 }
 

@@ -35,6 +35,7 @@ use crate::limits::{
 };
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::DataType;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -289,7 +290,8 @@ impl Catalog {
 
     /// Checks the invariants of the namespaces that every change must keep.
     pub(super) fn check_namespaces(&self) -> Result<(), String> {
-        let mut ids: BTreeSet<NamespaceId> = self.deleted_namespaces.keys().copied().collect();
+        let mut ids: BTreeSet<NamespaceId> =
+            self.deleted_namespaces.keys().copied().collect_btree();
         for hidden in self.namespaces.values().filter_map(NamespaceEntry::hidden) {
             if !ids.insert(hidden.id) || self.check_mode_settings(&settings_of(hidden)).is_err() {
                 return Err(format!(

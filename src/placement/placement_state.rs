@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{Catalog, GroupEntry, NodeState};
 use crate::limits::{COPY_BYTES_PER_S_DEFAULT, REPLACE_AFTER_MS_DEFAULT};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 /// Settings, zones, roles and planned changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +81,7 @@ impl ReplicaChange {
 
     /// Returns the voters that the group has after the change.
     pub fn voters_after(&self, replicas: &[NodeId]) -> BTreeSet<NodeId> {
-        let mut voters: BTreeSet<NodeId> = replicas.iter().copied().collect();
+        let mut voters: BTreeSet<NodeId> = replicas.iter().copied().collect_btree();
         if !self.is_cancelled {
             voters.extend(self.add);
             if let Some(remove) = &self.remove {
@@ -164,7 +165,7 @@ impl Catalog {
             .map(|(node, _)| node)
             .filter(|node| !entry.replicas.contains(node))
             .filter(|node| group == GroupId::SYSTEM || self.is_reader(*node))
-            .collect()
+            .collect_btree()
     }
 }
 

@@ -36,6 +36,7 @@ use crate::limits::{
     SYSTEM_REPLICAS_MAX,
 };
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 use zones::Zones;
 
 pub use facts::{ClusterFacts, GroupFacts, NodeFacts};
@@ -181,7 +182,7 @@ impl<'a> Planner<'a> {
         let is_target = |node: &NodeId| {
             facts.nodes.get(node).is_some_and(|node| node.stable_ms >= NODE_STABLE_MS)
         };
-        let targets = eligible.iter().copied().filter(is_target).collect();
+        let targets = eligible.iter().copied().filter(is_target).collect_btree();
         let data = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
         let (mut bytes, mut count) = (0, 0);
         for group in data {
@@ -201,7 +202,8 @@ impl<'a> Planner<'a> {
             byte_scale,
             zones: Zones::new(catalog),
         };
-        planner.shares = planner.eligible.iter().map(|node| (*node, Share::default())).collect();
+        planner.shares =
+            planner.eligible.iter().map(|node| (*node, Share::default())).collect_btree();
         for (group, entry) in catalog.placed() {
             for node in planner.replicas_after(group, entry) {
                 planner.add_replica(node, group);
@@ -281,7 +283,7 @@ impl<'a> Planner<'a> {
             system.is_some_and(|entry| entry.replicas.contains(node))
                 || self.facts.nodes.get(node).is_some_and(|node| node.stable_ms > 0)
         };
-        let usable = self.eligible.iter().copied().filter(is_usable).collect();
+        let usable = self.eligible.iter().copied().filter(is_usable).collect_btree();
         let survived = |voters| self.zones.levels_survived(&usable, voters);
         self.copies_max() < SYSTEM_REPLICAS_MAX
             && survived(TOLERANT_VOTERS_MIN) > survived(SYSTEM_REPLICAS_MAX)

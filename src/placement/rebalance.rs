@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use super::catalog::{Catalog, NodeState};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 /// A group that this node leads although another node is preferred, with the state of that node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +97,7 @@ impl ReplicaMove {
                 .replicas
                 .iter()
                 .map(|&node| if node == self.from { self.to } else { node })
-                .collect(),
+                .collect_btree(),
         )
     }
 }

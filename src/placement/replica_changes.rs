@@ -16,6 +16,7 @@ use crate::limits::{COPY_BYTES_PER_S_MIN, REPLACE_AFTER_MS_MIN};
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use tetrarch_model::zone::{check_node_zone, check_zone};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 impl Catalog {
     pub(super) fn apply_to_placement(
@@ -120,7 +121,7 @@ impl Catalog {
     pub fn staying_voters(&self) -> BTreeSet<NodeId> {
         let is_staying = |state| matches!(state, NodeState::Active | NodeState::Joining);
         let staying = self.nodes.iter().filter(|(_, entry)| is_staying(entry.state));
-        staying.map(|(node, _)| *node).filter(|node| !self.is_reader(*node)).collect()
+        staying.map(|(node, _)| *node).filter(|node| !self.is_reader(*node)).collect_btree()
     }
 
     pub(super) fn remove_node(&mut self, node: NodeId) -> Result<Change, CatalogRejection> {

@@ -20,6 +20,7 @@ use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
 use crate::limits::{GROUPS_SET_MAX, SWITCH_REASON_BYTES_MAX};
 use tetrarch_model::{GroupId, NodeId, Slot, SlotRange};
+use tetrarch_runtime::CollectBTree;
 
 /// The state of resharding. Empty before format 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -241,7 +242,8 @@ impl Catalog {
             return refuse(RejectionCode::NotPlanned, "the catalog has changed since the plan");
         }
         let highest = self.resharding.highest_group.max(self.newest_group().0);
-        let children = (highest + 1..).map(GroupId).zip(plan.children.iter().cloned()).collect();
+        let children =
+            (highest + 1..).map(GroupId).zip(plan.children.iter().cloned()).collect_btree();
         let parents = plan.parents.clone();
         let operation = Operation { id: epoch + 1, base, parents, children, is_aborted: false };
         let mut after = self.clone();

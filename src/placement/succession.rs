@@ -12,6 +12,7 @@ use super::catalog::{Catalog, NamespaceEntry, NodeState};
 use super::feature::Feature;
 use super::topology::{LinkMode, SiteLink, Topology};
 use tetrarch_model::NodeId;
+use tetrarch_runtime::CollectBTree;
 
 impl Catalog {
     /// Returns the topology by which a namespace is replicated: its own, with the links of the nodes
@@ -29,7 +30,7 @@ impl Catalog {
             Topology::Links(links) => {
                 let pairs =
                     self.nodes.keys().filter_map(|old| Some((*old, self.successor_of(*old)?)));
-                let successors: BTreeMap<NodeId, NodeId> = pairs.collect();
+                let successors: BTreeMap<NodeId, NodeId> = pairs.collect_btree();
                 if successors.is_empty() {
                     return stored;
                 }

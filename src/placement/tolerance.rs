@@ -11,6 +11,7 @@ use super::catalog::{Catalog, NodeState};
 use crate::Feature;
 use tetrarch_model::zone::is_in_zone;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 /// The voters of a group at this moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,12 +87,12 @@ impl Catalog {
             }
         }
         let voters: BTreeSet<NodeId> =
-            groups.iter().flat_map(|g| &g.sets).flatten().copied().collect();
+            groups.iter().flat_map(|g| &g.sets).flatten().copied().collect_btree();
         let names: BTreeSet<&str> =
-            voters.iter().flat_map(|node| with_outer_zones(self.zone(*node))).collect();
+            voters.iter().flat_map(|node| with_outer_zones(self.zone(*node))).collect_btree();
         let of_zone = |name: &str| {
             let outside = voters.iter().filter(|node| !is_in_zone(self.zone(**node), name));
-            let outside: BTreeSet<NodeId> = outside.copied().collect();
+            let outside: BTreeSet<NodeId> = outside.copied().collect_btree();
             let has_all_voters = outside.is_empty();
             let mut zone = ZoneTolerance { can_be_lost: true, majority_of: vec![], has_all_voters };
             for group @ GroupVoters { sets, .. } in groups {
@@ -109,7 +110,7 @@ impl Catalog {
             nodes: spares.into_iter().min().flatten().map(super::catalog::wide),
             without_majority,
             critical_nodes,
-            zones: names.into_iter().map(of_zone).collect(),
+            zones: names.into_iter().map(of_zone).collect_btree(),
         }
     }
 
@@ -140,7 +141,8 @@ impl Catalog {
         let is_joint = |(add, remove): &(Option<NodeId>, Option<NodeId>)| {
             add.iter().chain(remove).all(|node| voters.contains(node))
         };
-        let without = |node| voters.iter().copied().filter(|voter| Some(*voter) != node).collect();
+        let without =
+            |node| voters.iter().copied().filter(|voter| Some(*voter) != node).collect_btree();
         match planned.into_iter().chain(replacements).find(is_joint) {
             Some((add, remove)) => vec![without(add), without(remove)],
             None => vec![without(None)],

@@ -21,6 +21,7 @@ use super::placement_state::ReplicaChange;
 use super::planner::{ClusterFacts, NodeFacts, plan_replicas};
 use crate::limits::{FREE_SPACE_PART, NODE_STABLE_MS, REPLACE_NODES_MIN};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 pub use refusals::refusal;
 pub use text::listed;
@@ -97,7 +98,7 @@ pub fn reported_waits(catalog: &Catalog, steps: &BTreeMap<GroupId, String>) -> V
     let reported = |(group, step): (&GroupId, &String)| {
         let obstacle = Obstacle::Reported(step.strip_prefix(BLOCKED_STEP)?.to_owned());
         let removed = catalog.change_of(*group)?.remove;
-        let leaving = removed.into_iter().filter(|node| catalog.is_leaving(*node)).collect();
+        let leaving = removed.into_iter().filter(|node| catalog.is_leaving(*node)).collect_btree();
         let are_retired = catalog.retired(*group).is_some();
         Some(Wait::Groups { groups: vec![*group], leaving, obstacle, are_retired })
     };
@@ -132,7 +133,7 @@ impl Forecast {
             eligible.retain(|node| facts.silent_ms(*node) < after);
         }
         let planned = catalog.placement.iter().flat_map(|p| p.changes.clone());
-        let cancelled = planned.filter(|(_, change)| change.is_cancelled).collect();
+        let cancelled = planned.filter(|(_, change)| change.is_cancelled).collect_btree();
         Self { catalog: catalog.clone(), facts, eligible, cancelled }
     }
 
@@ -193,7 +194,9 @@ impl Forecast {
         if let Some(change) = self.catalog.change_of(group) {
             return self.obstacle_of_change(group, change);
         }
-        if let Some(obstacle) = self.missing_majority(&entry.replicas.iter().copied().collect()) {
+        if let Some(obstacle) =
+            self.missing_majority(&entry.replicas.iter().copied().collect_btree())
+        {
             return Some(obstacle);
         }
         let is_free =
@@ -204,7 +207,7 @@ impl Forecast {
         };
         let free: BTreeSet<NodeId> = match entry.replicas.iter().find_map(successor) {
             Some(named) => BTreeSet::from([named]),
-            None => self.eligible.iter().copied().filter(is_free).collect(),
+            None => self.eligible.iter().copied().filter(is_free).collect_btree(),
         };
         if free.iter().any(|node| self.can_take(*node, group)) {
             return None;
@@ -228,11 +231,11 @@ impl Forecast {
             // Before format 3, a change whose new voters are committed is undone like any other.
             true => change.remove.filter(|_| !self.catalog.allows(Feature::Departures)),
         };
-        let silent = self.silent(&needed.into_iter().collect());
+        let silent = self.silent(&needed.into_iter().collect_btree());
         let may_be_done = self.cancelled.get(&group) == Some(&change);
         let change =
             if may_be_done { ReplicaChange::new(change.add, change.remove) } else { change };
-        self.missing_majority(&replicas.iter().copied().collect())
+        self.missing_majority(&replicas.iter().copied().collect_btree())
             .or_else(|| (!silent.is_empty()).then_some(Obstacle::Silent(silent)))
             .or_else(|| self.missing_majority(&change.voters_after(replicas)))
     }
@@ -243,7 +246,7 @@ impl Forecast {
     }
 
     fn silent(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        nodes.iter().copied().filter(|node| self.facts.silent_ms(*node) > 0).collect()
+        nodes.iter().copied().filter(|node| self.facts.silent_ms(*node) > 0).collect_btree()
     }
 
     /// Returns whether a node answers, and its disk can take a replica of a group.

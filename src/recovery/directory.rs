@@ -23,7 +23,7 @@ use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{DirectoryLock, Env, causes};
+use tetrarch_runtime::{CollectBTree, DirectoryLock, Env, causes};
 use tetrarch_storage::checkpoint::{ExaminedCheckpoint, examine};
 use tetrarch_storage::disk::OfflineDisk;
 use tetrarch_storage::log::OfflineLog;
@@ -129,7 +129,7 @@ impl NodeDirectory {
             }
         }
         let of_groups = checkpoints.chunk_by(|one, other| one.group == other.group);
-        let readable = of_groups.filter_map(|files| readable(&*disk, &log, files)).collect();
+        let readable = of_groups.filter_map(|files| readable(&*disk, &log, files)).collect_btree();
         let (root, env) = (root.to_owned(), env.clone());
         Ok(Self { root, identity, log, checkpoints, readable, damage, env, lock })
     }
@@ -145,7 +145,7 @@ impl NodeDirectory {
 
     /// Opens the state of all groups as the checkpoints have it. New checkpoints go to `new`.
     pub(super) fn state(&self, new: Option<Arc<dyn Disk>>) -> Result<State, StorageError> {
-        let hidden = self.readable.values().flat_map(|found| found.hidden.clone()).collect();
+        let hidden = self.readable.values().flat_map(|found| found.hidden.clone()).collect_btree();
         let mut disk = OfflineDisk::new(&self.root, hidden, new);
         for (path, file) in self.readable.values().flat_map(|found| &found.replaced) {
             disk.replace(path, Arc::clone(file));
@@ -180,7 +180,7 @@ impl NodeDirectory {
             state.last_index.is_some() || state.purged.is_some()
         });
         let linearizable = |group: &u64| *group < EVENTUAL_GROUP_BASE;
-        checkpoints.chain(logged).filter(linearizable).map(GroupId).collect()
+        checkpoints.chain(logged).filter(linearizable).map(GroupId).collect_btree()
     }
 
     /// Returns the catalog as this directory has it, with all entries of its log.
@@ -252,5 +252,5 @@ pub(super) fn lock(root: &Path) -> Result<Option<DirectoryLock>, RecoveryError> 
 /// Returns the names of all namespaces by their ids.
 pub(super) fn names(catalog: Option<&Catalog>) -> BTreeMap<u64, String> {
     let entries = catalog.into_iter().flat_map(|catalog| &catalog.namespaces);
-    entries.map(|(name, entry)| (entry.id.0, name.clone())).collect()
+    entries.map(|(name, entry)| (entry.id.0, name.clone())).collect_btree()
 }

@@ -16,6 +16,7 @@ use tetrarch_model::etcd::{Partition, PartitionId, deleting_partitions};
 use tetrarch_model::floor::is_short_floor;
 use tetrarch_model::{Effect, NamespaceId, NamespaceUsage, rows};
 use tetrarch_placement::{Catalog, Feature, Layout};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::StorageError;
 
 /// Completes the large deletions of a group. After a jump, the keys that they have removed could not be read.
@@ -47,7 +48,7 @@ pub(super) fn short_floors(
         let known = old.floor_of(entry.id).max(counters.get(&entry.id).copied().unwrap_or(0));
         Some((entry.id, short_number_above(known, wall_ms)?))
     });
-    floors.collect()
+    floors.collect_btree()
 }
 
 /// Returns the changes with which the partitions of a group jump to new revisions.

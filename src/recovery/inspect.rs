@@ -11,7 +11,7 @@ use super::{RecoveryError, keys};
 use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica};
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::{Catalog, Mode, NodeState};
-use tetrarch_runtime::causes;
+use tetrarch_runtime::{CollectBTree, causes};
 use tetrarch_storage::State;
 
 /// The description of a directory.
@@ -196,7 +196,7 @@ impl NodeDirectory {
             Ok(())
         })?;
         let voters: std::collections::BTreeSet<u64> =
-            replica.voters.iter().flatten().map(|node| node.0).collect();
+            replica.voters.iter().flatten().map(|node| node.0).collect_btree();
         let missing = replica.missing_entry.map(|index| Damage {
             group: Some(group.0),
             reason: format!("entry {index} and all later ones of group {group} are missing"),

@@ -20,7 +20,7 @@ use tetrarch_consensus::raft::offline::OfflineReplica;
 use tetrarch_model::recovery::{RECOVERIES_MAX, UNSEEN_ENTRIES_MAX, recoveries_before};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId};
 use tetrarch_placement::{Catalog, Mode, OnlyNode, Topology};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{CollectBTree, Env};
 
 /// What to recover, and where to.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ impl RecoveryPlan {
             sources.insert(*group, source);
         }
         let Findings { unknown, highest, counters, transactions } = found;
-        let (cluster, ids) = (ClusterId(env.rng.next()), unknown.keys().copied().collect());
+        let (cluster, ids) = (ClusterId(env.rng.next()), unknown.keys().copied().collect_btree());
         let mut catalog = old
             .recovered(cluster, origin.recoveries, only.clone(), &ids)
             .map_err(RecoveryError::Catalog)?;

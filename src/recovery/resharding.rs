@@ -17,6 +17,7 @@ use tetrarch_model::rows::{SEAL_KEY, purged_from_parent_key};
 use tetrarch_model::transaction::decode_table;
 use tetrarch_model::{Command, GroupId, MetadataCache, OWNED_KEY, SlotRange, View, apply};
 use tetrarch_placement::{Catalog, CatalogCommand, Layout, ReshardCommand, slot_of};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::{Applied, State, StorageError};
 
 /// Most rows of a parent that are imported at once.
@@ -49,7 +50,7 @@ pub(super) fn decide(
                 .keys()
                 .chain(operation.children.keys())
                 .map(|id| (*id, 0))
-                .collect();
+                .collect_btree();
             catalog.apply(&CatalogCommand::Reshard(ReshardCommand::Commit {
                 operation: operation.id,
                 indexes,
@@ -164,7 +165,8 @@ pub(super) fn refill(
     range: SlotRange,
     base: u64,
 ) -> Result<(), StorageError> {
-    let layouts: BTreeMap<_, _> = catalog.entries().map(|entry| (entry.id, entry.layout)).collect();
+    let layouts: BTreeMap<_, _> =
+        catalog.entries().map(|entry| (entry.id, entry.layout)).collect_btree();
     let locate = |id, key: &[u8]| {
         layouts.get(&id).map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
     };

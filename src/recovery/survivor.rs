@@ -21,7 +21,7 @@ use tetrarch_model::eventual::{Dot, Vector};
 use tetrarch_model::floor::IndexOffset;
 use tetrarch_model::{GroupId, NamespaceId, NamespaceUsage, NodeId, rows};
 use tetrarch_placement::{Catalog, NamespaceEntry};
-use tetrarch_runtime::causes;
+use tetrarch_runtime::{CollectBTree, causes};
 use tetrarch_storage::{State, StorageError};
 
 /// Namespaces without an entry in the catalog, with the number of their keys.
@@ -150,7 +150,7 @@ pub(super) fn group_loss(
         .iter()
         .filter(|survivor| survivor.is_intact_voter(catalog, group))
         .map(|survivor| survivor.node)
-        .collect();
+        .collect_btree();
     let is_complete = is_quorum(&replica.voters, &intact);
     let last = replica.last.map(|last| last.index);
     let (missing, complete_to, reason) = match is_complete {

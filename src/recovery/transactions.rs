@@ -16,6 +16,7 @@ use tetrarch_model::rows::DECISIONS_KEY;
 use tetrarch_model::transaction::{Decision, Decisions, Intent, TxnId, decode_table};
 use tetrarch_model::{Effect, GroupId, Slot, TxnOp};
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::StorageError;
 
 /// A transaction across groups that a recovery cannot complete.
@@ -88,7 +89,8 @@ impl OpenTransactions {
         let has_entry = |group, index| {
             loss(group).is_some_and(|loss| loss.lost.is_none() && loss.kept_to >= Some(index))
         };
-        let ids: BTreeSet<&TxnId> = self.intents.keys().chain(self.decisions.keys()).collect();
+        let ids: BTreeSet<&TxnId> =
+            self.intents.keys().chain(self.decisions.keys()).collect_btree();
         let losses = ids.into_iter().map(|id| {
             let intents = self.intents.get(id).map_or(&[][..], Vec::as_slice);
             let parts =
@@ -106,7 +108,7 @@ impl OpenTransactions {
                         .filter(|(group, at)| !has_entry(*group, *at))
                         .map(|it| it.0)
                         .chain(dependent.map(|it| it.0))
-                        .collect()
+                        .collect_btree()
                 } else {
                     // The primary may lack the decision, or have forgotten it after a `Finish` that is lost.
                     let is_in_doubt = |group, primary| {
@@ -116,19 +118,21 @@ impl OpenTransactions {
                         .clone()
                         .filter(|(group, (_, asked))| is_in_doubt(*group, asked.primary))
                         .map(|it| it.0)
-                        .collect()
+                        .collect_btree()
                 };
             let steps = parts.clone().flat_map(|(_, (_, asked))| {
                 asked.part.txn.then.iter().chain(&asked.part.txn.or_else)
             });
-            let keys: BTreeSet<_> =
-                steps.filter(|step| matches!(step, TxnOp::Write(_))).map(TxnOp::key).collect();
+            let keys: BTreeSet<_> = steps
+                .filter(|step| matches!(step, TxnOp::Write(_)))
+                .map(TxnOp::key)
+                .collect_btree();
             let space = parts.clone().next().map(|(_, (space, _))| space.id);
             let named = catalog.namespaces.iter().find(|(_, entry)| Some(entry.id) == space);
             TransactionLoss {
                 id: id.to_string(),
                 is_committed: self.decisions.contains_key(id),
-                groups: lacking.into_iter().map(|group| group.0).collect(),
+                groups: lacking.into_iter().map(|group| group.0).collect_btree(),
                 namespace: named.map(|(name, _)| name.clone()),
                 keys: keys.into_iter().map(|key| KeyName::of(key)).collect(),
             }

@@ -13,6 +13,7 @@
 
 mod backoff;
 pub mod clock;
+mod collect;
 pub mod descriptors;
 mod directory_lock;
 mod effect;
@@ -41,6 +42,7 @@ pub use backoff::Backoff;
 /// The name of [`Instant`] in released versions.
 pub use clock::Instant as Moment;
 pub use clock::{Clock, Instant};
+pub use collect::CollectBTree;
 pub use directory_lock::DirectoryLock;
 pub use effect::{CONTROL_KIND_MIN, Effect, Recorded};
 pub use error_chain::causes;

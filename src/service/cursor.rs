@@ -134,7 +134,7 @@ impl ScanCursor {
     /// Returns a cursor that a client has changed.
     #[cfg(any(test, feature = "testing"))]
     pub fn forged(text: &str, edge: Bytes) -> String {
-        Self { edge, ..decode(SCAN, text).unwrap() }.encode()
+        Self { edge, ..decode(SCAN, text).expect("the test passes a valid cursor") }.encode()
     }
 
     /// Parses a cursor that this node has just made.

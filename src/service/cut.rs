@@ -16,8 +16,8 @@ use super::{Service, no_catalog};
 use tetrarch_consensus::raft::write_hold::{HoldRequest, HoldScope};
 use tetrarch_model::transaction::{Decisions, LockTable, Locks, TxnId};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The locks and the decisions of some groups, each with its index.
 #[derive(Debug)]
@@ -29,13 +29,13 @@ impl OpenTransactions {
     }
 
     pub(crate) fn indexes(&self) -> BTreeMap<GroupId, u64> {
-        self.0.iter().map(|(group, (.., index))| (*group, *index)).collect()
+        self.0.iter().map(|(group, (.., index))| (*group, *index)).collect_btree()
     }
 
     /// Returns whether a committed transaction still has an intent that matters.
     pub fn has_unfinished(&self, matters: impl Fn(&Locks) -> bool) -> bool {
         let decisions = self.0.values().flat_map(|(_, decisions, _)| decisions);
-        let committed: BTreeSet<TxnId> = decisions.map(|it| it.id).collect();
+        let committed: BTreeSet<TxnId> = decisions.map(|it| it.id).collect_btree();
         self.intents().any(|locks| matters(locks) && committed.contains(&locks.id))
             && !planted::active(Bug::CutAcceptsIntents)
     }

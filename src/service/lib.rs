@@ -217,7 +217,7 @@ impl Service {
     /// Creates the service.
     pub fn new(parts: ServiceParts) -> Self {
         let started = parts.env.clock.now();
-        let ServiceParts { env, node, local_groups, eventual, transport, metrics, .. } = parts;
+        let ServiceParts { env, node, local_groups, eventual, transport, metrics } = parts;
         let leaders = Leaders::new(&env, &local_groups, &transport);
         let reader = Arc::new(replica_read::RoutedReplicaReader {
             env: env.clone(),

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, weakest_voters};
+use tetrarch_runtime::CollectBTree;
 
 use super::{Coordinator, ErrorCode, Service};
 
@@ -21,7 +22,7 @@ impl Coordinator {
         let recorded = &catalog.groups.get(&group)?.replicas;
         let voting = self.groups.status(group).filter(|status| status.voters.contains(&self.node));
         Some(voting.map_or_else(
-            || vec![recorded.iter().copied().collect()],
+            || vec![recorded.iter().copied().collect_btree()],
             |status| status.voter_sets(catalog),
         ))
     }

@@ -30,7 +30,7 @@ use tetrarch_consensus::Groups;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The source of usage reports.
 #[async_trait]
@@ -198,7 +198,7 @@ async fn refresh(source: &dyn UsageSource, usage: &Usage) {
             let used = bytes.saturating_add(of(entry.id).1.0);
             Some((entry.id, CountedHistory { bytes, full: (used >= entry.quota?).then_some(used) }))
         });
-    usage.set_with_history(namespaces.into_iter().map(of).collect(), counted.collect());
+    usage.set_with_history(namespaces.into_iter().map(of).collect_btree(), counted.collect_btree());
 }
 
 /// Refreshes the sums, for ever.

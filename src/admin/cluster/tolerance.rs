@@ -9,6 +9,7 @@ use crate::cluster::{GroupInfo, ReplicaInfo};
 use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, FaultTolerance, GroupVoters};
+use tetrarch_runtime::CollectBTree;
 
 /// Returns what the cluster can lose by the reports of the replicas.
 pub(crate) fn of_reports(catalog: &Catalog, groups: &[GroupInfo]) -> FaultTolerance {
@@ -18,7 +19,7 @@ pub(crate) fn of_reports(catalog: &Catalog, groups: &[GroupInfo]) -> FaultTolera
     let voters = groups.iter().map(|group| GroupVoters {
         group: group.id,
         sets: group.voter_sets.clone(),
-        answering: group.replicas.iter().filter(runs).map(|replica| replica.node).collect(),
+        answering: group.replicas.iter().filter(runs).map(|replica| replica.node).collect_btree(),
     });
     catalog.fault_tolerance(&voters.collect::<Vec<_>>())
 }
@@ -31,7 +32,7 @@ impl Admin {
         let answers =
             |node: &NodeId| *node == coordinator.node || coordinator.transport.is_connected(*node);
         let present = catalog.present_nodes().map(|(node, _)| node);
-        let answering: BTreeSet<NodeId> = present.filter(answers).collect();
+        let answering: BTreeSet<NodeId> = present.filter(answers).collect_btree();
         let of_group = |group: &GroupId| {
             let sets = coordinator.known_voter_sets(&catalog, *group)?;
             Some(GroupVoters { group: *group, sets, answering: answering.clone() })

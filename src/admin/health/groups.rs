@@ -10,6 +10,7 @@ use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
 use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::weakest_voters;
+use tetrarch_runtime::CollectBTree;
 
 /// Whether a group serves its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,9 +137,9 @@ type Ages = BTreeMap<NodeId, BTreeMap<GroupId, Option<u64>>>;
 
 fn ages(facts: &Facts) -> Ages {
     let of_node = |(node, report): (&NodeId, &super::HealthReport)| {
-        (*node, report.unconfirmed.iter().copied().collect())
+        (*node, report.unconfirmed.iter().copied().collect_btree())
     };
-    facts.reports.iter().map(of_node).collect()
+    facts.reports.iter().map(of_node).collect_btree()
 }
 
 /// Returns the newest confirmation of a leader that a replica of the group knows.
@@ -193,7 +194,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
 
 fn no_majority(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
     let voters = groups.iter().flat_map(|group| group.voters);
-    let silent: BTreeSet<&NodeId> = voters.filter(|node| !facts.runs(**node)).collect();
+    let silent: BTreeSet<&NodeId> = voters.filter(|node| !facts.runs(**node)).collect_btree();
     let silent: Vec<&NodeId> = silent.into_iter().collect();
     let missing = groups.iter().map(|group| group.needed().saturating_sub(group.running)).max()?;
     let start = if silent.is_empty() {
@@ -311,7 +312,7 @@ fn copying(facts: &Facts) -> Option<Problem> {
         return None;
     }
     let to: BTreeSet<NodeId> =
-        placement.changes.iter().filter_map(|(_, change, _)| change.add).collect();
+        placement.changes.iter().filter_map(|(_, change, _)| change.add).collect_btree();
     let target = if to.is_empty() { String::new() } else { format!(", now to {}", nodes(to)) };
     let left = placement.time_left.map(|left| format!(" This takes about {} more.", time(left)));
     let waits = placement.waits_for.as_ref();

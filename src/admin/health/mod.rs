@@ -33,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Layout, Mode};
+use tetrarch_runtime::CollectBTree;
 
 use crate::ClusterView;
 use crate::cluster::NodeInfo;
@@ -188,7 +189,7 @@ impl Facts {
 
     /// Returns the nodes that run.
     pub(crate) fn running(&self) -> BTreeSet<NodeId> {
-        self.view.nodes.iter().map(|node| node.id).filter(|node| self.runs(*node)).collect()
+        self.view.nodes.iter().map(|node| node.id).filter(|node| self.runs(*node)).collect_btree()
     }
 
     /// Returns how long a node has been without a connection from any other one; `None` if no node

@@ -10,6 +10,7 @@ use crate::limits::HEALTH_RECONNECT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_placement::NodeState;
 use tetrarch_placement::waits::Wait;
+use tetrarch_runtime::CollectBTree;
 
 /// The fewest voters of which one can fail.
 const VOTERS_FOR_A_FAILURE: usize = 3;
@@ -277,7 +278,8 @@ fn too_few(facts: &Facts) -> Option<Problem> {
     let holds = |node: &&NodeInfo| {
         matches!(node.state, NodeState::Active | NodeState::Joining) && !node.is_reader
     };
-    let holders: BTreeSet<&NodeId> = facts.present_nodes().filter(holds).map(|n| &n.id).collect();
+    let holders: BTreeSet<&NodeId> =
+        facts.present_nodes().filter(holds).map(|n| &n.id).collect_btree();
     let (nodes, wanted) = (holders.len(), usize::try_from(facts.replicas).unwrap_or(usize::MAX));
     if nodes == 0 || nodes >= wanted {
         return None;

@@ -15,8 +15,8 @@ use crate::limits::{
 use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::clock::ms;
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::overload::SustainedRefusals;
 use tetrarch_service::request_counts::NamespaceRequests;
@@ -223,7 +223,7 @@ impl Admin {
             eventual,
             has_token_file: self.state.access_changes.has_token_file(),
             not_handed_over,
-            members: Some(members().collect()),
+            members: Some(members().collect_btree()),
             findings: self.coordinator.groups.findings(),
             limits: self.limit_usage_by(&routes.catalog),
             transactions: Some(TransactionHealth {

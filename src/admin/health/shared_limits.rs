@@ -17,6 +17,7 @@ use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{GroupId, GroupTotals, NamespaceId, NodeId, Ownership, records};
 use tetrarch_placement::limits::{NAMESPACES_MAX, ROLES_MAX, TOKENS_MAX, USERS_MAX};
 use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_service::LimitUsage;
 
 /// The limits that an ordinary burst fills for a moment. Health sees one sample, so only their alert is a warning.
@@ -82,7 +83,7 @@ impl Admin {
         );
         // The map keeps the last one of each name.
         all.sort_by_key(|(_, usage)| usage.fullness());
-        all.into_iter().map(|(name, usage)| (name.to_owned(), usage)).collect()
+        all.into_iter().map(|(name, usage)| (name.to_owned(), usage)).collect_btree()
     }
 
     fn leases_of_groups(&self, catalog: &Catalog) -> impl Iterator<Item = LimitUsage> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tetrarch_model::GroupId;
 use tetrarch_model::zone::{WRITERS, is_in_zone};
+use tetrarch_runtime::CollectBTree;
 
 use super::text::count_groups;
 use super::{Facts, Problem, Severity, Subject};
@@ -17,7 +18,8 @@ fn majority(facts: &Facts) -> Option<Problem> {
     let zones = facts.view.fault_tolerance.iter().flat_map(|tolerance| &tolerance.zones);
     let holders = zones.filter(|(_, zone)| !zone.majority_of.is_empty() && !zone.has_all_voters);
     let names: Vec<&str> = holders.clone().map(|(name, _)| name.as_str()).collect();
-    let groups: BTreeSet<&GroupId> = holders.flat_map(|(_, zone)| &zone.majority_of).collect();
+    let groups: BTreeSet<&GroupId> =
+        holders.flat_map(|(_, zone)| &zone.majority_of).collect_btree();
     let title = match names.split_last()? {
         (only, []) => format!("The cluster does not survive the loss of zone {only}"),
         (last, others) => {

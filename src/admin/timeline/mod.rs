@@ -32,7 +32,7 @@ use limits::{
 use records::{Load, Records};
 use tetrarch_model::NodeId;
 use tetrarch_placement::Feature;
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_service::request_counts::bucket_ends;
 use tetrarch_service::{ServiceError, no_catalog};
@@ -156,7 +156,7 @@ fn merge(window: Window, reports: &[(NodeId, Option<NodeTimeline>)]) -> Timeline
         events.extend(report.events.iter().map(|event| (event.clone(), *node)));
         report.load.iter().for_each(|(at_ms, load)| steps.entry(*at_ms).or_default().push(load));
     }
-    let load = steps.into_iter().map(|(at_ms, nodes)| (at_ms, rates(&nodes))).collect();
+    let load = steps.into_iter().map(|(at_ms, nodes)| (at_ms, rates(&nodes))).collect_btree();
     Timeline { window, load, events: merge_events(events), missing }
 }
 

@@ -11,7 +11,7 @@ use super::records::{Event, Load, NamespaceChange, TimedEvent};
 use crate::BackupRecords;
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, Feature, NamespaceEntry};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes};
 use tetrarch_service::{Coordinator, Service};
 
@@ -47,7 +47,8 @@ impl Observer {
         }
         let (own, shared) = node.request_counts.read(catalog);
         let own = own.into_iter().map(|(_, one)| (Some(one.namespace), one));
-        let before = std::mem::replace(&mut self.counters, own.chain([(None, shared)]).collect());
+        let before =
+            std::mem::replace(&mut self.counters, own.chain([(None, shared)]).collect_btree());
         let measured_ms = u64::try_from(elapsed.as_millis()).unwrap_or_default();
         Load { measured_ms, ..growth(&before, &self.counters) }
     }
@@ -155,7 +156,7 @@ fn namespace_changes(before: &Catalog, now: &Catalog) -> Vec<Event> {
             _ => NamespaceChange::Changed,
         })
     };
-    let names: BTreeSet<_> = before.namespaces.keys().chain(now.namespaces.keys()).collect();
+    let names: BTreeSet<_> = before.namespaces.keys().chain(now.namespaces.keys()).collect_btree();
     names
         .into_iter()
         .filter_map(|name| change(name).map(|it| Event::Namespace(name.clone(), it)))

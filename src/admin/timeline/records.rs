@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_placement::NodeState;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::engine::SideRows;
 
 use super::limits::{
@@ -166,7 +167,7 @@ impl<T: Serialize + DeserializeOwned, const TAG: u8, const MAX: usize> Series<T,
             let number = u64::from_be_bytes(key.strip_prefix(&[TAG])?.try_into().ok()?);
             Some((number, codec::decode("timeline record", value).ok()?.0))
         });
-        Self(records.take(MAX).collect())
+        Self(records.take(MAX).collect_btree())
     }
 
     fn write(&self, rows: &mut SideRows) {

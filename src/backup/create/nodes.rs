@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_wire::{ClusterStatus, ClusterView, Lineage, NodeView, ProcessView, StatusDocument};
 
 use crate::error::{BackupError, failed};
@@ -158,7 +158,7 @@ impl Nodes {
             for node in self.members() {
                 checks.push(self.checked(node));
             }
-            self.direct = Some(join_all(checks).await.into_iter().flatten().collect());
+            self.direct = Some(join_all(checks).await.into_iter().flatten().collect_btree());
         }
         let mut routes = Vec::new();
         for id in nodes {

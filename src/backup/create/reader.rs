@@ -9,7 +9,7 @@ use tetrarch_client::Client;
 use tetrarch_model::codec::CodecError;
 use tetrarch_model::rows::{DATA, LEASE, split_data_key, split_lease_key};
 use tetrarch_model::{LeaseId, LeaseRow, Row};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_wire::NamespaceDetails;
 
 use super::Source;
@@ -117,7 +117,7 @@ impl<'a> BackupReader<'a> {
     /// Ignores the changes of namespaces without history from now on: not all of them are recorded.
     pub(crate) fn skip_unrecorded(&mut self, namespaces: &[NamespaceDetails]) {
         let without = namespaces.iter().filter(|namespace| !is_recorded(namespace));
-        self.unrecorded = without.map(|namespace| namespace.id).collect();
+        self.unrecorded = without.map(|namespace| namespace.id).collect_btree();
     }
 
     /// Follows only the changes that were all recorded between two lists of the namespaces. A cluster with
@@ -131,7 +131,7 @@ impl<'a> BackupReader<'a> {
             is_recorded(one) || (self.has_transactions && one.layout == "spread")
         };
         let without = first.iter().chain(last).filter(|namespace| !is_followed(namespace));
-        self.unrecorded = without.map(|namespace| namespace.id).collect();
+        self.unrecorded = without.map(|namespace| namespace.id).collect_btree();
     }
 
     /// Returns whether a key belongs to a namespace without history.

@@ -11,6 +11,7 @@ use tetrarch_etcd_client::messages::{
 };
 use tetrarch_etcd_client::{Code, EtcdClient, Status};
 use tetrarch_model::etcd::KeyValue;
+use tetrarch_runtime::CollectBTree;
 
 use crate::limits::{ETCD_CALL_TIMEOUT, ETCD_CALLS_PARALLEL_MAX, ETCD_PAGE_BYTES, ETCD_PAGE_KEYS};
 
@@ -70,7 +71,7 @@ pub(super) async fn leases(etcd: &EtcdClient) -> Result<BTreeMap<i64, u64>, Stat
         Ok::<_, Status>((ttl_ms > 0).then_some((lease.id, ttl_ms)))
     });
     let times: Vec<_> = times.buffer_unordered(ETCD_CALLS_PARALLEL_MAX).try_collect().await?;
-    Ok(times.into_iter().flatten().collect())
+    Ok(times.into_iter().flatten().collect_btree())
 }
 
 /// Returns all keys of a revision. With 0, each page is of the newest one.

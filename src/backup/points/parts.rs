@@ -11,6 +11,7 @@ use crate::limits::{ARCHIVE_CHECK_EVERY, ARCHIVE_CHECK_STEPS};
 use crate::manifest::Chunk;
 use crate::names::CHUNKS;
 use crate::repository::{Repository, chunk_name};
+use tetrarch_runtime::CollectBTree;
 
 /// What a restore of the last restore point of a backup reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +53,7 @@ impl Parts {
         now_ms: u64,
     ) -> Result<Option<Path>, BackupError> {
         let listed: BTreeSet<Path> =
-            repository.list(&Path::from(CHUNKS)).await?.into_iter().collect();
+            repository.list(&Path::from(CHUNKS)).await?.into_iter().collect_btree();
         (self.checked_ms, self.steps) = (now_ms, 0);
         Ok(self.chunks.difference(&listed).next().cloned())
     }

@@ -21,7 +21,7 @@ use tetrarch_client::Client;
 use tetrarch_model::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use tetrarch_model::{Row, Slot, rows};
 use tetrarch_placement::Feature;
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_wire::{GroupView, OverviewDocument};
 
 const MIB: u64 = 1024 * 1024;
@@ -111,7 +111,7 @@ impl Sizes {
         let mut missing: BTreeMap<u64, (&Target<'_>, Growth)> = targets
             .iter()
             .map(|target| (target.namespace.id, (target, Growth::default())))
-            .collect();
+            .collect_btree();
         let mut read = stream::iter(steps::rounds(manifest).concat())
             .map(|step| async move { new_rows(repository, step).await.map(|rows| (step, rows)) })
             .buffer_unordered(READ_PARALLEL_MAX);

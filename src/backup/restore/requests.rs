@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 
 use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
 use tetrarch_model::NamespaceId;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_wire::{ImportView, RestoreAdvance, RestoreKeys};
 
 use super::etcd;
@@ -41,7 +41,7 @@ pub(super) type Destinations = BTreeMap<NamespaceId, (String, u64)>;
 pub(super) fn destinations<'a>(targets: impl Iterator<Item = &'a Target<'a>>) -> Destinations {
     targets
         .map(|it| (NamespaceId(it.namespace.id), (it.alias.clone(), it.progress.steps)))
-        .collect()
+        .collect_btree()
 }
 
 /// What a step has done.
@@ -174,7 +174,7 @@ impl Requests<'_> {
             match self.try_write(namespace, sent, Idempotency::Off).await {
                 Ok(_) => (open, budget) = (rest, RetryBudget::for_write()),
                 Err((true, _)) if budget.pause().await => {
-                    (ops_max, has_failed_try) = (sent.len().div_ceil(2), true)
+                    (ops_max, has_failed_try) = (sent.len().div_ceil(2), true);
                 }
                 Err((_, error)) => return Err(error),
             }

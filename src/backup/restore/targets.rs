@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch_client::{Client, ScanRequest};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{
     NamespaceChange, NamespaceCreate, NamespaceDetails, RestoreProgress, RestoreSource,
     RestoreTarget, RestoresView, UnfinishedRestore,
@@ -45,9 +46,9 @@ pub(super) async fn find<'a>(
     }
     let existing = client.namespaces_with_details().await;
     let existing = existing.map_err(failed("cannot list the namespaces"))?;
-    let existing: BTreeMap<_, _> = existing.iter().map(|one| (&one.name, one)).collect();
+    let existing: BTreeMap<_, _> = existing.iter().map(|one| (&one.name, one)).collect_btree();
     let filling = known.unfinished.iter().filter(|one| one.filling);
-    let filling: BTreeMap<_, _> = filling.map(|one| (&one.progress.name, one)).collect();
+    let filling: BTreeMap<_, _> = filling.map(|one| (&one.progress.name, one)).collect_btree();
     for target in all.iter_mut().flatten() {
         if let Some(UnfinishedRestore { source, progress, .. }) = filling.get(&target.progress.name)
         {

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::values::Write;
+use tetrarch_runtime::CollectBTree;
 
 /// The losses of one cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub fn trace(writes: &[Write], current: &[&str]) -> Option<LostWriteCount> {
         }
     }
     let read_by_writers: BTreeSet<&str> =
-        parents.values().flat_map(|replaces| replaces.iter().map(|n| &**n)).collect();
+        parents.values().flat_map(|replaces| replaces.iter().map(|n| &**n)).collect_btree();
     let mut reached: BTreeSet<&str> = BTreeSet::new();
     let mut open: Vec<&str> = current.to_vec();
     while let Some(name) = open.pop() {
@@ -49,7 +50,7 @@ pub fn trace(writes: &[Write], current: &[&str]) -> Option<LostWriteCount> {
         .keys()
         .filter(|name| !read_by_writers.contains(**name) && !current.contains(*name))
         .map(|name| (*name).to_owned())
-        .collect();
+        .collect_btree();
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     Some(LostWriteCount {
         writes: count(parents.len()),

@@ -11,6 +11,7 @@ use super::format::axis_rate;
 use crate::mode::Mode;
 use crate::results::{Load, Report, Run};
 use crate::stats::median;
+use tetrarch_runtime::CollectBTree;
 
 /// Returns the runs with figures.
 pub(super) fn valid_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone {
@@ -165,7 +166,7 @@ pub(super) fn cells<'a>(
             found.entry((label(run), run.rtt_ms)).or_default().push(value);
         }
     }
-    found.into_iter().filter_map(|(key, values)| Some((key, median(values)?))).collect()
+    found.into_iter().filter_map(|(key, values)| Some((key, median(values)?))).collect_btree()
 }
 
 #[cfg(test)]

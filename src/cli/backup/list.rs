@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{Contents, StoredArgs, existing, failed, summary};
 use crate::{CommandError, print};
 use tetrarch_backup::{Manifest, Repository};
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{CollectBTree, Env, causes};
 
 pub(super) async fn run(
     StoredArgs { json, place }: StoredArgs,
@@ -19,7 +19,8 @@ pub(super) async fn run(
     let backups = repository.backups().await.map_err(failed)?;
     let damaged = backups.iter().filter(|(_, backup)| backup.is_err()).count();
     let readable = backups.iter().filter_map(|(_, backup)| backup.as_ref().ok());
-    let clusters: BTreeSet<_> = readable.filter_map(|backup| backup.cluster.as_ref()).collect();
+    let clusters: BTreeSet<_> =
+        readable.filter_map(|backup| backup.cluster.as_ref()).collect_btree();
     let mut forks = BTreeMap::new();
     for cluster in &clusters {
         // A manifest that cannot be read is reported below.

@@ -14,6 +14,7 @@ use crate::connection::print_warning;
 use crate::{CommandError, cert};
 use tetrarch_config::{Machine, SETTINGS, SettingsFile, Source, resolve};
 use tetrarch_model::NodeId;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_tls::CertificateDirectory;
 
 pub(super) const ADMIN_ENV: &str = "admin.env";
@@ -64,8 +65,9 @@ impl Cluster {
         let entries =
             std::fs::read_dir(&dir).map_err(|error| CommandError::file("read", &dir, &error))?;
         let names = entries.flatten().map(|entry| entry.file_name());
-        let ids: BTreeSet<u32> =
-            names.filter_map(|name| name.to_str()?.strip_prefix("node-")?.parse().ok()).collect();
+        let ids: BTreeSet<u32> = names
+            .filter_map(|name| name.to_str()?.strip_prefix("node-")?.parse().ok())
+            .collect_btree();
         let Some(&highest) = ids.last() else {
             return Err(CommandError::usage(format!(
                 "{} has no node directories: give --dir the directory that `tetrarch init` wrote",
@@ -108,7 +110,7 @@ impl Cluster {
 
     fn hosts(&self) -> BTreeSet<String> {
         let names = self.settings.get("host_names").and_then(Value::as_array);
-        names.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+        names.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect_btree()
     }
 
     /// Returns the administrator's environment variables, for files that will be in these directories.

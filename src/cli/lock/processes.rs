@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
+use tetrarch_runtime::CollectBTree;
 
 use rustix::process::{Pid, getpgrp, getpid};
 
@@ -84,7 +85,7 @@ impl Membership {
     /// Records the current sessions of the command's processes. Every process in one of them
     /// belongs to the command from now on, even when its parent ends.
     pub(super) fn keep_sessions(&mut self, all: &Processes) {
-        self.sessions = all.of_command(self).iter().map(|process| process.session).collect();
+        self.sessions = all.of_command(self).iter().map(|process| process.session).collect_btree();
     }
 
     /// Forgets the sessions. A process without its parent in a session of its own then counts as a

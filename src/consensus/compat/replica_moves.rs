@@ -26,6 +26,7 @@ use tetrarch_placement::{
     Catalog, CatalogCommand, CatalogReply, MoveFacts, MoveStep, NodeState, ReplicaMove, move_step,
     next_move,
 };
+use tetrarch_runtime::CollectBTree;
 
 /// The reply of a group's leader to a request for the next step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +89,7 @@ pub(crate) async fn step(groups: &Groups, asked: &ReplicaMove) -> MoveReply {
             let Some(wanted) = asked.voters_after(&catalog) else {
                 return pending("this node's catalog is behind".to_owned());
             };
-            let wanted: BTreeSet<u64> = wanted.into_iter().map(|node| node.0).collect();
+            let wanted: BTreeSet<u64> = wanted.into_iter().map(|node| node.0).collect_btree();
             match group.change_voters(wanted, false).await {
                 Ok(()) => pending("membership changed".to_owned()),
                 Err(error) => pending(error),
@@ -111,8 +112,8 @@ fn facts(group: &Group, to: NodeId) -> MoveFacts {
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     MoveFacts {
-        voters: membership.voter_ids().map(NodeId).collect(),
-        learners: membership.non_write_voter_ids().map(NodeId).collect(),
+        voters: membership.voter_ids().map(NodeId).collect_btree(),
+        learners: membership.non_write_voter_ids().map(NodeId).collect_btree(),
         joint: membership.get_joint_config().len() > 1,
         target_caught_up,
     }

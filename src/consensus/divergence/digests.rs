@@ -17,7 +17,7 @@ use super::limits::{
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::raft::groups::Groups;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::state::{DigestRange, RunningDigest};
 
 /// Why a replica was not compared.
@@ -136,7 +136,7 @@ pub(crate) fn values(groups: &Groups, id: u64, index: u64) -> Result<Values, NoD
 /// Returns enough values to reach an index at which every replica ends a batch.
 fn values_from(digest: &RunningDigest, index: u64) -> Values {
     let values = digest.values_from(index, APPLY_BATCH_ENTRIES).into_iter();
-    values.map(|value| (value.applied, (value.rows, value.digest))).collect()
+    values.map(|value| (value.applied, (value.rows, value.digest))).collect_btree()
 }
 
 /// Forgets a digest; returns how long its pass must pause.

@@ -23,7 +23,7 @@ use crate::rpc_channels::{DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES, DIGEST_VERDIC
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::CallChannel;
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Backoff, Instant, boxed};
+use tetrarch_runtime::{Backoff, CollectBTree, Instant, boxed};
 
 /// Replicas with different rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ impl Pass {
         let nodes = catalog.nodes.keys().filter(|node| catalog.assigns_replica(group, **node));
         Self {
             group,
-            nodes: nodes.copied().collect(),
+            nodes: nodes.copied().collect_btree(),
             left_out: BTreeMap::new(),
             rows: 0,
             difference: None,
@@ -188,7 +188,7 @@ impl Pass {
             let asked: Vec<_> = missing.map(|node| step.begin(*node, request.clone())).collect();
             if asked.is_empty() {
                 let values = begun.into_iter().map(|(node, begun)| (node, begun.values));
-                return Some((request.to, values.collect()));
+                return Some((request.to, values.collect_btree()));
             }
             begun.extend(self.answers(join_all(asked).await));
             request.to = begun.values().filter_map(|begun| begun.to.clone()).min();
@@ -202,7 +202,7 @@ impl Pass {
         let answer = |(node, reply): (NodeId, Result<T, NoDigest>)| {
             Some((node, reply.map_err(|reason| self.leave_out(node, reason)).ok()?))
         };
-        replies.into_iter().filter_map(answer).collect()
+        replies.into_iter().filter_map(answer).collect_btree()
     }
 
     fn leave_out(&mut self, node: NodeId, reason: NoDigest) {

@@ -14,7 +14,7 @@ use super::limits::{
 use super::report::FitnessReport;
 use tetrarch_model::NodeId;
 use tetrarch_peer::Suspicion;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// What a node concludes about the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Assessment {
 
     /// Returns the sick nodes with the names of their symptoms.
     pub(crate) fn symptoms(&self) -> BTreeMap<NodeId, &'static str> {
-        self.nodes.iter().filter_map(|(node, it)| Some((*node, it.symptom.name()?))).collect()
+        self.nodes.iter().filter_map(|(node, it)| Some((*node, it.symptom.name()?))).collect_btree()
     }
 
     pub(super) fn log_changes(&self, before: &Self) {
@@ -130,7 +130,7 @@ impl Assessor {
         self.reports.retain(|node, _| view.members.contains_key(node));
         let others = self.reports.iter().filter(|(_, (at, _))| is_valid(now, *at));
         let valid = others.map(|(node, (_, report))| (*node, report));
-        let valid = valid.chain([(view.node, &view.own)]).collect();
+        let valid = valid.chain([(view.node, &view.own)]).collect_btree();
         let reports = Reports { members: &view.members, valid };
         let mut next =
             Assessment { nodes: diagnoses(view, &reports, before), ..Default::default() };
@@ -172,8 +172,12 @@ impl Assessor {
         };
         let is_slow = |node: &NodeId| symptom(node).is_some_and(Symptom::is_slowness);
         let members = || view.members.keys().copied();
-        self.outages.record(view.now, &members().filter(is_out).collect(), OUTAGE_BACKOFF);
-        self.slowness.record(view.now, &members().filter(is_slow).collect(), SLOWNESS_BACKOFF);
+        self.outages.record(view.now, &members().filter(is_out).collect_btree(), OUTAGE_BACKOFF);
+        self.slowness.record(
+            view.now,
+            &members().filter(is_slow).collect_btree(),
+            SLOWNESS_BACKOFF,
+        );
     }
 }
 
@@ -200,7 +204,7 @@ fn diagnoses(
         let first = Diagnosis { symptom, since: view.now, time_ms };
         (node, Diagnosis { symptom, ..*before.nodes.get(&node).filter(goes_on).unwrap_or(&first) })
     };
-    reports.diagnose(was_slow).into_iter().map(diagnosis).collect()
+    reports.diagnose(was_slow).into_iter().map(diagnosis).collect_btree()
 }
 
 #[cfg(test)]

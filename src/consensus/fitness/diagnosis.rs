@@ -14,7 +14,7 @@ use super::limits::{
 };
 use super::report::{Delay, FitnessReport, Link};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// The delay of a link that is down.
 const NEVER: u32 = u32::MAX;
@@ -124,7 +124,7 @@ impl Reports<'_> {
             (self.members.get(&node) == Some(&true) && report.distance_ms >= far)
                 .then_some((Symptom::Distant, report.distance_ms))
         };
-        self.members.keys().filter_map(|node| Some((*node, diagnose(*node)?))).collect()
+        self.members.keys().filter_map(|node| Some((*node, diagnose(*node)?))).collect_btree()
     }
 
     /// Returns which direction fails of a node that reaches no majority.

@@ -17,7 +17,7 @@ use super::report::{Delay, FitnessReport, Link, ms};
 use crate::limits::CONFIRMATION_WAIT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Suspects, Suspicion};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// The appends of all groups led here to one node, since the last sample.
 #[derive(Clone, Copy, Debug, Default)]
@@ -177,18 +177,20 @@ impl Meter {
             let low_ms = call.low_ms.max(if carries_less { append.low_ms } else { 0 });
             (high_ms > 0).then_some((*node, Link::Late(Delay { high_ms, low_ms })))
         };
-        self.measured.links = self.peers.iter().filter_map(link).collect();
+        self.measured.links = self.peers.iter().filter_map(link).collect_btree();
         let catches_up = |(node, peer): &(&NodeId, &Peer)| {
             let samples = peer.catching_up.0.iter().filter(|it| **it).count();
             samples > WINDOW_SAMPLES / 4 && !self.suspected_since.contains_key(node)
         };
-        self.measured.catching_up = self.peers.iter().filter(catches_up).map(|it| *it.0).collect();
+        self.measured.catching_up =
+            self.peers.iter().filter(catches_up).map(|it| *it.0).collect_btree();
     }
 
     /// Returns the report, given the present suspicions.
     pub(super) fn report(&mut self, now: Instant, suspects: &Suspects) -> FitnessReport {
         let since = |node| self.suspected_since.get(node).map_or(now, |(_, since)| *since);
-        self.suspected_since = suspects.iter().map(|(id, why)| (*id, (*why, since(id)))).collect();
+        self.suspected_since =
+            suspects.iter().map(|(id, why)| (*id, (*why, since(id)))).collect_btree();
         let mut report = self.measured.clone();
         report.links.extend(self.suspected_since.iter().map(|(node, (why, since))| {
             let is_down = *why == Suspicion::Unreachable || now.since(*since) >= LINK_DOWN_AFTER;

@@ -46,7 +46,7 @@ use meter::{Meter, Replication};
 use tetrarch_model::NodeId;
 use tetrarch_peer::Transport;
 use tetrarch_placement::NodeState;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// What a node knows of the fitness of all nodes.
 #[derive(Debug, Default)]
@@ -169,7 +169,7 @@ fn sample(groups: &Groups, stall: Duration) {
     let (fitness, transport) = (groups.fitness(), groups.transport());
     let (members, now) = (groups.peer_verifier().other_members(), groups.env().clock.now());
     let mut peers: BTreeMap<NodeId, Replication> =
-        members.iter().map(|node| (*node, Replication::default())).collect();
+        members.iter().map(|node| (*node, Replication::default())).collect_btree();
     for group in groups.all().iter().filter(|group| group.is_leader()) {
         for (follower, waited, bytes) in group.followers().take_replication() {
             let Some(all) = peers.get_mut(&follower) else { continue };
@@ -204,7 +204,7 @@ fn assess(groups: &Groups) {
         now: groups.env().clock.now(),
         node: groups.node(),
         own,
-        members: catalog.present_nodes().map(|(id, it)| (id, votes(id, it.state))).collect(),
+        members: catalog.present_nodes().map(|(id, it)| (id, votes(id, it.state))).collect_btree(),
         suspected_since,
     };
     let distance = |node| groups.transport().distance(node);

@@ -26,7 +26,7 @@ use tetrarch_model::{
 };
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Clock, Instant};
+use tetrarch_runtime::{Clock, CollectBTree, Instant};
 
 /// The state of a replica that the decision reads.
 pub trait ReplicaFacts {
@@ -379,7 +379,7 @@ impl GroupMaintenance {
         let older = |ms: &u64| {
             Some((*ms, self.entry_ages.last_index_older_than(now, Duration::from_millis(*ms))?))
         };
-        times_ms.iter().map_while(older).collect()
+        times_ms.iter().map_while(older).collect_btree()
     }
 
     /// Returns how many leases this node maintains for the group.

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::Catalog;
 use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::limits::HISTORY_CURSOR_GRACE_MS;
 use tetrarch_storage::state::{Retention, ServedHistory, State};
 
@@ -42,7 +43,7 @@ impl NamespaceRetention {
                 let served = ServedHistory { age_ms: entry.history_ms, start_ms, start_index: 0 };
                 (entry.id, (served, catalog.erased_indexes(entry.id)))
             });
-            *known = (catalog.epoch, times.collect());
+            *known = (catalog.epoch, times.collect_btree());
         }
         let Some((served, erased)) = known.1.get(&namespace) else {
             return (namespace < catalog.next_namespace).then(ServedHistory::default);
@@ -71,7 +72,7 @@ impl Retention for NamespaceRetention {
 /// Returns all times for which a history is promised, kept or served.
 pub(super) fn times_ms(catalog: &Catalog) -> BTreeSet<u64> {
     let all = catalog.entries().map(|entry| entry.history_ms).chain([0, HISTORY_KEPT_MIN_MS]);
-    all.flat_map(|ms| [ms, ms + HISTORY_CURSOR_GRACE_MS]).collect()
+    all.flat_map(|ms| [ms, ms + HISTORY_CURSOR_GRACE_MS]).collect_btree()
 }
 
 /// Returns the bytes of replaced and deleted values that the promised history of each namespace has in a

@@ -22,7 +22,7 @@ use std::time::Duration;
 use crate::maintenance::limits::LEASE_CHECKPOINTS_FORGET_MAX;
 use tetrarch_model::ClockRecord;
 use tetrarch_model::lease_clock::stated_start_ms;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// The stored checkpoints, and the renewals from which the leases count.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub struct LeaseCheckpoints {
 impl LeaseCheckpoints {
     /// Creates the state of these stored checkpoints, without any lease.
     pub fn of(stored: BTreeMap<u64, u64>) -> Self {
-        Self { unused: stored.keys().copied().collect(), stored, renewals: BTreeMap::new() }
+        Self { unused: stored.keys().copied().collect_btree(), stored, renewals: BTreeMap::new() }
     }
 
     /// Adds a lease that is seen at `time`, and returns the time from which it counts.

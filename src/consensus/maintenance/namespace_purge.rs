@@ -17,6 +17,7 @@ use crate::raft::groups::Groups;
 use crate::rpc_channels::PURGED_NAMESPACES;
 use tetrarch_model::{Command, GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, CatalogCommand};
+use tetrarch_runtime::CollectBTree;
 
 /// The namespaces that each group reports as purged.
 pub(crate) type PurgedNamespaces = BTreeMap<GroupId, BTreeSet<NamespaceId>>;
@@ -24,7 +25,7 @@ pub(crate) type PurgedNamespaces = BTreeMap<GroupId, BTreeSet<NamespaceId>>;
 /// Returns the reports of the groups here.
 pub(crate) fn local_purged(groups: &Groups) -> PurgedNamespaces {
     let reports = groups.all().into_iter().map(|group| (group.id(), group.purged_namespaces()));
-    reports.filter(|(_, purged)| !purged.is_empty()).collect()
+    reports.filter(|(_, purged)| !purged.is_empty()).collect_btree()
 }
 
 async fn ask(groups: &Groups, node: NodeId) -> PurgedNamespaces {

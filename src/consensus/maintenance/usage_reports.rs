@@ -16,7 +16,7 @@ use crate::rpc_channels::NAMESPACE_USAGE;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_peer::Encoding;
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// Bytes of history by namespace.
 pub type HistoryUsage = Vec<(NamespaceId, u64)>;
@@ -45,7 +45,7 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
     let limited: BTreeSet<NamespaceId> = entries
         .filter(|entry| entry.quota.is_some() && entry.history_ms > 0)
         .map(|entry| entry.id)
-        .collect();
+        .collect_btree();
     let of = |group: GroupId| {
         // Read before the usage, which may then be newer than this index, never older.
         let applied = groups.state().applied(group.0).map_or(0, |applied| applied.index);

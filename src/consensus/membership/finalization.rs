@@ -20,7 +20,7 @@ use crate::limits::FOUND_REPORTS_MAX;
 use crate::raft::groups::Groups;
 use tetrarch_model::NodeId;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, Feature, ReshardCommand};
-use tetrarch_runtime::{Instant, boxed, causes};
+use tetrarch_runtime::{CollectBTree, Instant, boxed, causes};
 use tetrarch_storage::StorageError;
 
 /// An upgrade that is not finalized.
@@ -115,7 +115,7 @@ impl Finalizer {
             let zone = &report.as_ref().ok()?.attributes.zone;
             (!zone.is_empty()).then(|| (*node, zone.clone()))
         };
-        let zones = reports.iter().filter_map(zone).collect();
+        let zones = reports.iter().filter_map(zone).collect_btree();
         observations.record_all(now, reports);
         if observations.common_format() < CATALOG_FORMAT {
             self.treat_as_upgrade(groups).await;

@@ -11,6 +11,7 @@ use crate::limits::{LEARNERS_REST, MOVE_TICK};
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::CollectBTree;
 
 /// Adds and removes learners, for ever.
 pub async fn run(groups: Arc<Groups>) {
@@ -50,7 +51,8 @@ async fn correct(groups: &Groups, catalog: &Catalog, group: &Group) -> bool {
             && !status.voters.contains(node)
             && groups.is_available(**node)
     });
-    let others = status.learners.iter().copied().filter(|node| !wanted.contains(node)).collect();
+    let others =
+        status.learners.iter().copied().filter(|node| !wanted.contains(node)).collect_btree();
     if missing.is_none() && status.learners.iter().all(|node| wanted.contains(node)) {
         return true;
     }

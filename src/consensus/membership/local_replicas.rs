@@ -29,7 +29,7 @@ use tetrarch_model::{self as model, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature, GroupEntry};
 use tetrarch_runtime::clock::Instant;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{boxed, causes};
+use tetrarch_runtime::{CollectBTree, boxed, causes};
 
 /// Opens the system group; the first founding member initializes it.
 ///
@@ -166,7 +166,7 @@ async fn discard_dropped(groups: &Groups, catalog: &Catalog, may_delete: bool) -
     let state = groups.state();
     let stored =
         groups.log().groups().into_iter().chain(state.groups()).chain(state.damaged().into_keys());
-    let mut ids: BTreeSet<GroupId> = stored.map(GroupId).collect();
+    let mut ids: BTreeSet<GroupId> = stored.map(GroupId).collect_btree();
     ids.retain(|id| {
         catalog.is_dropped(*id) && (groups.group(*id).is_some() || has_stored_data(groups, *id))
     });
@@ -219,7 +219,7 @@ fn is_uninitialized(group: &Group) -> bool {
 
 async fn initialize(group: &Group, members: impl Iterator<Item = NodeId>) {
     let members: std::collections::BTreeMap<u64, EmptyNode> =
-        members.map(|node| (node.0, EmptyNode {})).collect();
+        members.map(|node| (node.0, EmptyNode {})).collect_btree();
     if let Err(error) = group.raft().initialize(members).await {
         // The group was initialized before, by an earlier start or by another replica.
         tracing::debug!(group = %group.id(), %error, "the group was not initialized by this start");

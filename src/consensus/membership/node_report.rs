@@ -18,6 +18,7 @@ use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, UNKNOWN_CHANNEL};
 use tetrarch_placement::limits::FREE_SPACE_PART;
 use tetrarch_placement::{CATALOG_FORMAT, Feature, NodeAttributes, NodeState};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::budget::DiskPressure;
 
 /// What only the layers above know of this node.
@@ -175,7 +176,9 @@ fn history_bytes(groups: &Groups) -> BTreeMap<GroupId, u64> {
         return BTreeMap::new();
     }
     let ids = groups.all().into_iter().map(|group| group.id());
-    ids.map(|id| (id, groups.state().disk_bytes(id.0).1)).filter(|(_, bytes)| *bytes > 0).collect()
+    ids.map(|id| (id, groups.state().disk_bytes(id.0).1))
+        .filter(|(_, bytes)| *bytes > 0)
+        .collect_btree()
 }
 
 fn milliseconds(time: Duration) -> u64 {

@@ -12,7 +12,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::PeerError;
 use tetrarch_placement::planner::WRITE_COST_US;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, ClusterFacts, GroupFacts, NodeFacts};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::budget::DiskPressure;
 
 /// The weight of a new measurement in an average, as one divided by this number.
@@ -70,8 +70,11 @@ impl Observations {
         let reports: Option<Vec<_>> =
             self.nodes.values().map(|node| node.report.as_ref().ok()).collect();
         if let Some(reports) = reports {
-            let held: std::collections::BTreeSet<GroupId> =
-                reports.iter().flat_map(|report| &report.replicas).map(|it| it.group).collect();
+            let held: std::collections::BTreeSet<GroupId> = reports
+                .iter()
+                .flat_map(|report| &report.replicas)
+                .map(|it| it.group)
+                .collect_btree();
             self.groups.retain(|group, _| held.contains(group));
         }
     }
@@ -182,12 +185,14 @@ impl Observations {
         });
         let mut groups: BTreeMap<GroupId, GroupFacts> = BTreeMap::new();
         let reports = self.nodes.values().filter_map(|node| node.report.as_ref().ok());
-        let diverged = reports.clone().flat_map(|report| &report.later.diverged).copied().collect();
-        let unwanted_parents = reports.clone().filter_map(|it| it.later.unwanted_parent).collect();
+        let diverged =
+            reports.clone().flat_map(|report| &report.later.diverged).copied().collect_btree();
+        let unwanted_parents =
+            reports.clone().filter_map(|it| it.later.unwanted_parent).collect_btree();
         let is_scarce = |node: &NodeId| {
             self.report(*node).is_some_and(|it| it.later.pressure >= DiskPressure::Scarce)
         };
-        let scarce_disks = self.nodes.keys().copied().filter(is_scarce).collect();
+        let scarce_disks = self.nodes.keys().copied().filter(is_scarce).collect_btree();
         let mut history_bytes: BTreeMap<GroupId, u64> = BTreeMap::new();
         for (group, bytes) in reports.clone().flat_map(|report| &report.later.history_bytes) {
             let most = history_bytes.entry(*group).or_default();
@@ -204,9 +209,9 @@ impl Observations {
         let writers =
             self.groups.iter().map(|(group, observations)| (*group, observations.writers.clone()));
         ClusterFacts {
-            nodes: nodes.collect(),
+            nodes: nodes.collect_btree(),
             groups,
-            writers: writers.collect(),
+            writers: writers.collect_btree(),
             diverged,
             unwanted_parents,
             scarce_disks,

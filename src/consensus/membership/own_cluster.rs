@@ -15,6 +15,7 @@ use crate::raft::codec;
 use crate::raft::types::EntryPayload;
 use tetrarch_model::{CATALOG_KEY, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, CatalogCommand, PlacementCommand};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_storage::log::Log;
 use tetrarch_storage::{State, StorageError};
@@ -101,7 +102,8 @@ fn evidence_of_use(
 ) -> Result<Option<&'static str>, StorageError> {
     // An eventual namespace begins with an entry of the system group.
     let groups = log.groups().into_iter().chain(state.groups());
-    for group in groups.filter(|group| *group < EVENTUAL_GROUP_BASE).collect::<BTreeSet<_>>() {
+    for group in groups.filter(|group| *group < EVENTUAL_GROUP_BASE).collect_btree::<BTreeSet<_>>()
+    {
         let logged = log.state(group);
         let applied = state.applied(group).map(|applied| applied.index);
         if logged.purged.is_some() || applied > logged.last_index {

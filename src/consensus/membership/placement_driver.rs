@@ -37,7 +37,7 @@ use tetrarch_placement::{
     Action, CATALOG_FORMAT, Catalog, CatalogCommand, Feature, NodeAttributes, NodeState,
     PlacementCommand, ReplicaChange, plan,
 };
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// Runs on every node with a replica of the system group; acts only where that replica leads.
 pub async fn drive(groups: Arc<Groups>, record: BootstrapRecord, file: FoundingFormatFile) {
@@ -246,7 +246,7 @@ impl Driver {
     fn request_steps(&mut self, catalog: &Catalog) {
         let planned = catalog.placement.iter().flat_map(|placement| &placement.changes);
         let planned: BTreeMap<GroupId, ReplicaChange> =
-            planned.map(|(group, change)| (*group, *change)).collect();
+            planned.map(|(group, change)| (*group, *change)).collect_btree();
         self.changes.retain(|group, _| planned.contains_key(group));
         let now = self.now();
         for (group, change) in planned {
@@ -320,7 +320,7 @@ impl Driver {
         self.groups.placement_view().publish(Some(PlacementReport {
             facts: self.observations.facts(self.now()),
             upgrade: is_pending.then(|| self.observations.pending_upgrade(catalog)),
-            steps: self.changes.iter().map(|(group, c)| (*group, c.step.clone())).collect(),
+            steps: self.changes.iter().map(|(group, c)| (*group, c.step.clone())).collect_btree(),
             change_ms: self.change_ms,
         }));
     }

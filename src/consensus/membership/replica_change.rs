@@ -22,6 +22,7 @@ use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::waits::BLOCKED_STEP;
 use tetrarch_placement::{Catalog, Feature, ReplicaChange};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// Takes the next step of a change, if this node leads the group.
@@ -70,7 +71,7 @@ pub(crate) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
             return reply;
         }
     }
-    let wanted: BTreeSet<u64> = voters.into_iter().map(|node| node.0).collect();
+    let wanted: BTreeSet<u64> = voters.into_iter().map(|node| node.0).collect_btree();
     // Every node follows the system group, also without a vote.
     let stays_learner = id == GroupId::SYSTEM;
     match group.change_voters(wanted, stays_learner).await {
@@ -99,8 +100,8 @@ impl Members {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         Self {
-            voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.non_write_voter_ids().map(NodeId).collect(),
+            voters: membership.voter_ids().map(NodeId).collect_btree(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect_btree(),
             is_joint: membership.get_joint_config().len() > 1,
             index: metrics.membership_config.log_id().map_or(0, |id| id.index),
         }
@@ -134,7 +135,8 @@ async fn lead_into_change(groups: &Groups, group: &Group, staying: &BTreeSet<Nod
             return reply;
         }
     }
-    let both: BTreeSet<u64> = staying.iter().chain(&members.voters).map(|node| node.0).collect();
+    let both: BTreeSet<u64> =
+        staying.iter().chain(&members.voters).map(|node| node.0).collect_btree();
     if staying.is_subset(&members.voters) {
         return pending("no voter that stays can take the leadership");
     }
@@ -230,7 +232,7 @@ async fn forget_others(catalog: &Catalog, group: &Group, members: &Members) -> M
         GroupId::SYSTEM => catalog.assigns_replica(GroupId::SYSTEM, *node),
         id => catalog.learners(id).contains(node),
     };
-    let others = members.learners.iter().copied().filter(|node| !belongs(node)).collect();
+    let others = members.learners.iter().copied().filter(|node| !belongs(node)).collect_btree();
     if remove_learners(group, &others).await {
         pending("learners removed")
     } else {
@@ -243,7 +245,7 @@ pub(super) async fn remove_learners(group: &Group, learners: &BTreeSet<NodeId>) 
     if learners.is_empty() {
         return false;
     }
-    let ids = learners.iter().map(|node| node.0).collect();
+    let ids = learners.iter().map(|node| node.0).collect_btree();
     let remove = group.remove_learners(ids);
     // A group without a quorum must not hold up the others.
     match tokio::time::timeout(CATALOG_PROPOSE_MAX, remove).await {

@@ -31,8 +31,8 @@ use crate::rpc_channels::{CHECK_LEADER, OUTDATE_COPIES};
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Admission, HandshakeRejection, Hello, Transport};
-use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_storage::Disk;
 use tetrarch_storage::log::{Log, OfflineLog};
 
@@ -73,7 +73,7 @@ pub fn noted_lsns(log: &OfflineLog) -> BTreeMap<NodeId, (Incarnation, u64)> {
         let note = codec::decode::<PeerLogNote>("note about a peer's log", &bytes);
         note.ok().map(|(incarnation, _run, lsn)| (NodeId(node), (incarnation, lsn)))
     });
-    notes.collect()
+    notes.collect_btree()
 }
 
 /// Returns whether a stopped node has known another copy of a node's directory, which has written other batches.
@@ -218,7 +218,7 @@ impl RollbackDetector {
     /// Returns the newest known batch of each directory, with the process that wrote it.
     pub(super) fn newest_batches(&self) -> BTreeMap<NodeId, (Incarnation, FlushedBatch)> {
         let seen = self.seen.lock();
-        seen.proven.iter().filter_map(|(node, peer)| Some((*node, peer.newest()?))).collect()
+        seen.proven.iter().filter_map(|(node, peer)| Some((*node, peer.newest()?))).collect_btree()
     }
 
     /// Returns a connected node of which the sender of a hello has known another copy.

@@ -16,8 +16,8 @@ use crate::limits::{
 };
 use crate::raft::status::Role;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{CollectBTree, Instant};
 
 #[derive(Debug)]
 struct FollowerEntry {
@@ -202,7 +202,7 @@ impl QuiescedFollowers {
 
     pub(super) fn leader_nodes(&self) -> Vec<NodeId> {
         let under: std::collections::BTreeSet<NodeId> =
-            self.quiesced.values().map(|quiesced| quiesced.leader_node).collect();
+            self.quiesced.values().map(|quiesced| quiesced.leader_node).collect_btree();
         under.into_iter().collect()
     }
 

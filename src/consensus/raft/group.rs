@@ -49,7 +49,7 @@ use crate::resharding::changed_rows::ChangedRows;
 use crate::sent_commit::SentCommit;
 use crate::wanted_commit::WantedCommit;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_storage::state::State;
 
 /// Timing of a group, all derived from the heartbeat.
@@ -383,7 +383,7 @@ impl Group {
             .iter()
             .flatten()
             .filter_map(|(node, id)| id.map(|id| (NodeId(*node), id.index)))
-            .collect();
+            .collect_btree();
         GroupStatus {
             group: self.id,
             leader: known_leader(self.node, m.state, m.current_leader),

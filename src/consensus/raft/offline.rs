@@ -19,7 +19,7 @@ use super::wire;
 use crate::limits::APPLY_READ_BYTES_MAX;
 use crate::maintenance::lease_table::LeaseTable;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Tasks;
+use tetrarch_runtime::{CollectBTree, Tasks};
 use tetrarch_storage::log::{EncodedLogId, Log, OfflineLog};
 use tetrarch_storage::{Applied, Effect, State, StorageError};
 
@@ -135,7 +135,9 @@ impl OfflineReplica {
                 leader: NodeId(vote.leader_id.node_id),
                 is_elected: vote.committed,
             }),
-            voters: voters.map(|set| set.iter().map(|node| NodeId(*node)).collect()).collect(),
+            voters: voters
+                .map(|set| set.iter().map(|node| NodeId(*node)).collect_btree())
+                .collect(),
             missing_entry: logged_to.filter(|logged_to| *logged_to >= next).map(|_| next),
         })
     }
@@ -247,7 +249,7 @@ pub fn seed(
     index: u64,
     voters: &[NodeId],
 ) -> Result<(), StorageError> {
-    let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
+    let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect_btree();
     let membership = Membership::new_with_defaults(vec![voters.clone()], voters);
     let log_id = Some(codec::log_id(0, 0, index));
     let membership = EncodedMembership::new(StoredMembership::new(log_id, membership));

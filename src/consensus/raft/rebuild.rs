@@ -26,6 +26,7 @@ use crate::rpc_channels::{REBUILD_CHECKPOINT, REBUILD_REQUEST};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Rejected;
 use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::Checkpoint;
 use tetrarch_storage::log::EncodedLogId;
 
@@ -53,7 +54,7 @@ fn purged(groups: &Groups, id: GroupId) -> Option<u64> {
 pub async fn run(groups: Arc<Groups>) {
     let mut ids = groups.log().groups();
     ids.extend(groups.state().damaged().into_keys());
-    let mut ids: std::collections::BTreeSet<GroupId> = ids.into_iter().map(GroupId).collect();
+    let mut ids: std::collections::BTreeSet<GroupId> = ids.into_iter().map(GroupId).collect_btree();
     ids.retain(|id| is_needed(&groups, *id));
     let mut round = 0_u32;
     while !ids.is_empty() {

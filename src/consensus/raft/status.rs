@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::CollectBTree;
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +75,9 @@ impl VoterSets {
         if sets.len() < 2 {
             return Self::Uniform;
         }
-        Self::Joint(sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect())
+        Self::Joint(
+            sets.iter().map(|set| set.iter().copied().map(NodeId).collect_btree()).collect(),
+        )
     }
 }
 
@@ -84,7 +87,7 @@ impl GroupStatus {
     pub fn voter_sets(&self, catalog: &Catalog) -> Vec<BTreeSet<NodeId>> {
         match &self.voter_sets {
             VoterSets::Unknown => catalog.inferred_voter_sets(self.group, &self.voters),
-            VoterSets::Uniform => vec![self.voters.iter().copied().collect()],
+            VoterSets::Uniform => vec![self.voters.iter().copied().collect_btree()],
             VoterSets::Joint(sets) => sets.clone(),
         }
     }

@@ -30,8 +30,8 @@ use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardRepl
 use tetrarch_model::rows::{IDEMPOTENCY, RECORD};
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, SlotRange, View};
 use tetrarch_placement::{Catalog, Feature, Layout, slot_of};
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::state::Page;
 
 /// Starts a copier unless it runs, and asks for its status.
@@ -344,7 +344,7 @@ impl Copier {
         let began = self.began;
         let run = move || {
             let layouts: BTreeMap<_, _> =
-                catalog.entries().map(|entry| (entry.id, entry.layout)).collect();
+                catalog.entries().map(|entry| (entry.id, entry.layout)).collect_btree();
             let locate = |id, key: &[u8]| {
                 layouts
                     .get(&id)

@@ -24,7 +24,7 @@ use tetrarch_placement::resharding::policy::{self, NextOperation, ReshardPlan};
 use tetrarch_placement::{
     Catalog, CatalogCommand, ClusterFacts, Feature, GroupCount, Lineage, Operation, ReshardCommand,
 };
-use tetrarch_runtime::{Backoff, Instant};
+use tetrarch_runtime::{Backoff, CollectBTree, Instant};
 
 /// Runs on every node: ends the copiers of past operations, and drives where the system group is led.
 pub async fn run(groups: Arc<Groups>) {
@@ -166,7 +166,7 @@ impl Driver {
 
     async fn begin(&self, catalog: &Catalog, plan: ReshardPlan) -> Result<(), String> {
         self.check_copiers(plan.parents.values())?;
-        let hosts = plan.children.iter().flat_map(|child| &child.replicas).copied().collect();
+        let hosts = plan.children.iter().flat_map(|child| &child.replicas).copied().collect_btree();
         messages::check_started(&self.groups, hosts).await?;
         let deadline = self.now() + CALL_MAX;
         let probes =
@@ -404,5 +404,5 @@ fn verified(
         }
     }
     let seals = operation.parents.keys().copied().zip(copies.iter().map(|(seal, _)| *seal));
-    Ok(seals.chain(children.into_iter().map(|(child, (index, _))| (child, *index))).collect())
+    Ok(seals.chain(children.into_iter().map(|(child, (index, _))| (child, *index))).collect_btree())
 }

@@ -20,7 +20,7 @@ use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{GroupId, NamespaceId, NodeId, View, rows};
 use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, SHORT_HISTORY_MS_MAX};
 use tetrarch_placement::{Catalog, ClusterFacts, Feature, Lineage};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::budget::DiskPressure;
 
 /// What a node knows of the retired parents. Every node keeps it, so that it outlasts a change of a leader.
@@ -37,7 +37,7 @@ pub(super) fn observe(groups: &Groups, catalog: &Catalog) {
     groups.state().set_copying(catalog.resharding.operation.is_some());
     let (now, mut known) = (groups.env().clock.now(), groups.reshard_tasks.retired.lock());
     let seen = |past: &Lineage| (past.id, known.first_seen.get(&past.id).copied().unwrap_or(now));
-    let first_seen: BTreeMap<_, _> = catalog.resharding.lineage.iter().map(seen).collect();
+    let first_seen: BTreeMap<_, _> = catalog.resharding.lineage.iter().map(seen).collect_btree();
     let is_scarce = first_seen == known.first_seen
         && catalog.resharding.operation.is_none()
         && groups.disk_pressure() >= DiskPressure::Scarce;
@@ -120,7 +120,7 @@ fn unneeded(
         return Vec::new();
     }
     let kept_ms: BTreeMap<_, _> =
-        catalog.entries().map(|it| (it.id, it.history_ms.max(HISTORY_KEPT_MIN_MS))).collect();
+        catalog.entries().map(|it| (it.id, it.history_ms.max(HISTORY_KEPT_MIN_MS))).collect_btree();
     let (from, to) = rows::kind_rows(rows::FIGURES);
     // Rows that cannot be read stay until the parent is dropped.
     let usage = StoredRows { state: groups.state(), group: parent }.scan(&from, &to, usize::MAX);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::messages::{Activity, Eligibility, ReplicaState};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The answers about one group, including that of the polling node. `None`: the node has no replica.
@@ -59,7 +60,7 @@ pub(super) fn choose(
         state(node)
             .filter(|voter| voter.eligibility >= Eligibility::Vote && has_lost(voter, answers))
     };
-    let all: BTreeSet<NodeId> = voters.iter().flatten().copied().map(NodeId).collect();
+    let all: BTreeSet<NodeId> = voters.iter().flatten().copied().map(NodeId).collect_btree();
     let mut eligible: Vec<_> = all.iter().filter_map(|id| Some((*id, supporter(*id)?))).collect();
     eligible.retain(|(_, voter)| voter.eligibility > Eligibility::Vote);
     let Some((chosen, candidate)) = best(group, eligible) else { return Choice::Wait };

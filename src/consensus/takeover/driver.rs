@@ -18,8 +18,8 @@ use super::poll::{self, LocalReplica, PollResult, Poller};
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspects;
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// Takes over the groups of lost nodes, for ever.
 pub async fn run(groups: Arc<Groups>) {
@@ -97,7 +97,7 @@ impl Driver {
             let Some(since) = self.groups.transport().connected_since(*node) else { return false };
             self.connections.insert(*node, since).is_some_and(|known| known != since)
         };
-        members.into_iter().filter(is_new).collect()
+        members.into_iter().filter(is_new).collect_btree()
     }
 
     /// Returns whether a replica is a voter that does not lead, in a group that has had an election.

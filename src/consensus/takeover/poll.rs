@@ -25,7 +25,7 @@ use crate::raft::types::{StoredMembership, Vote};
 use crate::rpc_channels::TAKEOVER;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerError, Suspicion};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// Answers the request of another node.
 pub(crate) fn answer(groups: &Groups, request: Request) -> Vec<Option<ReplicaState>> {
@@ -150,7 +150,7 @@ impl Poller {
         let mut requests: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for replica in replicas {
             let voters = replica.voters().iter().flatten().copied().map(NodeId);
-            for node in voters.chain([replica.voted_for()]).collect::<BTreeSet<_>>() {
+            for node in voters.chain([replica.voted_for()]).collect_btree::<BTreeSet<_>>() {
                 requests.entry(node).or_default().push(replica.group.id());
             }
         }

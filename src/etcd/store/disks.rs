@@ -10,6 +10,7 @@ use super::EtcdNamespace;
 use tetrarch_admin::health::{MachineReport, lack_space};
 use tetrarch_admin::rpc_server::HEALTH_REPORT;
 use tetrarch_model::NodeId;
+use tetrarch_runtime::CollectBTree;
 
 impl EtcdNamespace {
     /// Returns the reports of those nodes that respond.
@@ -24,7 +25,7 @@ impl EtcdNamespace {
             }
             Some((node, admin.call_node(node, &HEALTH_REPORT).await?.decode().ok()?.machine))
         };
-        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect_btree()
     }
 
     /// Returns whether full disks leave a group of the namespace without a majority that has space.
@@ -41,7 +42,7 @@ impl EtcdNamespace {
             .collect();
         // A status must not wait for a dead node.
         let is_asked = |node: &NodeId| *node == self.service.node() || !leaders.is_avoided(*node);
-        let nodes = groups.iter().copied().flatten().copied().filter(is_asked).collect();
+        let nodes = groups.iter().copied().flatten().copied().filter(is_asked).collect_btree();
         let machines = self.machines(nodes).await;
         let is_full = |node: &NodeId| machines.get(node).map(MachineReport::is_disk_full);
         groups.iter().any(|replicas| lack_space(replicas.iter().map(is_full)))

@@ -15,6 +15,7 @@ use tetrarch_model::etcd::{EtcdOp, GrantKind, KeyValue, Refusal};
 use tetrarch_model::limits::ETCD_PAGE_BYTES;
 use tetrarch_model::{LeaseId, Slot};
 use tetrarch_placement::restore::is_restore_alias;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_service::{Context, ServiceError};
 
@@ -64,7 +65,7 @@ impl EtcdNamespace {
             let used: BTreeMap<i64, LeaseId> = keys
                 .iter()
                 .filter_map(|key| Some((key.lease, (*leases.get(&key.lease)?)?)))
-                .collect();
+                .collect_btree();
             self.propose(slot, Some(used.into_iter().collect()), EtcdOp::Load(keys), context)
         });
         loads.buffer_unordered(ETCD_LOADS_PARALLEL_MAX).try_collect::<Vec<_>>().await.map(drop)

@@ -20,6 +20,7 @@ use super::{EtcdError, EtcdNamespace};
 use large::Source;
 use limits::SMALL_DELIVERY_BYTES;
 use tetrarch_model::etcd::{Event, Refusal, Span};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_service::watch::WatchRegistration;
 use tetrarch_service::{Context, KeyRange};
 
@@ -209,7 +210,7 @@ impl EtcdWatches {
             .watches
             .values()
             .map(|watch| (Arc::as_ptr(&watch.source.feed).addr(), &*watch.source.feed))
-            .collect();
+            .collect_btree();
         for feed in feeds.into_values() {
             let revision = self.namespace.watched_state(feed.slot, context).await?.revision;
             let mut advanced = feed.advanced.subscribe();
@@ -237,7 +238,7 @@ impl EtcdWatches {
             let revision = *of_feed.or_insert_with(|| watch.source.feed.state.read().revision);
             (revision >= watch.progress_min).then_some((*id, revision))
         });
-        progress.collect()
+        progress.collect_btree()
     }
 
     /// Returns the number of watches.

@@ -17,6 +17,7 @@ use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage};
 use crate::{Shard, decode_op};
 use tetrarch_model::eventual::identity::{Doubling, ambiguous_actors, would_double};
 use tetrarch_model::eventual::{Actor, Dot, Hlc, Member, Op, OpKind, Renaming, Vector};
+use tetrarch_runtime::CollectBTree;
 
 /// What the client of an import says about the writes of the file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -166,8 +167,8 @@ pub(crate) async fn by_content(
     let ours = shard.vector();
     let ambiguous = ambiguous_actors(&head.vector, &ours);
     let mut theirs: BTreeMap<Dot, Fingerprint> = match first {
-        ExportSection::Ops(ops) => ops.iter().map(of_op).collect(),
-        ExportSection::Page(page) => of_page(page).collect(),
+        ExportSection::Ops(ops) => ops.iter().map(of_op).collect_btree(),
+        ExportSection::Page(page) => of_page(page).collect_btree(),
         ExportSection::Head(_) | ExportSection::End => BTreeMap::new(),
     };
     theirs.retain(|dot, _| ambiguous.contains(&dot.actor) && ours.covers(*dot));

@@ -16,6 +16,7 @@ use super::write_batch::{WriteBatch, content_bytes, is_ranked};
 use crate::limits::{LOST_VALUE_BYTES, REMOVED_UNSEEN_VALUE_BYTES};
 use tetrarch_model::eventual::fate::losses;
 use tetrarch_model::eventual::{Cell, Content, Dot, Field, Loss, LostRecord, drop_recorded, rows};
+use tetrarch_runtime::CollectBTree;
 
 /// Returns the losses of a cell, and the open removals that nothing in the cell outranks.
 fn possible_losses(ranked: bool, cell: &Cell) -> impl Iterator<Item = Loss> + '_ {
@@ -140,7 +141,7 @@ impl WriteBatch {
                 self.record_loss(lost)?;
             }
             if let Some(cell) = cell {
-                let since = of_cell.iter().map(|lost| lost.dot).collect();
+                let since = of_cell.iter().map(|lost| lost.dot).collect_btree();
                 self.count_cell((key, field), Some(&cell), Some(cell.clone()), &since)?;
             }
         }

@@ -19,7 +19,7 @@ use super::worker::ShardWorker;
 use crate::limits::ACTOR_RESUME_WAIT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Dot, Vector};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// An actor that may still be continued.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl ShardInner {
         let settings = self.settings.read();
         let members = settings.members.all.iter().map(|member| NodeId(member.node));
         let all = members.chain(settings.lasting.iter().copied());
-        all.filter(|node| node.0 != self.shard_rows.member.node).collect()
+        all.filter(|node| node.0 != self.shard_rows.member.node).collect_btree()
     }
 
     fn have_all_others(&self, dot: Dot) -> bool {

@@ -21,7 +21,7 @@ use crate::stream::limits::{CONVERGENCE_CALL_MAX, OLDEST_LOOK_BYTES, STREAM_BATC
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_peer::{CallChannel, Rejected};
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 
 /// What a node reports of its replica besides the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ impl Streams {
             (node, state.map(|(digest, _)| digest))
         });
         let mut states: BTreeMap<NodeId, Option<ReplicaDigest>> =
-            join_all(asked).await.into_iter().collect();
+            join_all(asked).await.into_iter().collect_btree();
         states.insert(self.me(), Some(sync.state()));
         let known: Vec<(NodeId, &ReplicaDigest)> =
             states.iter().filter_map(|(&node, state)| Some((node, state.as_ref()?))).collect();

@@ -19,6 +19,7 @@ use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::LinkMode;
 use tetrarch_placement::links::{Link, holders, links};
+use tetrarch_runtime::CollectBTree;
 
 /// What another node had of a namespace when it answered.
 #[derive(Clone, Debug)]
@@ -54,7 +55,7 @@ impl Streams {
         loop {
             changed.borrow_and_update();
             let awaited = self.awaited();
-            let ids: BTreeSet<NamespaceId> = awaited.iter().map(Shard::namespace).collect();
+            let ids: BTreeSet<NamespaceId> = awaited.iter().map(Shard::namespace).collect_btree();
             self.goals.lock().retain(|namespace, _| ids.contains(namespace));
             if awaited.is_empty() {
                 if changed.changed().await.is_err() {
@@ -71,7 +72,7 @@ impl Streams {
                     goals.retain(|node, _| others.contains(node));
                     is_received(&shard.vector(), &others, goals)
                 };
-                awaited.iter().filter(is_done).map(Shard::namespace).collect()
+                awaited.iter().filter(is_done).map(Shard::namespace).collect_btree()
             };
             if !received.is_empty() {
                 self.shards().finish_first_syncs(&received).await;
@@ -160,7 +161,8 @@ impl Streams {
     /// Returns whether the [obstacle](Streams::obstacle) is only that links hold back namespaces which
     /// this node has not received: the links are delayed, or their senders are not connected.
     pub fn waits_for_links(&self) -> bool {
-        let awaited: BTreeSet<NamespaceId> = self.awaited().iter().map(Shard::namespace).collect();
+        let awaited: BTreeSet<NamespaceId> =
+            self.awaited().iter().map(Shard::namespace).collect_btree();
         let Some(catalog) = self.catalog() else { return false };
         if awaited.is_empty() || catalog.is_leaving(self.me()) {
             return false;

@@ -15,6 +15,7 @@ use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{holders, links};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
+use tetrarch_runtime::CollectBTree;
 
 /// Returns the nodes that a node's writes reach, directly or through others.
 fn reached_from(catalog: &Catalog, entry: &NamespaceEntry, from: NodeId) -> BTreeSet<NodeId> {
@@ -58,7 +59,7 @@ impl Streams {
         let staying = self.others().into_iter();
         let staying = staying.filter(|node| !catalog.is_leaving(*node));
         let staying: BTreeSet<NodeId> =
-            staying.filter(|node| self.transport().is_connected(*node)).collect();
+            staying.filter(|node| self.transport().is_connected(*node)).collect_btree();
         let (mut open, mut unknown) = (Vec::new(), BTreeMap::new());
         for entry in catalog.entries().filter(|entry| entry.mode == Mode::Eventual) {
             let Some(sync) = self.namespace_sync(entry.id) else {

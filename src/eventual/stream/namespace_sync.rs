@@ -29,7 +29,7 @@ use crate::shard::types::{Digest, ShardStopped};
 use crate::stream::limits::STATE_SYNC_WAIT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Actor, Dot, Member, Op, Vector};
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{CollectBTree, Env, Instant};
 
 /// The replication state of one namespace.
 #[derive(Debug)]
@@ -421,7 +421,7 @@ impl NamespaceSync {
             peer.behind = (ops > 0).then(|| open.unwrap_or_else(|| (now, Arc::clone(&vector))));
             (node, (ops, peer.behind.as_ref().map(|(since, _)| *since)))
         };
-        peers.iter_mut().map(lag).filter(|(node, _)| linked.contains(node)).collect()
+        peers.iter_mut().map(lag).filter(|(node, _)| linked.contains(node)).collect_btree()
     }
 
     /// Returns the permit for a state sync, if none is running.

@@ -15,8 +15,8 @@ use crate::stream::limits::{CARRIER_STALL_MAX, RELAY_PUT_OFF_MAX, STREAM_RETRY_M
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Actor, Vector};
 use tetrarch_peer::Backlog;
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// What a stream from this node sends at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl Sites {
             .keys()
             .copied()
             .filter(|node| *node != me && !remote.contains_key(node))
-            .collect();
+            .collect_btree();
         self.carriers.retain(|site, carrier| {
             carrier.upgrade().is_some_and(|it| remote.get(&it.peer) == Some(site))
         });

@@ -30,7 +30,7 @@ use tetrarch_model::NodeId;
 use tetrarch_model::codec::CodecError;
 use tetrarch_model::eventual::{Actor, Vector};
 use tetrarch_peer::PeerStream;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// Why the source ended a stream.
 #[derive(Debug, thiserror::Error)]
@@ -199,7 +199,11 @@ impl StreamSource {
         let carrier = self.sync.sites.lock().carrier_for(self.peer);
         let carried = carrier.map(|node| self.sync.peer_vector(node)).unwrap_or_default();
         Vector(
-            vector.0.iter().map(|(&actor, &last)| (actor, last.min(carried.of(actor)))).collect(),
+            vector
+                .0
+                .iter()
+                .map(|(&actor, &last)| (actor, last.min(carried.of(actor))))
+                .collect_btree(),
         )
     }
 
@@ -377,7 +381,8 @@ impl StreamSource {
                     *self.progress.waits_since.lock() =
                         (!self.window.is_empty()).then_some(self.lively_at);
                 }
-                self.sync.record_peer_vector(self.peer, &Vector(reached.into_iter().collect()));
+                self.sync
+                    .record_peer_vector(self.peer, &Vector(reached.into_iter().collect_btree()));
                 for actor in pruned {
                     self.relay.prune(actor);
                 }

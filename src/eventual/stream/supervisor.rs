@@ -24,7 +24,7 @@ use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::links::{Link, holders, links, sites};
 use tetrarch_placement::{Catalog, LinkMode, Topology};
-use tetrarch_runtime::{Env, boxed};
+use tetrarch_runtime::{CollectBTree, Env, boxed};
 
 /// All streams of a node.
 #[derive(Debug)]
@@ -199,10 +199,11 @@ impl Streams {
         let Some(catalog) = catalog else { return };
         let nodes = holders(&catalog.nodes);
         let topologies: BTreeMap<NamespaceId, _> =
-            catalog.entries().map(|entry| (entry.id, catalog.topology_of(entry))).collect();
+            catalog.entries().map(|entry| (entry.id, catalog.topology_of(entry))).collect_btree();
         let (all_sites, no_sites) = (sites(&catalog), BTreeMap::new());
         let shards = self.shards.all();
-        let here: BTreeSet<NamespaceId> = shards.iter().map(|shard| shard.namespace()).collect();
+        let here: BTreeSet<NamespaceId> =
+            shards.iter().map(|shard| shard.namespace()).collect_btree();
         running.retain(|namespace, _| here.contains(namespace));
         for shard in shards {
             let Some(topology) = topologies.get(&shard.namespace()) else { continue };
@@ -256,7 +257,7 @@ impl Streams {
                 skewed += sync.skewed();
                 diverged += usize::from(sync.diverged());
             }
-            let before = std::mem::replace(&mut measured, lags.keys().copied().collect());
+            let before = std::mem::replace(&mut measured, lags.keys().copied().collect_btree());
             before.difference(&measured).for_each(|gone| streams.metrics.forget(*gone));
             for (node, (ops, seconds)) in lags {
                 streams.metrics.lag(node, ops, seconds);
@@ -278,7 +279,7 @@ fn linked(topology: &Topology, nodes: &BTreeSet<NodeId>, me: NodeId) -> BTreeSet
         (_, true) => Some(link.from),
         _ => None,
     };
-    links.iter().filter_map(other).collect()
+    links.iter().filter_map(other).collect_btree()
 }
 
 /// Returns the links that lead here, by source.
@@ -290,7 +291,7 @@ fn plans(
 ) -> BTreeMap<NodeId, StreamPlan> {
     let links = links(topology, nodes);
     let back: BTreeSet<NodeId> =
-        links.iter().filter(|link| link.from == me).map(|link| link.to).collect();
+        links.iter().filter(|link| link.from == me).map(|link| link.to).collect_btree();
     let mut here: Vec<Link> = links.into_iter().filter(|link| link.to == me).collect();
     // The nodes of this site relay first.
     here.sort_by_key(|link| (sites.get(&link.from) != sites.get(&me), link.from));
@@ -299,5 +300,5 @@ fn plans(
         .map(|(link, rank)| {
             (link.from, StreamPlan { report_vectors: !back.contains(&link.from), link, rank })
         })
-        .collect()
+        .collect_btree()
 }

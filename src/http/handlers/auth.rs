@@ -20,7 +20,7 @@ use crate::request::key_selection::text_or_64;
 use crate::request::parse::time::{duration_of, rfc3339};
 use crate::request::parse::{base64url, refuse_query, segment};
 use tetrarch_placement::{AccessCommand, AccessState, Right, Rule, TokenEntry, TokenHash};
-use tetrarch_runtime::random_token;
+use tetrarch_runtime::{CollectBTree, random_token};
 use tetrarch_service::{Access, Context, ErrorCode, ErrorKind, Outcome, ceil_ms, token_hash};
 use tetrarch_wire::{
     AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, KV_WARNING, RoleChange,
@@ -104,7 +104,7 @@ pub(crate) async fn put_user(
 ) -> Result<Response, HttpError> {
     let name = name_in(request.uri().path())?;
     let (UserChange { roles }, context) = read_change(state, request_ctx, request).await?;
-    let roles = roles.into_iter().collect();
+    let roles = roles.into_iter().collect_btree();
     let warning = name_warning(&name);
     let response =
         change(state, request_ctx, AccessCommand::SetUser { name, roles }, &context).await?;

@@ -28,6 +28,7 @@ use tetrarch_model::limits::{
 };
 use tetrarch_placement::Feature;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::{
     HTTP_CONNECTIONS_MAX, KEY_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, SESSION_TEXT_BYTES_MAX,
 };
@@ -75,7 +76,7 @@ fn view(memory_budget: usize, watches: usize, allows: impl Fn(Feature) -> bool) 
         .chain(http2())
         .chain(times())
         .map(view)
-        .collect();
+        .collect_btree();
     LimitsView { limits }
 }
 

@@ -9,6 +9,7 @@ use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::parse::refuse_query;
 use tetrarch_admin::BackupRecords;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_service::{ErrorCode, Service};
 use tetrarch_wire::Lineage;
 
@@ -57,8 +58,12 @@ pub fn local_lineage(service: &Service) -> Option<Lineage> {
     let (catalog, stored) = (service.catalog()?, BackupRecords(service).lineage()?);
     Some(Lineage {
         cluster: catalog.cluster.to_string(),
-        addresses: catalog.present_nodes().map(|(_, node)| node.address.clone()).collect(),
-        marks: stored.marks.iter().map(|(process, at)| (format!("{process:016x}"), *at)).collect(),
+        addresses: catalog.present_nodes().map(|(_, node)| node.address.clone()).collect_btree(),
+        marks: stored
+            .marks
+            .iter()
+            .map(|(process, at)| (format!("{process:016x}"), *at))
+            .collect_btree(),
         unmarked_until_ms: stored.unmarked_until_ms,
         has_unmarked_writer: stored.has_unmarked_writer,
         is_current: false,

@@ -26,6 +26,7 @@ use tetrarch_placement::Feature;
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::NamespaceRequest;
 use tetrarch_wire as wire;
@@ -159,7 +160,7 @@ pub(crate) async fn load(
     let keys = asked.keys.into_iter().map(parse_key).collect::<Result<_, _>>()?;
     let kind = |existing| if existing { GrantKind::Existing } else { GrantKind::Any };
     let leases: BTreeMap<i64, _> =
-        asked.leases.iter().map(|it| (it.id, (it.ttl_ms, kind(it.existing)))).collect();
+        asked.leases.iter().map(|it| (it.id, (it.ttl_ms, kind(it.existing)))).collect_btree();
     if leases.contains_key(&0) {
         return Err(HttpError::invalid("a lease has the id 0, which means none"));
     }

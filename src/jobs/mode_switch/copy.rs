@@ -28,6 +28,7 @@ use tetrarch_model::{
 use tetrarch_placement::{
     Mode, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, NamespaceEntry, Siblings, slot_of,
 };
+use tetrarch_runtime::CollectBTree;
 use tetrarch_service::error::ErrorKind;
 use tetrarch_service::eventual::contexts::seed_actor;
 use tetrarch_service::limits::BATCH_ENTRY_BYTES_MAX;
@@ -252,7 +253,7 @@ impl CopyJob<'_> {
     /// Returns the vector that every node of an eventual namespace must have after this many keys.
     pub(super) fn seed_vector(&self, keys: u64) -> Vector {
         let actor = seed_actor(self.routes.catalog.cluster, self.switch.to.id);
-        Vector((keys > 0).then_some((actor, keys)).into_iter().collect())
+        Vector((keys > 0).then_some((actor, keys)).into_iter().collect_btree())
     }
 }
 

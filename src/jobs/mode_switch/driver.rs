@@ -28,7 +28,7 @@ use tetrarch_model::GroupId;
 use tetrarch_placement::{
     CatalogCommand, Mode, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, NamespaceEntry,
 };
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
 
 /// Drives the mode switches and removes their expired idempotency records while this node leads
@@ -53,7 +53,7 @@ async fn drive_all(jobs: &Jobs) {
                     running.clear();
                     started.clear();
                 }
-                jobs.switch_progress.retain_jobs(&wanted.iter().map(|(_, job)| *job).collect());
+                jobs.switch_progress.retain_jobs(&wanted.iter().map(|(_, job)| *job).collect_btree());
                 for (name, job) in wanted {
                     if started.insert(job) {
                         running.push(Box::pin(drive(jobs.clone(), name, job)));

@@ -17,7 +17,7 @@ use tetrarch_model::inherited::{InheritedChange, split_row_key};
 use tetrarch_model::rows::{INHERITED, kind_rows, namespace_rows};
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::NamespaceEntry;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_service::replica_read::{
     PageQuery, PageResponse, ReplicaQuery, RowFields, read_page, scan_error,
 };
@@ -48,7 +48,7 @@ async fn expire(service: &Service, ended: &mut Ended) -> Result<(), ServiceError
         .into_iter()
         .filter(|id| *id < routes.catalog.next_namespace && hidden().all(|entry| entry.id != *id))
         .map(|id| (id, ended.get(&id).copied().unwrap_or(now)))
-        .collect();
+        .collect_btree();
     if coordinator.groups.leader(GroupId::SYSTEM) != Some(coordinator.node) {
         return Ok(());
     }

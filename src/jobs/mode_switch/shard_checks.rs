@@ -14,6 +14,7 @@ use crate::Jobs;
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, NamespaceEntry};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_service::ServiceError;
 
 impl Jobs {
@@ -59,6 +60,6 @@ impl Jobs {
             matches!(reply, FreezeReply::Has(_)).then_some(node)
         };
         let replies = join_all(catalog.present_nodes().map(|(node, _)| ask(node))).await;
-        replies.into_iter().flatten().collect()
+        replies.into_iter().flatten().collect_btree()
     }
 }

@@ -16,7 +16,7 @@ use tetrarch_model::load::{BlockRow, Load, encode_block};
 use tetrarch_model::{Action, Command, GroupId, NamespaceSpec, Reply, Slot};
 use tetrarch_placement::restore::is_restore_alias;
 use tetrarch_placement::{Catalog, Feature, Mode, slot_of};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::request::namespace_spec;
@@ -136,7 +136,7 @@ fn loaded_groups(catalog: &Catalog, run: u64) -> BTreeSet<GroupId> {
         .filter_map(|(name, _)| catalog.namespaces.get(name))
         .filter(|entry| entry.mode == Mode::Linearizable && !entry.layout.is_etcd())
         .flat_map(|entry| holders_of(catalog, entry))
-        .collect()
+        .collect_btree()
 }
 
 /// Checks rows, and divides them into log entries.

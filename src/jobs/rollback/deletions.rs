@@ -25,6 +25,7 @@ use super::cursor::gone;
 use super::limits::{ROLLBACK_HISTORY_READS_MAX, ROLLBACK_READ_BYTES};
 use tetrarch_model::{GroupId, NamespaceId, Slot, split_data_key};
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_service::cursor::SnapshotPosition;
 use tetrarch_service::replica_read::namespace_groups::NamespaceGroups;
 use tetrarch_service::replica_read::{ChangesQuery, read_changes, scan_error};
@@ -50,7 +51,7 @@ impl<'a> Deletions<'a> {
         context: &'a Context,
     ) -> Self {
         let creations = step.changes.iter().filter(|it| it.is_planned() && it.tag.is_none());
-        let created = creations.map(|it| it.key.clone()).collect();
+        let created = creations.map(|it| it.key.clone()).collect_btree();
         let (namespace, searched) = (step.plan.scope.namespace, step.plan.now.clone());
         Self { service, name, context, namespace, created, searched, found: BTreeSet::new() }
     }
@@ -71,7 +72,7 @@ impl<'a> Deletions<'a> {
         if namespace.id != self.namespace || !namespace.recorded {
             return Err(gone("the history of the namespace has ended"));
         }
-        let slots = self.created.iter().map(|key| namespace.tags.slot(key)).collect();
+        let slots = self.created.iter().map(|key| namespace.tags.slot(key)).collect_btree();
         let starts = starts(&routes.catalog, &self.searched, &slots)?;
         let present: Vec<GroupId> =
             starts.keys().copied().filter(|it| routes.catalog.retired(*it).is_none()).collect();

@@ -27,6 +27,7 @@ use super::limits::ROLLBACK_CLOCK_MARGIN;
 use super::{Rollback, RollbackKeys, RollbackOptions};
 use tetrarch_model::GroupId;
 use tetrarch_placement::resharding::Lineage;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_service::causal_cut::CausalCut;
 use tetrarch_service::cursor::SnapshotPosition;
@@ -169,6 +170,6 @@ impl Rollback<'_> {
             let restored = self.namespace.restored.get(&group).copied().unwrap_or(0);
             (group, index.max(start).max(restored))
         };
-        groups.into_iter().map(index_of).collect()
+        groups.into_iter().map(index_of).collect_btree()
     }
 }

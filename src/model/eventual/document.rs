@@ -25,6 +25,7 @@ use super::patch_reader::PatchReader;
 use super::request::{DataType, FieldChange, FieldEdit, KeyChange, LocalError, OpRejection};
 use crate::eventual::limits::OP_CELLS_MAX;
 use crate::json::Json;
+use tetrarch_runtime::CollectBTree;
 
 /// The cells of a document as a tree; each node is an object or a leaf.
 #[derive(Debug, Default)]
@@ -293,7 +294,8 @@ fn expect(kind: NodeKind, path: &[Bytes], here: Option<&DocumentTree>) -> Result
 /// Rejects fields that occur twice, or together with a field that contains them.
 fn one_each(fields: &[FieldChange]) -> Result<(), OpRejection> {
     let malformed = |reason: &str| OpRejection::Malformed { reason: reason.to_owned() };
-    let paths: BTreeSet<&[Bytes]> = fields.iter().map(|change| change.path.as_slice()).collect();
+    let paths: BTreeSet<&[Bytes]> =
+        fields.iter().map(|change| change.path.as_slice()).collect_btree();
     // In sorted order a path comes right before the paths that begin with it.
     let nested = paths.iter().zip(paths.iter().skip(1)).any(|(a, b)| b.starts_with(a));
     if nested || paths.len() < fields.len() {

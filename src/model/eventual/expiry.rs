@@ -15,6 +15,7 @@ use super::make_op::local;
 use super::op::{Op, OpKind};
 use super::read::{KeyContent, KeyView};
 use super::request::{DataType, KeyChange, KeyWrite, LocalError, OpOrigin};
+use tetrarch_runtime::CollectBTree;
 
 /// When the value of a put expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +71,7 @@ impl Cell {
 
     /// Returns the times at which the result of a read changes.
     pub fn deadlines(&self, ty: DataType) -> BTreeSet<u64> {
-        self.shown(ty).filter_map(|(_, deadline)| deadline).collect()
+        self.shown(ty).filter_map(|(_, deadline)| deadline).collect_btree()
     }
 
     /// Returns the versions that a read would show if they had not expired.

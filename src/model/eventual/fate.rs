@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use super::cell::{Cell, Content};
 use super::dot::{Actor, Dot, Hlc, Vector};
 use super::op::{Field, FieldKind};
+use tetrarch_runtime::CollectBTree;
 
 /// A data directory that originates operations, over all its runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -109,7 +110,7 @@ pub fn stable(
 ) -> Option<Vector> {
     let acks: Vec<&StabilityAck> =
         members.all.iter().map(|member| stability_acks.get(member)).collect::<Option<_>>()?;
-    let writing: BTreeSet<Actor> = acks.iter().map(|ack| ack.dot.actor).collect();
+    let writing: BTreeSet<Actor> = acks.iter().map(|ack| ack.dot.actor).collect_btree();
     let complete = acks.iter().all(|ack| {
         ack.members == members.version
             && own.covers(ack.dot)

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use super::dot::{Actor, Vector};
 use super::fate::Member;
 use crate::NamespaceId;
+use tetrarch_runtime::CollectBTree;
 
 /// The distance between the names that a directory has in two consecutive namespaces. It is odd, so
 /// that 2^32 namespaces get different names.
@@ -42,7 +43,7 @@ const fn is_seed(actor: Actor) -> bool {
 /// namespaces share a random actor, since the import that brought it has compared them.
 pub fn ambiguous_actors(one: &Vector, other: &Vector) -> BTreeSet<Actor> {
     let common = one.0.keys().copied().filter(|actor| other.of(*actor) > 0 && !is_seed(*actor));
-    if common.clone().any(Actor::is_random) { BTreeSet::new() } else { common.collect() }
+    if common.clone().any(Actor::is_random) { BTreeSet::new() } else { common.collect_btree() }
 }
 
 /// Why two namespaces seem to have the same writes under different names.
@@ -59,7 +60,7 @@ pub fn would_double(one: &Vector, other: &Vector) -> Option<Doubling> {
     // A renaming keeps node and run.
     let only_in = |this: &Vector, that: &Vector| -> BTreeSet<(u64, u32)> {
         let actors = this.0.keys().filter(|actor| that.of(**actor) == 0 && !is_seed(**actor));
-        actors.map(|actor| (actor.node, actor.run)).collect()
+        actors.map(|actor| (actor.node, actor.run)).collect_btree()
     };
     if !only_in(one, other).is_disjoint(&only_in(other, one)) {
         return Some(Doubling(
@@ -76,7 +77,7 @@ fn replaces_writes_of(switched: &Vector, other: &Vector) -> bool {
     let seeds = switched.0.keys().filter(|actor| is_seed(**actor) && other.of(**actor) == 0);
     let Some(namespace) = seeds.map(|seed| seed.run).max() else { return false };
     let common = other.0.keys().filter(|actor| switched.of(**actor) > 0);
-    let common: BTreeSet<Member> = common.map(|actor| Member::from(*actor)).collect();
+    let common: BTreeSet<Member> = common.map(|actor| Member::from(*actor)).collect_btree();
     let mut unknown =
         other.0.keys().filter(|old| !is_seed(**old) && !common.contains(&Member::from(**old)));
     unknown.any(|old| {

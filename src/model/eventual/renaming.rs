@@ -16,6 +16,7 @@ use super::dot::{Actor, Dot, Vector};
 use super::fate::{LostRecord, Member, StabilityAck};
 use super::op::{Op, OpKind};
 use crate::NamespaceId;
+use tetrarch_runtime::CollectBTree;
 
 /// The way from the dots of one namespace to those of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +51,9 @@ impl Renaming {
 
     /// Returns a vector with the new names.
     pub fn vector(self, vector: Vector) -> Vector {
-        Vector(vector.0.into_iter().map(|(actor, count)| (self.actor(actor), count)).collect())
+        Vector(
+            vector.0.into_iter().map(|(actor, count)| (self.actor(actor), count)).collect_btree(),
+        )
     }
 
     /// Renames the dots in an operation.
@@ -71,12 +74,12 @@ impl Renaming {
         let Cell { live, removed_unseen, writes } = std::mem::take(cell);
         let removed = |mark: RemovedUnseen| RemovedUnseen { by: self.dot(mark.by), ..mark };
         *cell = Cell {
-            live: live.into_iter().map(|(dot, version)| (self.dot(dot), version)).collect(),
+            live: live.into_iter().map(|(dot, version)| (self.dot(dot), version)).collect_btree(),
             removed_unseen: removed_unseen
                 .into_iter()
                 .map(|(dot, mark)| (self.dot(dot), removed(mark)))
-                .collect(),
-            writes: writes.into_iter().map(|(actor, n)| (self.actor(actor), n)).collect(),
+                .collect_btree(),
+            writes: writes.into_iter().map(|(actor, n)| (self.actor(actor), n)).collect_btree(),
         };
     }
 
@@ -93,7 +96,7 @@ impl Renaming {
             let ack = StabilityAck { dot, vector: self.vector(ack.vector), ..ack };
             (Member::from(dot.actor), ack)
         });
-        renamed.collect()
+        renamed.collect_btree()
     }
 }
 

@@ -10,6 +10,7 @@ use crate::placement_state::ReplicaChange;
 use crate::planner::facts::ClusterFacts;
 use tetrarch_model::zone::{WRITERS, is_in_zone};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 /// The placement of a group, in words.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -193,7 +194,8 @@ impl Planner<'_> {
 
     /// Says why the preferred leader of a group stays where it should not be.
     fn describe_awaited_leader(&self, group: GroupId, entry: &GroupEntry) -> Option<String> {
-        let candidates: BTreeSet<NodeId> = self.candidates(group, entry).into_iter().collect();
+        let candidates: BTreeSet<NodeId> =
+            self.candidates(group, entry).into_iter().collect_btree();
         if group == GroupId::SYSTEM
             || candidates.is_empty()
             || candidates.contains(&entry.preferred)
@@ -216,7 +218,7 @@ impl Planner<'_> {
             );
         }
         let rest = "nothing: no move would spread copies or load better";
-        match self.zones.needed_domain(&entry.replicas.iter().copied().collect()) {
+        match self.zones.needed_domain(&entry.replicas.iter().copied().collect_btree()) {
             Some("") => format!("{rest}; it has no majority without the nodes that name no zone"),
             Some(zone) => format!("{rest}; it has no majority without zone {zone}"),
             None => rest.to_owned(),
@@ -248,11 +250,13 @@ impl Planner<'_> {
     fn describe_missing_target(&self, group: GroupId, entry: &GroupEntry, away: bool) -> String {
         let need = if away { "a copy cannot leave its node" } else { "it lacks a copy" };
         let free = || self.eligible.iter().copied().filter(|node| !entry.replicas.contains(node));
-        let full: BTreeSet<NodeId> =
-            free().filter(|node| self.answers(*node) && !self.has_space(*node, group)).collect();
+        let full: BTreeSet<NodeId> = free()
+            .filter(|node| self.answers(*node) && !self.has_space(*node, group))
+            .collect_btree();
         let staying = self.eligible.iter().chain(&self.lost).copied();
-        let absent: BTreeSet<NodeId> = staying.filter(|node| !self.answers(*node)).collect();
-        let failing: BTreeSet<NodeId> = free().filter(|n| !self.targets.contains(n)).collect();
+        let absent: BTreeSet<NodeId> = staying.filter(|node| !self.answers(*node)).collect_btree();
+        let failing: BTreeSet<NodeId> =
+            free().filter(|n| !self.targets.contains(n)).collect_btree();
         let reason = if !full.is_empty() {
             format!("{} too little free disk space", sentence(&full, "has", "have"))
         } else if !absent.is_empty() {

@@ -15,6 +15,7 @@ use super::{Action, Planner, WRITE_COST_US};
 use crate::catalog::GroupEntry;
 use tetrarch_model::zone::{WRITERS, is_in_zone};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 /// Below this load, that of 100 writes a second, a group counts as idle.
 const IDLE_LOAD: u64 = 100 * WRITE_COST_US;
@@ -131,7 +132,7 @@ impl Planner<'_> {
 
 impl<'a> Leaderships<'a> {
     fn new(planner: &'a Planner<'a>) -> Self {
-        let led = planner.eligible.iter().map(|node| (*node, Led::default())).collect();
+        let led = planner.eligible.iter().map(|node| (*node, Led::default())).collect_btree();
         let mut leaderships = Self { planner, preferred: BTreeMap::new(), led };
         for (group, entry) in &planner.catalog.groups {
             if *group != GroupId::SYSTEM {

@@ -7,6 +7,7 @@ use super::{HYSTERESIS, Planner, TOLERANT_VOTERS_MIN, UNIT};
 use crate::catalog::{GroupEntry, NodeState};
 use crate::placement_state::ReplicaChange;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::CollectBTree;
 
 impl Planner<'_> {
     /// Returns the change that a group needs and that can proceed: a replica on a node that leaves or
@@ -85,7 +86,7 @@ impl Planner<'_> {
         without: Option<NodeId>,
     ) -> Option<NodeId> {
         let rest: BTreeSet<NodeId> =
-            replicas.iter().copied().filter(|node| Some(*node) != without).collect();
+            replicas.iter().copied().filter(|node| Some(*node) != without).collect_btree();
         let fit = self.targets.iter().copied().filter(|node| !replicas.contains(node));
         fit.filter(|node| self.has_space(*node, group)).min_by_key(|node| {
             let mut after = rest.clone();
@@ -100,7 +101,7 @@ impl Planner<'_> {
     /// node.
     fn surplus(&self, replicas: &[NodeId]) -> Option<NodeId> {
         replicas.iter().copied().max_by_key(|node| {
-            let rest = replicas.iter().copied().filter(|other| other != node).collect();
+            let rest = replicas.iter().copied().filter(|other| other != node).collect_btree();
             let silent = self.facts.silent_ms(*node) > 0;
             (silent, Reverse(self.zones.concentration(&rest)), self.weight_of(*node), *node)
         })
@@ -116,7 +117,7 @@ impl Planner<'_> {
         if self.zones.is_single() {
             return None;
         }
-        let now: BTreeSet<NodeId> = entry.replicas.iter().copied().collect();
+        let now: BTreeSet<NodeId> = entry.replicas.iter().copied().collect_btree();
         let moves = entry.replicas.iter().filter_map(|from| {
             let to = self.target(group, &entry.replicas, Some(*from))?;
             let after = self.zones.concentration(&replaced(&now, *from, to));
@@ -181,7 +182,7 @@ impl Planner<'_> {
         // Moving the preferred replica would also move the leadership.
         fit.sort_by_key(|(distance, group, entry)| (*distance, entry.preferred == from, *group));
         let is_possible = |entry: &GroupEntry| {
-            let now = entry.replicas.iter().copied().collect();
+            let now = entry.replicas.iter().copied().collect_btree();
             self.zones.concentration(&replaced(&now, from, to)) <= self.zones.concentration(&now)
                 && self.can_proceed(entry, ReplicaChange::new(Some(to), Some(from)))
         };

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Catalog;
 use tetrarch_model::NodeId;
+use tetrarch_runtime::CollectBTree;
 
 /// The failure domain of each node, for each level from the widest to the narrowest.
 #[derive(Debug)]
@@ -44,7 +45,7 @@ impl<'a> Zones<'a> {
         let voters = catalog.present_nodes().filter(|(node, _)| !catalog.is_reader(*node));
         let zones: Vec<_> = voters.map(|(node, _)| (node, catalog.zone(node))).collect();
         let depth = zones.iter().map(|(_, zone)| zone.split('/').count()).max().unwrap_or(0);
-        let level = |parts| zones.iter().map(|(n, zone)| (*n, domain(zone, parts))).collect();
+        let level = |parts| zones.iter().map(|(n, zone)| (*n, domain(zone, parts))).collect_btree();
         let is_divided =
             |level: &BTreeMap<NodeId, &str>| level.values().min() != level.values().max();
         Self { levels: (1..=depth).map(level).filter(is_divided).collect() }

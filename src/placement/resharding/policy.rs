@@ -19,6 +19,7 @@ use crate::planner::{self, ClusterFacts};
 use crate::slots::{SlotTable, ranges};
 use tetrarch_model::zone::is_in_zone;
 use tetrarch_model::{GroupId, NodeId, Slot, SlotRange};
+use tetrarch_runtime::CollectBTree;
 
 /// The groups of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +150,7 @@ pub fn next_operation(catalog: &Catalog, facts: &ClusterFacts) -> NextOperation 
         Some((*parent, nodes.find(|node| facts.silent_ms(*node) == 0).unwrap_or(entry.preferred)))
     };
     NextOperation::Begin(ReshardPlan {
-        parents: parents.iter().filter_map(copier).collect(),
+        parents: parents.iter().filter_map(copier).collect_btree(),
         children,
     })
 }

@@ -32,6 +32,7 @@ use tetrarch_model::{
     GroupId, GroupTotals, LeaseRow, NamespaceId, NamespaceUsage, NodeId, Ownership, Row, SlotRange,
 };
 use tetrarch_placement::{Catalog, Layout};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::StorageError;
 
 pub(crate) use doubts::{Doubts, OlderRange};
@@ -50,7 +51,10 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     fn ordered(self) -> BTreeSet<NamespaceId> {
         let entries = self.catalog.into_iter().flat_map(Catalog::entries);
-        entries.filter(|entry| entry.layout == Layout::Ordered).map(|entry| entry.id).collect()
+        entries
+            .filter(|entry| entry.layout == Layout::Ordered)
+            .map(|entry| entry.id)
+            .collect_btree()
     }
 
     /// Returns the layouts of the namespaces that have the semantics of etcd.
@@ -59,7 +63,7 @@ impl Context<'_> {
         entries
             .filter(|entry| entry.layout.is_etcd())
             .map(|entry| (entry.id, entry.layout))
-            .collect()
+            .collect_btree()
     }
 
     fn slots(self, group: GroupRows<'_>) -> Vec<SlotRange> {
@@ -193,7 +197,7 @@ pub(crate) fn take_known(
     (other, its): (GroupRows<'_>, &Doubts),
 ) -> Result<(), StorageError> {
     let mut wanted: BTreeSet<Bytes> =
-        doubts.marks.keys().chain(its.marks.keys()).cloned().collect();
+        doubts.marks.keys().chain(its.marks.keys()).cloned().collect_btree();
     wanted.retain(|key| key.first().is_some_and(|kind| PRIMARY.contains(kind)));
     let lost = ranges::common(&doubts.lost, &PRIMARY.map(of_kind));
     for range in &lost {

@@ -29,6 +29,7 @@ use tetrarch_model::{
     Request, RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp,
     end_of_prefix, records, rows,
 };
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::StorageError;
 
 /// The replay of a group's log.
@@ -246,7 +247,7 @@ impl<'a> Replay<'a> {
         }
         is_plain &= !self.maybe_blocked.contains(&namespace);
         let certainty = if is_plain || self.knows_etcd(namespace) { Known } else { Uncertain };
-        Ok(keys.into_iter().map(|key| (key, certainty)).collect())
+        Ok(keys.into_iter().map(|key| (key, certainty)).collect_btree())
     }
 
     fn knows_etcd(&self, namespace: NamespaceId) -> bool {

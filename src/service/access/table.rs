@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tetrarch_placement::{AccessState, Grant, Proof, TokenEntry, TokenHash};
+use tetrarch_runtime::CollectBTree;
 
 use super::admission::{Admission, Identity};
 use super::{Credentials, Unauthenticated, token_hash};
@@ -31,7 +32,7 @@ impl AccessTable {
         let users = match same_users {
             Some((state, table)) if state.tokens == access.tokens => return table.clone(),
             Some((_, table)) => Arc::clone(&table.users),
-            None => Arc::new(access.grants().map(user_entry).collect()),
+            None => Arc::new(access.grants().map(user_entry).collect_btree()),
         };
         let token = |(hash, entry): (&TokenHash, &TokenEntry)| {
             let grant = Arc::clone(&users.get(&entry.user)?.grant);

@@ -38,7 +38,7 @@ use tetrarch_model::{
     Slot, WriteOp,
 };
 use tetrarch_placement::{Feature, Layout, NamespaceEntry, slot_of};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 pub use self::blocked_keys::BlockedKeys;
 
@@ -392,7 +392,7 @@ fn stages(ops: Vec<IndexedOp>) -> Vec<Vec<IndexedOp>> {
     }
     // Few keys occur twice, so only these are counted.
     let repeated = keys.chunk_by(u64::eq).filter_map(|equal| equal.get(1));
-    let mut counts: BTreeMap<u64, usize> = repeated.map(|key| (*key, 0)).collect();
+    let mut counts: BTreeMap<u64, usize> = repeated.map(|key| (*key, 0)).collect_btree();
     let mut stages: Vec<Vec<IndexedOp>> = Vec::new();
     for op in ops {
         let earlier =

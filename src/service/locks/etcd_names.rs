@@ -9,6 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tetrarch_model::etcd::rows::partition_of_row;
 use tetrarch_model::{GroupId, LeaseId};
 use tetrarch_placement::{Catalog, slot_of};
+use tetrarch_runtime::CollectBTree;
 
 use super::list::ListedLease;
 use crate::limits::{LEASE_GROUPS_AT_ONCE, LIST_COUNTED_KEYS_MAX};
@@ -25,7 +26,7 @@ impl Service {
         context: &Context,
     ) -> Result<Option<LeaseId>, ServiceError> {
         let of_etcd = catalog.namespaces.values().filter(|entry| entry.layout.is_etcd());
-        let homes: BTreeSet<_> = of_etcd.map(|it| slot_of(it.id, it.layout, b"")).collect();
+        let homes: BTreeSet<_> = of_etcd.map(|it| slot_of(it.id, it.layout, b"")).collect_btree();
         let (mut reads, mut keys, mut next) = (Vec::new(), 0, None);
         for lease in leases.iter_mut().filter(|lease| homes.contains(&lease.id.slot())) {
             if keys >= LIST_COUNTED_KEYS_MAX {

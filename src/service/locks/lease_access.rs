@@ -38,7 +38,7 @@ use crate::{Service, across_resharding, internal};
 use tetrarch_model::rows::{lease_user_key, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
 use tetrarch_placement::Right;
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 
 /// What a client wants to do with a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -276,8 +276,14 @@ impl Service {
     ) -> Result<Attached, ServiceError> {
         let catalog = &routes.catalog;
         let names = catalog.namespaces.iter().map(|(name, entry)| (entry.id, name.as_str()));
-        let test =
-            AttachmentTest { id, context, names: names.collect(), key_rights, decisive, is_newest };
+        let test = AttachmentTest {
+            id,
+            context,
+            names: names.collect_btree(),
+            key_rights,
+            decisive,
+            is_newest,
+        };
         let tests: Vec<_> =
             groups_of(routes, id).into_iter().map(|group| self.attached_in(group, &test)).collect();
         let mut results = stream::iter(tests).buffer_unordered(LEASE_GROUPS_AT_ONCE);

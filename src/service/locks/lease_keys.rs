@@ -17,7 +17,7 @@ use tetrarch_model::limits::LEASE_KEYS_MAX;
 use tetrarch_model::rows::{attached_rows, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, split_data_key};
 use tetrarch_placement::Right;
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// A key or a lock that depends on a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,8 +67,12 @@ impl Service {
         let limit = limit.min(LIST_ITEMS_MAX);
         let attempt = async || {
             let routes = self.newest_routes(context).await?;
-            let names: BTreeMap<NamespaceId, &String> =
-                routes.catalog.namespaces.iter().map(|(name, entry)| (entry.id, name)).collect();
+            let names: BTreeMap<NamespaceId, &String> = routes
+                .catalog
+                .namespaces
+                .iter()
+                .map(|(name, entry)| (entry.id, name))
+                .collect_btree();
             let mut page = DependentPage::default();
             let mut groups = self.dependents(id, groups_of(&routes, id), context);
             while let Some(rows) = groups.try_next().await? {

@@ -27,7 +27,7 @@ use tetrarch_model::rows::{
 };
 use tetrarch_model::{GroupId, LeaseId, LeaseRow, LockRow, Slot, end_of_prefix, lease_key};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// A lease that a client was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +142,7 @@ impl Service {
             }
             let users = routes.catalog.access.grants();
             let names: BTreeMap<Bytes, String> =
-                users.map(|it| (lease_user(&it.identity()).encode(), it.user)).collect();
+                users.map(|it| (lease_user(&it.identity()).encode(), it.user)).collect_btree();
             for lease in &mut leases {
                 lease.user =
                     owners.get(&lease_user_key(lease.id)).and_then(|it| names.get(it)).cloned();

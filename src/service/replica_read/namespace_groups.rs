@@ -9,6 +9,7 @@ use crate::routing::route::{eventual, missing_namespace};
 use crate::scan::KeyRange;
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
 use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of};
+use tetrarch_runtime::CollectBTree;
 
 /// A namespace and its groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +68,7 @@ impl NamespaceGroups {
             has_intents,
             slot: entry.layout.has_one_slot().then(|| slot_of(entry.id, entry.layout, b"")),
             tags: TagGroups::of(catalog, entry),
-            restored: restored.filter(|(_, index)| *index > 0).collect(),
+            restored: restored.filter(|(_, index)| *index > 0).collect_btree(),
             name: name.to_owned(),
             id: entry.id,
             groups,

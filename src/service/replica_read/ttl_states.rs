@@ -28,6 +28,7 @@ use tetrarch_model::rows::{TTL_SUMMARY_KEY, lease_key};
 use tetrarch_model::ttl_control_record::{CHANGE_TTL_CONTROL, TtlControlRecord, ttl_lease_of};
 use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
 use tetrarch_model::{CHANGE_EXPIRE, GroupId, LeaseId, LeaseRow, Row, data_key, split_data_key};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::state::{Change, KeyChangesQuery, KeyVersion};
 
 /// A version of a key with a TTL.
@@ -70,7 +71,7 @@ pub fn recorded_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
     marks
         .filter_map(|mark| TtlControlRecord::decode(mark.before.as_ref()?).ok())
         .flat_map(|it| it.0)
-        .collect()
+        .collect_btree()
 }
 
 /// Reads the TTLs of versions in one group. Blocks.

@@ -32,7 +32,7 @@ use tetrarch_model::GroupId;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 
 /// The most bytes of an item beside its key and value.
 const ROW_OVERHEAD: usize = 1024;
@@ -169,7 +169,7 @@ impl MergeScan {
         self.cursors
             .iter()
             .map(|cursor| (cursor.group, cursor.at.unwrap_or(cursor.at_least)))
-            .collect()
+            .collect_btree()
     }
 
     /// Returns the newest epoch in the responses of the groups.

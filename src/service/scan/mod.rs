@@ -43,7 +43,7 @@ use crate::across_resharding;
 use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
 use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
 use tetrarch_model::{GroupId, Row, split_data_key};
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 
 pub use delete::RangeDeleted;
 pub use range::KeyRange;
@@ -377,7 +377,7 @@ impl Scan<'_> {
                 Ok(self.continue_at(cursor.edge, ScanStart::View(view), hint))
             }
             (None, false) => {
-                let min_indexes = self.groups().into_iter().map(|group| (group, 0)).collect();
+                let min_indexes = self.groups().into_iter().map(|group| (group, 0)).collect_btree();
                 Ok(self.continue_at(cursor.edge, ScanStart::Now(min_indexes), hint))
             }
             _ => {

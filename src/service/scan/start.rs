@@ -7,6 +7,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use tetrarch_model::GroupId;
 use tetrarch_placement::Feature;
+use tetrarch_runtime::CollectBTree;
 
 use super::Scan;
 use super::merge::{MergeScan, ScanStart};
@@ -43,7 +44,7 @@ impl Service {
         let pages = self.coordinator.first_pages(query, is_linearizable, context.deadline).await;
         if is_linearizable && pages.len() < groups {
             let answered: SnapshotPosition =
-                pages.into_iter().map(|(group, page)| (group, page.at)).collect();
+                pages.into_iter().map(|(group, page)| (group, page.at)).collect_btree();
             memory.resize(0);
             let mut others = merge.view();
             others.retain(|group, _| !answered.contains_key(group));
@@ -87,7 +88,7 @@ impl Scan<'_> {
         groups
             .iter()
             .map(|group| (*group, context.session.of(*group).max(restored(group))))
-            .collect()
+            .collect_btree()
     }
 
     /// Raises indexes to those from which on their groups have all that has committed.

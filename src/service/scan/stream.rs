@@ -17,7 +17,7 @@ use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
 use crate::session::Session;
 use crate::{Context, Service};
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 
 /// The most bytes of a portion; the rest waits in the cursors.
 const PORTION_BYTES: usize = 256 * 1024;
@@ -149,7 +149,8 @@ impl ScanStream {
             namespace: &self.namespace,
             request: &self.request,
         };
-        let start = ScanStart::Now(self.namespace.groups.iter().map(|group| (*group, 0)).collect());
+        let start =
+            ScanStart::Now(self.namespace.groups.iter().map(|group| (*group, 0)).collect_btree());
         self.merge = scan.continue_at(edge, start, usize::MAX);
         Ok(())
     }

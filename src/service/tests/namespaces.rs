@@ -27,7 +27,7 @@ fn namespace_request(layout: Layout) -> NamespaceRequest {
 }
 
 async fn create(service: &Service, layout: Layout) {
-    let made = Namespaces(&service)
+    let made = Namespaces(service)
         .create(namespace_request(layout), within(service, 2_000))
         .await
         .unwrap();
@@ -35,7 +35,7 @@ async fn create(service: &Service, layout: Layout) {
 }
 
 async fn remove(service: &Service) -> Result<NamespaceRemoved, ServiceError> {
-    Namespaces(&service).delete(NAME, within(service, 1_000)).await
+    Namespaces(service).delete(NAME, within(service, 1_000)).await
 }
 
 async fn put_in(service: &Service, key: &str) -> Result<WriteResult, ServiceError> {

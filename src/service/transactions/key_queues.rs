@@ -20,6 +20,7 @@ use tetrarch_model::rows::LOCKS_KEY;
 use tetrarch_model::transaction::batch::Verdict;
 use tetrarch_model::transaction::{Footprint, KeyHash, LockTable, Settle, TxnId, TxnStatus};
 use tetrarch_model::{Action, Command, GroupId, LockRow, Reply, Row, split_data_key};
+use tetrarch_runtime::CollectBTree;
 
 use crate::limits::{
     TXN_COMMIT_RESERVE, TXN_LOCK_RECHECK, TXN_LOCK_RETRY, TXN_LOCK_STUCK_AFTER, TXN_WAITERS_MAX,
@@ -329,7 +330,7 @@ impl LocalExecution<'_> {
                 }
             };
             let rows: BTreeSet<_> =
-                action.txns().flat_map(|(_, txn)| txn.row_keys(space.id)).collect();
+                action.txns().flat_map(|(_, txn)| txn.row_keys(space.id)).collect_btree();
             keys.add_leases(rows.iter().filter_map(lease_of));
         }
         Some((command, keys))

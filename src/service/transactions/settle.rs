@@ -10,6 +10,7 @@ use futures_util::future::{join_all, maybe_done};
 
 use tetrarch_model::transaction::{Decision, Settle, TxnId, TxnStatus};
 use tetrarch_model::{Command, Reply, Slot};
+use tetrarch_runtime::CollectBTree;
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::write::ProposalResult;
@@ -145,7 +146,7 @@ impl Coordinator {
         context: &Context,
     ) -> Result<(), ServiceError> {
         let releases = |slot: &Slot| (*slot, ids.iter().copied().map(Settle::Release).collect());
-        self.settle_everywhere(participants.iter().map(releases).collect(), context).await
+        self.settle_everywhere(participants.iter().map(releases).collect_btree(), context).await
     }
 
     async fn settle_everywhere(

@@ -33,7 +33,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use tetrarch_model::limits::TXN_BATCH_MEMBERS_MAX;
 use tetrarch_model::transaction::{Footprint, KeyHash};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{CollectBTree, Instant};
 
 use super::batch::{self, Contended, Contender};
 use super::failure::Failure;
@@ -140,8 +140,10 @@ impl Claim {
         all.claims_made += 1;
         let number = all.claims_made;
         let known = keys.writes.iter().chain(&keys.reads).filter_map(|key| all.keys.get(key));
-        let mut queues: BTreeMap<u64, Arc<TurnQueue>> =
-            known.map(|(queue, _)| queue.current()).map(|it| (it.number, Arc::clone(it))).collect();
+        let mut queues: BTreeMap<u64, Arc<TurnQueue>> = known
+            .map(|(queue, _)| queue.current())
+            .map(|it| (it.number, Arc::clone(it)))
+            .collect_btree();
         let new = || Arc::new(TurnQueue { number, ..TurnQueue::default() });
         let queue = queues.pop_first().map_or_else(new, |(_, oldest)| oldest);
         for younger in queues.values() {

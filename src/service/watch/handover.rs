@@ -5,6 +5,7 @@
 
 use tetrarch_model::GroupId;
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::change_notifier::EntryRange;
@@ -31,9 +32,10 @@ impl Watch {
         let past = catalog.resharding.lineage.iter().find(|past| past.parents.keys().any(is_own));
         let Some(past) = past.filter(|_| self.handover.is_none()) else { return };
         let parents = past.parents.iter().filter(|(group, _)| is_own(group));
-        let seals: SnapshotPosition = parents.map(|(group, (_, seal))| (*group, *seal)).collect();
+        let seals: SnapshotPosition =
+            parents.map(|(group, (_, seal))| (*group, *seal)).collect_btree();
         let children = past.children.iter().filter(|(_, (range, _))| namespace.has_keys_in(*range));
-        let starts = children.map(|(group, (_, start))| (*group, *start)).collect();
+        let starts = children.map(|(group, (_, start))| (*group, *start)).collect_btree();
         for (group, seal) in &seals {
             let first = self.position.of_group(*group).saturating_add(1);
             self.notifier.notify(*group, EntryRange { first, last: *seal });
@@ -62,7 +64,7 @@ impl Watch {
         let Handover { seals, starts } = *self.handover.take()?;
         let staying = self.namespace.groups.iter().filter(|group| !seals.contains_key(group));
         let mut vector: SnapshotPosition =
-            staying.map(|group| (*group, self.position.of_group(*group))).collect();
+            staying.map(|group| (*group, self.position.of_group(*group))).collect_btree();
         vector.extend(starts);
         self.namespace.groups = vector.keys().copied().collect();
         self.position = self.position.moved_to(&vector);

@@ -36,7 +36,7 @@ use crate::{Access, ErrorKind, ServiceError, SharedPermits, UserPermit};
 use tetrarch_consensus::ConfirmedCommit;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{CollectBTree, Env, Instant};
 use tetrarch_storage::state::{Changes, HistoryTrimmed};
 
 use super::change_buffer::ChangeBuffer;
@@ -286,7 +286,7 @@ impl WatchHub {
         let confirmed = groups.values().map(|group| self.confirmed_at(group)).min().flatten();
         let confirmed_until = confirmed.map(|at| at + self.unconfirmed_max());
         let vector = groups.iter().filter_map(|(id, group)| Some((*id, group.reached()?)));
-        let vector = Arc::new(vector.collect());
+        let vector = Arc::new(vector.collect_btree());
         drop(groups);
         let catalog = self.local_groups.catalog().borrow().clone();
         Arc::new(IdleBookmark { vector, catalog, confirmed_until, texts: Mutex::default() })

@@ -50,7 +50,7 @@ use change_notifier::ChangeNotifier;
 use position::Position;
 use start::WatchStart;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use watcher::Filter;
 
 pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
@@ -311,6 +311,6 @@ fn scan_of(range: &KeyRange) -> ScanRequest {
 /// Returns the scan of an initial state from a row key on, in the view of the position.
 fn continue_scan(scan: &Scan<'_>, position: &Position, edge: &Bytes) -> MergeScan {
     let of = |group: &GroupId| (*group, position.of_group(*group));
-    let view = scan.namespace.groups.iter().map(of).collect();
+    let view = scan.namespace.groups.iter().map(of).collect_btree();
     scan.continue_at(edge.clone(), ScanStart::View(view), usize::MAX)
 }

@@ -5,6 +5,7 @@ use futures_util::StreamExt;
 use tetrarch_model::GroupId;
 use tetrarch_model::change_time::time_of;
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::state::Change;
 
 use super::hub::WatchRegistration;
@@ -59,7 +60,7 @@ impl WatchStart<'_> {
         }
         let seen =
             |(group, index): (GroupId, u64)| (group, index.max(self.context.session.of(group)));
-        Ok((Position::at(now.into_iter().map(seen).collect()), None, None))
+        Ok((Position::at(now.into_iter().map(seen).collect_btree()), None, None))
     }
 
     async fn cursor(
@@ -149,7 +150,7 @@ impl WatchStart<'_> {
         let is_child =
             |group: &&GroupId| lineage.iter().any(|past| past.children.contains_key(group));
         let children: SnapshotPosition =
-            all.iter().flatten().filter(is_child).map(|it| (*it, u64::MAX)).collect();
+            all.iter().flatten().filter(is_child).map(|it| (*it, u64::MAX)).collect_btree();
         let floors = self.floors(&children).await?;
         let complete = lineage.iter().rev().take_while(|past| {
             past.children.iter().all(|(group, (_, start))| floors.get(group) <= Some(start))
@@ -178,7 +179,7 @@ impl WatchStart<'_> {
         };
         // All at once, since each may wait for a replica that is down and could have more.
         let floors: Vec<_> = now.iter().map(|(group, now)| floor((*group, *now))).collect();
-        Ok(futures_util::future::try_join_all(floors).await?.into_iter().collect())
+        Ok(futures_util::future::try_join_all(floors).await?.into_iter().collect_btree())
     }
 
     /// Succeeds if some replica has the next changes of each group; otherwise the error has a

@@ -18,7 +18,7 @@ use super::store::Files;
 use super::stored_file::{SUSPECT, StoredFile, remove_quietly};
 use super::{Checkpoint, Parts};
 use crate::{Disk, GroupId, StorageError};
-use tetrarch_runtime::causes;
+use tetrarch_runtime::{CollectBTree, causes};
 
 pub(super) const ROOT: &str = "checkpoints";
 pub(super) const DROPPED: &str = "dropped";
@@ -86,7 +86,8 @@ impl<'a> Directory<'a> {
                 || number_of(name).is_some()
                 || [MANIFEST, DROPPED, SUSPECT].iter().any(|own| name == Path::new(own))
         };
-        let names = list(&*files.disk, &directory(group))?.into_iter().filter(is_own).collect();
+        let names =
+            list(&*files.disk, &directory(group))?.into_iter().filter(is_own).collect_btree();
         Ok(Self { files, group, names })
     }
 

@@ -31,6 +31,7 @@ use super::{
 use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_BLOCKS_USUAL};
 use crate::log::Segment;
 use crate::{Disk, GroupId, OpenMode, StorageError};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::descriptors::Descriptors;
 
 /// The group whose checkpoints are always whole. It is small, and tells an older release that it cannot
@@ -479,7 +480,7 @@ impl CheckpointStore {
     /// Removes the leftovers of a group, and the files of an old checkpoint that a new one does not have.
     fn remove_files(&self, group: GroupId, old: Option<Checkpoint>, new: Option<&Checkpoint>) {
         let kept: BTreeSet<&Path> =
-            new.iter().flat_map(|new| new.parts().files()).map(StoredFile::path).collect();
+            new.iter().flat_map(|new| new.parts().files()).map(StoredFile::path).collect_btree();
         for file in old
             .iter()
             .flat_map(|old| old.parts().files())

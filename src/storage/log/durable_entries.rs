@@ -13,6 +13,7 @@ use super::space::LogSpace;
 use super::write_queue::WriteQueue;
 use super::{Entry, GroupState, Log, read};
 use crate::{GroupId, StorageError};
+use tetrarch_runtime::CollectBTree;
 
 /// A view of a log that does not keep it open. Without a log it has no entries.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +29,7 @@ impl Log {
     pub fn durable_states(&self) -> BTreeMap<GroupId, GroupState> {
         let queue = WriteQueue::recovered(&self.shared.log_index.lock());
         let states = queue.groups.iter().map(|(id, group)| (*id, group.state()));
-        states.filter(|(_, state)| *state != GroupState::default()).collect()
+        states.filter(|(_, state)| *state != GroupState::default()).collect_btree()
     }
 
     /// Returns the entries of a range that are on the disk, whatever waits in the queue; none if its first one is not.

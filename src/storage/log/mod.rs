@@ -68,7 +68,7 @@ use crate::{Disk, GroupId, StorageError};
 use end_mark::EndMarkFile;
 use shared::Shared;
 use space::entry_bytes_max;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{CollectBTree, Env};
 use write_queue::WriteQueue;
 use writer::Writer;
 
@@ -316,7 +316,7 @@ impl Log {
             segments: log_index.segments.len(),
             spares: self.shared.spares.load(Ordering::Relaxed),
             bytes: log_index.segments.values().map(|segment| segment.len).sum(),
-            live_bytes: groups.map(|(id, group)| (*id, group.live_bytes)).collect(),
+            live_bytes: groups.map(|(id, group)| (*id, group.live_bytes)).collect_btree(),
             fsyncs: self.shared.fsyncs.load(Ordering::Relaxed),
             batches: self.shared.batches.load(Ordering::Relaxed),
             cached_bytes,

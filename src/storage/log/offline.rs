@@ -17,6 +17,7 @@ use super::recover::{Recovery, segments};
 use super::segment::SegmentPool;
 use super::types::{Entry, GroupState, LogOptions};
 use crate::{Disk, GroupId, OpenMode, StorageError};
+use tetrarch_runtime::CollectBTree;
 
 /// The log of a stopped node.
 #[derive(Debug)]
@@ -63,7 +64,7 @@ impl OfflineLog {
 
     /// Returns all notes.
     pub fn notes(&self) -> BTreeMap<u64, Bytes> {
-        self.log_index.notes.iter().map(|(key, (value, _))| (*key, value.clone())).collect()
+        self.log_index.notes.iter().map(|(key, (value, _))| (*key, value.clone())).collect_btree()
     }
 
     /// Returns the groups that have a record in the log.

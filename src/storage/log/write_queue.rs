@@ -15,8 +15,8 @@ use super::index::LogIndex;
 use super::types::{EncodedLogId, Entry, FlushCallback, GroupState};
 use crate::limits::{LOG_DEFERRED_WRITE, LOG_EVICTED_PART};
 use crate::{GroupId, StorageError};
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{CollectBTree, Instant};
 
 /// Bytes that a request costs in the queue beside its record.
 const REQUEST_OVERHEAD: usize = 64;
@@ -138,7 +138,7 @@ impl WriteQueue {
             queue.groups.insert(*id, group);
         }
         queue.notes =
-            log_index.notes.iter().map(|(key, stored)| (*key, stored.0.clone())).collect();
+            log_index.notes.iter().map(|(key, stored)| (*key, stored.0.clone())).collect_btree();
         queue
     }
 

@@ -205,7 +205,7 @@ impl Inner {
                     return Ok(false);
                 }
                 Err(StorageError::NoSpace { .. }) => {
-                    self.lacks_space.store(true, Ordering::Relaxed)
+                    self.lacks_space.store(true, Ordering::Relaxed);
                 }
                 // Rows were changed before the first entry.
                 Err(StorageError::NoGroup) => {}

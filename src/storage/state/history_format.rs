@@ -28,6 +28,7 @@ use super::group::Layers;
 use super::history::{Change, History};
 use crate::checkpoint::{Applied, HISTORY, Table, Writer};
 use crate::{Disk, GroupId, StorageError};
+use tetrarch_runtime::CollectBTree;
 
 const FILE: &str = "state.history";
 const TEMPORARY: &str = "state.history.tmp";
@@ -262,13 +263,13 @@ fn prefix(group: GroupId) -> Vec<u8> {
 /// file, or cannot be read from it, gets an empty history that starts at its applied index.
 pub(super) fn add_stop(disk: &dyn Disk, groups: &mut BTreeMap<GroupId, Layers>, bytes_max: usize) {
     let mut missing: BTreeMap<GroupId, u64> =
-        groups.iter().map(|(group, layers)| (*group, layers.index())).collect();
+        groups.iter().map(|(group, layers)| (*group, layers.index())).collect_btree();
     let read = Table::open(disk, Path::new(FILE))
         .and_then(|table| read_stop(&table, groups, &mut missing, bytes_max));
     if let Err(error) = read {
         tracing::warn!(%error, "cannot read the history of the last clean stop: watches and reads at an earlier index cannot go back to it");
         // The error may have left the history of any group incomplete.
-        missing = groups.iter().map(|(group, layers)| (*group, layers.index())).collect();
+        missing = groups.iter().map(|(group, layers)| (*group, layers.index())).collect_btree();
     }
     for (group, applied) in missing {
         if let Some(layers) = groups.get_mut(&group) {

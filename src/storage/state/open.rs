@@ -29,7 +29,7 @@ use crate::engine::{
 };
 use crate::limits::INDEX_SCAN_ROWS;
 use crate::{Disk, GroupId, OpenMode, StorageError};
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{CollectBTree, Env, causes};
 
 const MARKER: &str = "state.clean";
 const MARKER_TEMPORARY: &str = "state.clean.tmp";
@@ -115,7 +115,7 @@ impl State {
             engine: index.engine,
             generation: index.generation,
             checkpoints,
-            groups: RwLock::new(groups.into_iter().map(group).collect()),
+            groups: RwLock::new(groups.into_iter().map(group).collect_btree()),
             memtable_bytes: AtomicUsize::new(0),
             history_bytes: AtomicUsize::new(history_bytes),
             stored_chunks: StoredChunks::default(),
@@ -125,7 +125,7 @@ impl State {
             space: super::Space::default(),
             retention: Mutex::default(),
             damaged: Mutex::new(
-                damaged.iter().map(|(group, error)| (*group, causes(error))).collect(),
+                damaged.iter().map(|(group, error)| (*group, causes(error))).collect_btree(),
             ),
             rebuild,
             failure,

@@ -31,6 +31,7 @@ use crate::checkpoint::{
 use crate::limits::{HISTORY_PARTITION_BYTES, HISTORY_REFERENCE_BYTES_MIN};
 use crate::window::{Window, long_key_head};
 use crate::{GroupId, StorageError};
+use tetrarch_runtime::CollectBTree;
 
 impl Inner {
     /// Writes changes to new files, for the checkpoint with this index and time.
@@ -64,7 +65,7 @@ impl Inner {
             let of_class = partitions.iter().filter(|(_, (found, _))| *found == class);
             let summary: Summary = of_class
                 .map(|(name, (_, summary))| (Bytes::copy_from_slice(name), *summary))
-                .collect();
+                .collect_btree();
             let counted =
                 changes.iter().copied().filter(|it| !self.skips_control_record(it.change_kind()));
             let times = self.has_times().then(|| times_of(counted, self.options.time_of));

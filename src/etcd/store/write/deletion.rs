@@ -14,7 +14,7 @@ use tetrarch_model::etcd::{Done, EtcdOp, PartitionId, StepResult, TxnResult, del
 use tetrarch_model::rows::{ETCD_PARTITION, namespace_rows};
 use tetrarch_model::{GroupId, Slot, View};
 use tetrarch_placement::Feature;
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::etcd::deletions::{EtcdDeletions, may_have_deletions};
 use tetrarch_service::etcd::replica::ReplicaRows;
 use tetrarch_service::routing::retry::wait_until;
@@ -60,7 +60,7 @@ impl EtcdNamespace {
     async fn least_free_bytes(&self, slot: Slot) -> Option<u64> {
         let catalog = self.service.catalog()?;
         let replicas = catalog.groups.get(&catalog.group_of(slot)?)?.replicas.clone();
-        self.machines(replicas.into_iter().collect())
+        self.machines(replicas.into_iter().collect_btree())
             .await
             .values()
             .filter_map(|it| it.disk_free_bytes)

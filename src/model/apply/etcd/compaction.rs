@@ -12,6 +12,7 @@ use crate::etcd::rows::{EventRow, history_bytes, partition_of_row, split_event_k
 use crate::etcd::{Done, EtcdRequest, EventPosition, Partition, PartitionId, Refusal};
 use crate::limits::ETCD_TRIM_EVENTS_MAX;
 use crate::rows::{ETCD_EVENT, ETCD_PARTITION, namespace_rows};
+use tetrarch_runtime::CollectBTree;
 
 /// Returns a partition, and all others of its namespace that have a row in this group.
 fn partitions(
@@ -20,7 +21,11 @@ fn partitions(
 ) -> Result<BTreeSet<PartitionId>, ApplyError> {
     let (from, to) = namespace_rows(ETCD_PARTITION, one.namespace);
     let rows = batch.view.scan(&from, &to, usize::MAX)?;
-    Ok(rows.iter().filter_map(|(row_key, _)| partition_of_row(row_key)).chain([one]).collect())
+    Ok(rows
+        .iter()
+        .filter_map(|(row_key, _)| partition_of_row(row_key))
+        .chain([one])
+        .collect_btree())
 }
 
 /// Compacts each partition to its newest revision that is not above the given one.

@@ -14,6 +14,7 @@ use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{
     Command, MetadataCache, NamespaceSpec, Reply, Request, RequestV2, Txn, apply, rows,
 };
+use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::StorageError;
 
 /// What the replay has seen of transactions across groups.
@@ -100,8 +101,10 @@ impl Replay<'_> {
             intent.as_ref().map_or(Ok(Known), |it| self.numbering(index, &it.command))?;
         let order = if self.intents.are_doubtful { Uncertain } else { Known };
         let certainty = self.transaction(space, &branch).max(numbering).max(order);
-        let targets: Targets =
-            branch.writes().map(|op| (rows::data_key(space.id, &op.key), certainty)).collect();
+        let targets: Targets = branch
+            .writes()
+            .map(|op| (rows::data_key(space.id, &op.key), certainty))
+            .collect_btree();
         self.note_doubts(branch.writes(), &targets);
         if certainty == Lost && !self.is_out_of_turn(index, &command) {
             return Ok(Command::Settle(Settle::Release(id)).encode());

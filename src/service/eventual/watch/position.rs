@@ -15,6 +15,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::watch::limits::WATCH_CURSOR_RUNS;
 use tetrarch_eventual::{FeedPosition, LocalPosition};
 use tetrarch_model::eventual::{Actor, Member, Vector};
+use tetrarch_runtime::CollectBTree;
 
 /// Keys that a watch sends before it continues in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +79,7 @@ impl Position {
     /// Returns the cursor.
     pub(super) fn encode(&self, scope: CursorScope) -> String {
         let FeedPosition { local, done, shown } = &self.feed;
-        let all: BTreeSet<Actor> = done.0.keys().chain(shown.0.keys()).copied().collect();
+        let all: BTreeSet<Actor> = done.0.keys().chain(shown.0.keys()).copied().collect_btree();
         let all: Vec<Actor> = all.into_iter().collect();
         let (mut actors, mut omitted, mut hash) = (Vec::new(), Vec::new(), 0);
         for runs in all.chunk_by(|one, other| Member::from(*one) == Member::from(*other)) {

@@ -252,7 +252,7 @@ async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
             data_type: Some(DataType::Lww),
             topology: Topology::Mesh,
         };
-        Namespaces(&service).create(request, by(user, keyed(service, "new"))).await.unwrap();
+        Namespaces(service).create(request, by(user, keyed(service, "new"))).await.unwrap();
     }
     let namespace = service.eventual("bob", &within(service, 5_000)).await.unwrap().unwrap();
     let replays = async |context: Context| {

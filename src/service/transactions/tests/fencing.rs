@@ -63,10 +63,10 @@ async fn a_holder_from_a_deleted_namespace_fails_even_with_an_equal_token() {
         data_type: None,
         topology: Topology::Mesh,
     };
-    Namespaces(&service).create(jobs.clone(), context()).await.unwrap();
+    Namespaces(service).create(jobs.clone(), context()).await.unwrap();
     let old = acquire(service, "jobs", "l").await;
-    Namespaces(&service).delete("jobs", context()).await.unwrap();
-    Namespaces(&service).create(jobs, context()).await.unwrap();
+    Namespaces(service).delete("jobs", context()).await.unwrap();
+    Namespaces(service).create(jobs, context()).await.unwrap();
     let new = acquire(service, "jobs", "l").await;
     // The fake groups share one index, so no token recurs by itself.
     for (lease, expected) in [(old.lease, false), (new.lease, true)] {

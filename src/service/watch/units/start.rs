@@ -17,6 +17,7 @@ use crate::watch::{Since, Watch, WatchRequest, scan_of};
 use crate::{Context, ErrorKind, ExpiredCursor, Service, ServiceError};
 use tetrarch_model::control_record::control_rows;
 use tetrarch_placement::Feature;
+use tetrarch_runtime::CollectBTree;
 
 impl Service {
     pub(in crate::watch) async fn begin_unit_watch(
@@ -123,14 +124,15 @@ impl WatchStart<'_> {
         if namespace.slot.is_some() {
             let groups = self.oldest_groups(&catalog).await?;
             let unbounded: SnapshotPosition =
-                groups.into_iter().map(|group| (group, u64::MAX)).collect();
+                groups.into_iter().map(|group| (group, u64::MAX)).collect_btree();
             return self.floors(&unbounded).await;
         }
         let earliest = namespace.earlier_groups(&catalog).last();
         let groups = earliest.unwrap_or_else(|| namespace.groups.clone());
-        let first: SnapshotPosition = groups.into_iter().map(|group| (group, 0)).collect();
+        let first: SnapshotPosition = groups.into_iter().map(|group| (group, 0)).collect_btree();
         let all = spans(&catalog, &first, &now)?;
-        let ends: SnapshotPosition = all.iter().map(|span| (span.group, span.up_to)).collect();
+        let ends: SnapshotPosition =
+            all.iter().map(|span| (span.group, span.up_to)).collect_btree();
         let mut floors = self.floors(&ends).await?;
         for span in &all {
             if floors.get(&span.group) <= Some(&span.after) {

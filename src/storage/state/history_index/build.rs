@@ -23,7 +23,7 @@ use crate::limits::{
 };
 use crate::state::Inner;
 use crate::window::{Window, successor};
-use tetrarch_runtime::{Instant, causes};
+use tetrarch_runtime::{CollectBTree, Instant, causes};
 
 /// The progress of the work on the index.
 #[derive(Debug, Default)]
@@ -166,7 +166,7 @@ impl Inner {
             return self.list_unindexed_files(builder);
         }
         if known.is_some_and(|known| known > indexed.len()) {
-            index.change_files(|files| *files = indexed.into_iter().collect());
+            index.change_files(|files| *files = indexed.into_iter().collect_btree());
         }
         index.unindexed_files.store(unindexed.len() as u64, Ordering::Relaxed);
         if builder.job.is_none() {
