@@ -20,7 +20,7 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
     let stored = state.get(GroupId::SYSTEM.0, CATALOG_KEY)?.value;
     let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok());
     for (group, reason) in state.damaged() {
-        if !catalog.as_ref().is_some_and(|catalog| may_pass(catalog, GroupId(group), node)) {
+        if !catalog.as_ref().is_some_and(|catalog| is_dispensable(catalog, GroupId(group), node)) {
             return Err(AppError::Damaged { reason });
         }
         tracing::error!(
@@ -34,7 +34,7 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
 
 /// Returns whether the node can do without the checkpoint. The catalog is that of a checkpoint too, and may not
 /// know the children of a later resharding.
-fn may_pass(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
+fn is_dispensable(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
     let is_later = group.0 < EVENTUAL_GROUP_BASE && catalog.hosted_group(group).is_none();
     let has_other_replicas = catalog.allows(Feature::ReplicaRebuild)
         && catalog.replicas > 1

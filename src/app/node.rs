@@ -119,43 +119,24 @@ impl Node {
             about: about(config, &streams),
         })?);
         GroupCollector::register(&metrics, &groups);
-        let service = Service::new(ServiceParts {
-            env: env.clone(),
-            node: config.node,
-            local_groups: Arc::clone(&groups) as Arc<_>,
-            eventual: Arc::new((Arc::clone(&shards), Arc::clone(&streams))),
-            transport,
-            metrics: ServiceMetrics::new(&metrics),
-        });
+        let eventual = (Arc::clone(&shards), Arc::clone(&streams));
+        let service = service(config, &groups, eventual, transport, env, &metrics);
         let machine = machine::describe(root, certificate, backups.as_ref(), &groups, &verifier);
         let admin =
             Admin::new(service.clone(), Box::new(move || node_storage.log.poisoned()), machine);
         let jobs = Jobs::new(service.clone());
-        size_memory_budget(service.memory(), config);
         let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
-        let mut dispatcher = Dispatcher::new(Arc::clone(&consensus_rpc) as _);
-        dispatcher.register(Arc::new(ServiceRpcServer::new(service.clone())));
-        dispatcher.register(Arc::new(EventualRpcServer::new(Arc::clone(&streams))));
-        dispatcher.register(Arc::new(admin.clone()));
-        dispatcher.register(Arc::new(jobs.clone()));
-        peers.set_inbox(Arc::new(dispatcher));
+        peers.set_inbox(dispatcher(&consensus_rpc, &streams, &service, &admin, &jobs));
         let etcd = EtcdStore::new(admin.clone());
-        let options = http_options(config, security, env)?;
+        let (loader, options) = (Arc::new(etcd.clone()), http_options(config, security, env)?);
         Ok(Self {
             env: env.clone(),
             recorder: Recorder::open(admin.clone(), Arc::clone(&groups), platform.timeline).await,
             rollback_detector,
             groups,
             consensus_rpc,
-            router: http::router(
-                admin.clone(),
-                jobs.clone(),
-                Arc::new(etcd.clone()),
-                &metrics,
-                internal,
-                options,
-            ),
+            router: http::router(admin.clone(), jobs.clone(), loader, &metrics, internal, options),
             service,
             admin,
             jobs,
@@ -442,6 +423,42 @@ fn verifier_inputs(
         starts: record_start(disk, node_storage.identity.incarnation, start, may_create)?,
         clock: Arc::clone(&env.clock),
     })
+}
+
+fn service(
+    config: &Config,
+    groups: &Arc<Groups>,
+    eventual: (Arc<Shards>, Arc<Streams>),
+    transport: Arc<dyn Transport>,
+    env: &Env,
+    metrics: &Metrics,
+) -> Service {
+    let service = Service::new(ServiceParts {
+        env: env.clone(),
+        node: config.node,
+        local_groups: Arc::clone(groups) as Arc<_>,
+        eventual: Arc::new(eventual),
+        transport,
+        metrics: ServiceMetrics::new(metrics),
+    });
+    size_memory_budget(service.memory(), config);
+    service
+}
+
+/// Returns the handler for all calls and streams of other nodes.
+fn dispatcher(
+    consensus: &Arc<ConsensusRpcServer>,
+    streams: &Arc<Streams>,
+    service: &Service,
+    admin: &Admin,
+    jobs: &Jobs,
+) -> Arc<Dispatcher> {
+    let mut dispatcher = Dispatcher::new(Arc::clone(consensus) as _);
+    dispatcher.register(Arc::new(ServiceRpcServer::new(service.clone())));
+    dispatcher.register(Arc::new(EventualRpcServer::new(Arc::clone(streams))));
+    dispatcher.register(Arc::new(admin.clone()));
+    dispatcher.register(Arc::new(jobs.clone()));
+    Arc::new(dispatcher)
 }
 
 /// Creates the shards of the eventual namespaces from the stored state.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::administrator::AdminToken;
 use super::error::AppError;
+use super::security::TIMELINE_DIR;
 use tetrarch_config::Config;
 use tetrarch_peer::{
     HandshakePolicy, NetworkFaults, PEER_PATH, PeerMetrics, PeerOptions, PeerPool, PeerSecurity,
@@ -24,9 +25,6 @@ use tetrarch_storage::Disk;
 use tetrarch_storage::disk::RealDisk;
 use tetrarch_storage::engine::{SideStore, SledSideStore};
 use tetrarch_storage::state::StateOptions;
-
-/// The directory with the events and the load that a node has recorded.
-pub(super) const TIMELINE_DIR: &str = "timeline";
 
 /// Builds a node's peer transport from its handshake policy, and returns the HTTP routes that the
 /// transport needs.

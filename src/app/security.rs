@@ -14,6 +14,9 @@ use tetrarch_runtime::Env;
 use tetrarch_runtime::private_files::restrict_to_owner;
 use tetrarch_tls::{ClientFiles, ClientTls, NodeTls, TlsError};
 
+/// The directory with the events and the load that a node has recorded.
+pub(super) const TIMELINE_DIR: &str = "timeline";
+
 /// Reads the files that the settings name. New certificates are used without a restart.
 pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError> {
     let settings = &config.security;
@@ -58,7 +61,7 @@ pub(super) const DATA: [&str; 13] = [
     "checkpoints",
     "index",
     tetrarch_storage::state::HISTORY_INDEX_DIR,
-    super::platform::TIMELINE_DIR,
+    TIMELINE_DIR,
 ];
 
 /// Fails if this user may not use the node's data, as after a start as root. Most files are only read and replaced.

@@ -253,7 +253,7 @@ impl Command {
         let renews =
             |request: &Request| matches!(request.action, Action::Lease(LeaseOp::Renew { .. }));
         matches!(self, Self::LeaseClock(_))
-            || (self.request().is_some_and(renews) && !planted::active(Bug::RenewalNeedsRoom))
+            || (self.request().is_some_and(renews) && !planted::active(Bug::RenewalNeedsSpace))
     }
 
     /// Returns whether the command removes data, or may be needed before that. A full disk takes it.

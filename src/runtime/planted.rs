@@ -148,7 +148,7 @@ pub enum Bug {
     /// A rollback takes each group back by its own times, without regard to transactions.
     RollbackSkipsCut,
     /// A full disk refuses the renewal of a lease.
-    RenewalNeedsRoom,
+    RenewalNeedsSpace,
     /// The TTL index counts each TTL from the start of the lease clock.
     TtlIndexedEarly,
     /// A fence gives a sealed parent its slots again.

@@ -318,7 +318,7 @@ fn swarm_finds_a_wrong_row_that_health_reports() {
 
 #[test]
 fn swarm_finds_a_lease_that_ends_on_a_full_disk() {
-    feature_finds("full_disks", "renewal-needs-room", |_| true, "a renewed lease has ended");
+    feature_finds("full_disks", "renewal-needs-space", |_| true, "a renewed lease has ended");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::figures::{FaultFigures, Figures};
-use super::observe::{REQUEST_PAUSE, Sample, Seen};
+use super::observe::{REQUEST_PAUSE, Sample, Seen, nanos};
 use super::{DEAD, DEAD_LOADED, NAME, comparison};
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::nemesis::gray::{BANDWIDTH, CPU, DISK};
@@ -69,10 +69,6 @@ pub(super) struct Trial {
     pub(super) end: u64,
     /// When every node that had led before led again; `None` if that was not in time.
     pub(super) all_lead_at: Option<u64>,
-}
-
-pub(super) fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 fn seconds(nanos: u64) -> f64 {

@@ -16,7 +16,6 @@ use parking_lot::{Mutex, MutexGuard};
 use reqwest::Method;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::check::nanos;
 use super::{Election, SYSTEM_GROUP};
 use crate::api::{Api, Reply, Request};
 use crate::checker::recovery::RecoveryProbes;
@@ -176,4 +175,8 @@ impl<'a> Watcher<'a> {
             }
         }
     }
+}
+
+pub(super) fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -407,8 +407,8 @@ fn bands(series: &Series, windows: &[Window]) -> Vec<(f64, String)> {
         let from = offsets.get(index).copied().unwrap_or(0.0);
         let until = offsets.get(index + 1).copied().unwrap_or(f64::from(WIDTH));
         let whole = names.join(" + ");
-        let room = ((until - from) / CHAR).floor();
-        let fits = |text: &str| text.chars().count() as f64 <= room;
+        let chars_max = ((until - from) / CHAR).floor();
+        let fits = |text: &str| text.chars().count() as f64 <= chars_max;
         let count = format!("{} faults", names.len());
         let label = [whole, count].into_iter().find(|text| fits(text));
         if let Some(label) = label.filter(|_| from >= free) {

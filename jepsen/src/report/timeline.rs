@@ -346,11 +346,11 @@ fn shades(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
     for window in &view.windows {
         let from = axis.at(window.begin);
         let label = format::shortened(&window.name, LABEL_CHARS_MAX);
-        let room = from >= free;
-        if room {
+        let fits = from >= free;
+        if fits {
             free = from + width_of(&label);
         }
-        named.push((from, axis.at(window.end), window, room.then_some(label)));
+        named.push((from, axis.at(window.end), window, fits.then_some(label)));
     }
     html! {
         @for (from, to, window, label) in named {

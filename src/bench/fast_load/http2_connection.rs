@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, HeaderValue};
 use hyper::{Request, Uri};
 
-use super::node_connection::{NodeRequest, ResponseHead, WRITTEN};
+use super::messages::{NodeRequest, ResponseHead, WRITTEN};
 use crate::http2_client::Http2Caller;
 use crate::targets::OperationError;
 use tetrarch_wire::{IDEMPOTENCY_KEY, KV_LEADER};

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use httparse::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::node_connection::ResponseHead;
+use super::messages::ResponseHead;
 use crate::node_address::{NodeAddress, NodeStream};
 
 /// The maximum number of headers of a response; the server's responses have a dozen.

@@ -19,6 +19,7 @@ mod etcd;
 pub mod expected_values;
 mod http2_connection;
 mod http_connection;
+mod messages;
 mod node_connection;
 mod phase_result;
 pub mod target_adapter;

@@ -5,15 +5,15 @@
 //! response costs its connection; the next one makes a new one. Relies on: [`super::http_connection`]
 //! and [`super::http2_connection`] for the protocols.
 
-use std::fmt::{self, Arguments};
+use std::fmt;
 use std::io::Write;
 use std::sync::Arc;
 
-use hyper::Method;
 use hyper::header::HeaderValue;
 
 use super::http_connection::Connection;
 use super::http2_connection::Http2Connection;
+use super::messages::{NodeRequest, ResponseHead, WRITTEN};
 use crate::http2_client::Http2Node;
 use crate::node_address::NodeAddress;
 use crate::targets::OperationError;
@@ -21,31 +21,6 @@ use tetrarch_client::{ClientFiles, ClientTls};
 use tetrarch_local_cluster::Credentials;
 use tetrarch_runtime::{Env, causes};
 use tetrarch_wire::IDEMPOTENCY_KEY;
-
-/// The reason why writing a request cannot fail.
-pub(super) const WRITTEN: &str = "memory takes all that is written";
-
-/// A request to a node.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct NodeRequest<'a> {
-    pub(super) method: &'a Method,
-    /// The path, percent-encoded.
-    pub(super) path: Arguments<'a>,
-    /// The random number that is the idempotency key.
-    pub(super) idempotency_key: Option<[u64; 2]>,
-    pub(super) content_type: Option<&'static str>,
-    pub(super) body: Option<&'a [u8]>,
-}
-
-/// The head of a response, whose body is in the connection until the next request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ResponseHead {
-    pub(super) status: u16,
-    /// Whether it has an entity tag.
-    pub(super) has_etag: bool,
-    /// Whether it names another node as the leader.
-    pub(super) other_leader: bool,
-}
 
 /// What connections of a load have in common: the version of HTTP, TLS and the token.
 #[derive(Debug)]

@@ -16,7 +16,8 @@ use hyper::Method;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::node_connection::{ConnectionSettings, Node, NodeConnection, NodeRequest, ResponseHead};
+use super::messages::{NodeRequest, ResponseHead};
+use super::node_connection::{ConnectionSettings, Node, NodeConnection};
 use super::{LoadConnection, LoadConnections, OperationTimeout, site_of};
 use crate::targets::OperationError;
 use tetrarch_client::limits::ROUTES_REFRESH_MS;

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use super::waiter::LockWaiter;
+use super::waiter::{Dequeued, LockWaiter};
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::write::ProposalResult;
 use crate::locks::lease::NamespaceSlot;
@@ -33,19 +33,6 @@ use tetrarch_model::{
 };
 use tetrarch_placement::{Feature, slot_of};
 use tetrarch_runtime::boxed;
-
-/// The result of leaving the queue of a lock.
-pub(super) enum Dequeued {
-    Removed,
-    /// The lease has no entry.
-    Absent,
-    /// The entry holds the lock by now, and stays.
-    Held {
-        token: u64,
-        group: GroupId,
-        index: u64,
-    },
-}
 
 impl Service {
     /// Acquires a lock, and waits in its queue for as long as the request allows. Dropping the

@@ -16,13 +16,25 @@ use crate::limits::{LOCK_LEAVE_MARGIN, LOCK_LEAVE_MAX};
 use tetrarch_model::{GroupId, LeaseId, LockOp, LockQueueEntry, LockReply, LockRow, Reply};
 use tetrarch_runtime::Instant;
 
-use super::lock::Dequeued;
 use crate::Service;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
 use crate::request::{Context, IdempotencyKey, LockRequest};
 use crate::response::LockAcquired;
+
+/// The result of leaving the queue of a lock.
+pub(super) enum Dequeued {
+    Removed,
+    /// The lease has no entry.
+    Absent,
+    /// The entry holds the lock by now, and stays.
+    Held {
+        token: u64,
+        group: GroupId,
+        index: u64,
+    },
+}
 
 /// The number of renewals of a waiting lease in its time to live.
 const RENEWALS: u32 = 3;

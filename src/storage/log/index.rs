@@ -14,8 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::Record;
-use super::segment::Segment;
-use super::space::segment_bytes_for;
+use super::segment::{Segment, segment_bytes_for};
 use super::types::EncodedLogId;
 use crate::GroupId;
 use crate::limits::LOG_SPARSE_PART;

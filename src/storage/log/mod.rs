@@ -59,7 +59,7 @@ pub use metrics::LogMetrics;
 pub use offline::OfflineLog;
 pub(crate) use segment::Segment;
 pub use segment::has_segments;
-pub use space::segment_bytes_for;
+pub use segment::segment_bytes_for;
 pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 

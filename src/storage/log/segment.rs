@@ -10,7 +10,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::format::SECTOR;
 use super::preallocate::Preallocator;
+use crate::limits::LOG_ENTRY_PART;
 use crate::{Disk, DiskFile, OpenMode, StorageError};
 use tetrarch_runtime::Tasks;
 
@@ -194,4 +196,9 @@ impl SegmentPool {
 fn next_path(dir: &Path, number: &mut u64) -> PathBuf {
     *number += 1;
     spare_path(dir, *number)
+}
+
+/// Returns the smallest size of a segment that takes an entry of so many bytes.
+pub const fn segment_bytes_for(entry_bytes: u64) -> u64 {
+    (LOG_ENTRY_PART * (entry_bytes + SECTOR)).next_multiple_of(SECTOR)
 }

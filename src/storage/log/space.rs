@@ -7,12 +7,7 @@ use super::format::SECTOR;
 use super::shared::Shared;
 use crate::GroupId;
 use crate::budget::DiskPressure;
-use crate::limits::{LOG_ENTRY_PART, LOG_SPARSE_PART};
-
-/// Returns the smallest size of a segment that takes an entry of so many bytes.
-pub const fn segment_bytes_for(entry_bytes: u64) -> u64 {
-    (LOG_ENTRY_PART * (entry_bytes + SECTOR)).next_multiple_of(SECTOR)
-}
+use crate::limits::LOG_SPARSE_PART;
 
 /// Returns the size of the largest entry, if it may take one of so many parts of a segment.
 pub(super) fn entry_bytes_max(segment_bytes: u64, parts: u64) -> usize {

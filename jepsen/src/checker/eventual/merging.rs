@@ -19,7 +19,6 @@ use crate::checker::anomalies::{Findings, at, ended, extra, number, shows, text}
 use crate::checker::verdict::Verdict;
 use crate::checker::{Budget, Checker};
 use crate::history::{Event, History, Kind, Operation, Value};
-use crate::workload::eventual::crdt::fields;
 
 /// The checker of merging types.
 #[derive(Clone, Copy, Debug)]
@@ -313,6 +312,11 @@ fn map(done: &Done<'_>, key: &Value, contents: &Json, event: &Event, findings: &
             findings.add("lost-element", words, shows([operation]).chain([event.index]));
         }
     }
+}
+
+/// Returns the fields of a map from its text in the history.
+fn fields(text: &Value) -> Json {
+    text.as_text().and_then(|text| serde_json::from_str(text).ok()).unwrap_or(Json::Null)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 use super::{Spaces, eventual_requests, node_and_type};
 use crate::api::{Api, ApiError, RepeatPolicy};
@@ -222,9 +222,4 @@ async fn state(api: &Api, node: u32, space: &str, data_type: &str) -> Completion
         || foreign(node, &Task { f: "state".into(), value: value.clone() }),
         |completion| Completion { value: value.clone(), ..completion },
     )
-}
-
-/// Returns the fields of a map from its text in the history.
-pub(crate) fn fields(text: &Value) -> Json {
-    text.as_text().and_then(|text| serde_json::from_str(text).ok()).unwrap_or(Json::Null)
 }

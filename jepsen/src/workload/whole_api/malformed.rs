@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use super::call::{Change, Condition, Expiry, KEYS, Line, Space, Txn, Write};
-use super::request::escaped;
+use super::text::escaped;
 use crate::api::Request;
 
 /// The name of the request that is valid in a cluster with one group.
@@ -72,7 +72,7 @@ pub(super) fn request(name: &str, space: &Space) -> Request {
         "ttl and lease" => put("?ttl=1h").header("kv-lease", "7adc4ed829ca39d8"),
         "ttl too short" => put("?ttl=999ms"),
         "ttl too long" => put("?ttl=367d"),
-        "write by date" => put("").header("if-unmodified-since", super::request::date(true)),
+        "write by date" => put("").header("if-unmodified-since", date(true)),
         "long idempotency key" => put("").header("idempotency-key", "k".repeat(256)),
         "empty txn" => under(Method::POST, "txn").body("{}"),
         "long txn" => txn(vec![KEYS[0].to_owned(); 128]),
@@ -91,4 +91,9 @@ pub(super) fn request(name: &str, space: &Space) -> Request {
         SEVERAL_GROUPS => txn(untagged_keys().collect()),
         _ => under(Method::DELETE, "keys?prefix=%7B"),
     }
+}
+
+/// Returns a date before or after every write.
+pub(super) const fn date(is_future: bool) -> &'static str {
+    if is_future { "Sun, 01 Jan 2090 00:00:00 GMT" } else { "Mon, 01 Jan 1990 00:00:00 GMT" }
 }

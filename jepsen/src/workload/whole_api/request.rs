@@ -2,7 +2,6 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
@@ -10,8 +9,9 @@ use super::call::{
     Call, Change, Condition, Expiry, Get, Idempotency, KEYS, Line, Op, Patch, Proof, Returns,
     STALENESS, Scan, Space, Test, Txn, Write,
 };
+use super::malformed::{self, date};
 use super::model::with;
-use super::{malformed, text};
+use super::text::{self, escaped};
 use crate::api::Request;
 
 /// How long a request waits for a lock.
@@ -81,16 +81,6 @@ fn settings(space: &Space) -> Json {
         "history": if space.has_history { "5m" } else { "0s" },
     });
     with(settings, "quota", space.quota)
-}
-
-/// Returns a key as a part of a URL.
-pub(super) fn escaped(key: &str) -> String {
-    percent_encode(&text::bytes(key), NON_ALPHANUMERIC).to_string()
-}
-
-/// Returns a date before or after every write.
-pub(super) const fn date(is_future: bool) -> &'static str {
-    if is_future { "Sun, 01 Jan 2090 00:00:00 GMT" } else { "Mon, 01 Jan 1990 00:00:00 GMT" }
 }
 
 fn at_key(method: Method, space: &Space, key: &str, mut query: Vec<String>) -> Request {

@@ -71,7 +71,7 @@ impl Sender<'_> {
             (Op::Batch(lines), _) => self.batch(lines.len(), request).await,
             (Op::Create, _) => {
                 self.until_known(request).await?;
-                let (name, key) = (&self.call.space.name, request::escaped(KEYS[0]));
+                let (name, key) = (&self.call.space.name, text::escaped(KEYS[0]));
                 self.read(format!("/v1/route?ns={name}&key={key}")).await
             }
             (Op::Drop, _) => {

@@ -4,6 +4,8 @@
 //! character with its number, so that texts have the order of their bytes; a long run of `~` at the
 //! beginning is written as `~LENGTH~`.
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
 /// The shortest run that is abbreviated.
 const RUN_MIN: usize = 8;
 
@@ -38,6 +40,11 @@ pub(super) fn short(bytes: &[u8]) -> String {
 /// Returns a value of so many bytes that ends with `end`.
 pub(super) fn filled(length: usize, end: &str) -> String {
     format!("~{}~{end}", length - end.len())
+}
+
+/// Returns a key as a part of a URL.
+pub(super) fn escaped(key: &str) -> String {
+    percent_encode(&bytes(key), NON_ALPHANUMERIC).to_string()
 }
 
 #[cfg(test)]

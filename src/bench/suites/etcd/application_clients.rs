@@ -12,7 +12,6 @@ use reqwest::{Method, RequestBuilder, Response};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::clusters::NAMESPACE;
 use crate::limits::BENCH_HTTP2_CONNECTIONS;
 use tetrarch_etcd_client::messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LockRequest, RangeRequest, UnlockRequest,
@@ -20,6 +19,9 @@ use tetrarch_etcd_client::messages::{
 };
 use tetrarch_etcd_client::{EtcdClient, Receiver, Sender};
 use tetrarch_runtime::Env;
+
+/// The namespace of a Tetrarch cluster that gets the load: the one that every cluster has.
+pub(crate) const NAMESPACE: &str = "default";
 
 /// The TTL of the leases, which outlasts a load of locks.
 const LEASE_SECONDS: i64 = 3_600;

@@ -13,8 +13,8 @@ use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+pub(crate) use super::application_clients::NAMESPACE;
 use super::application_clients::{self, Called, Clients};
-use super::failover_gap::NodeFault;
 use crate::fast_load::LoadConnections;
 use crate::fast_load::tetrarch::{ClientBehaviour, TetrarchConnections};
 use crate::fault::{Fault, FaultInjector};
@@ -37,9 +37,6 @@ pub const GROUPS: u64 = NODES;
 /// The behaviour of an ordinary HTTP/1.1 client, which sends to any node.
 pub(crate) const PLAIN: ClientBehaviour =
     ClientBehaviour { pinned: true, idempotency_keys: false, http2: false };
-
-/// The namespace of a Tetrarch cluster that gets the load: the one that every cluster has.
-pub(crate) const NAMESPACE: &str = "default";
 
 /// The pause between two looks at a cluster that is not at rest yet.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -281,4 +278,23 @@ pub enum EtcdApi {
     Grpc,
     /// The JSON gateway.
     Json,
+}
+
+/// How a node fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeFault {
+    /// SIGKILL: the system closes its connections.
+    Kill,
+    /// SIGSTOP: its connections stay open, and are silent.
+    Stop,
+}
+
+impl NodeFault {
+    /// Returns its name in tables.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Kill => "kill -9",
+            Self::Stop => "SIGSTOP",
+        }
+    }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::clusters::{KeyPlacement, StoreCluster};
+use super::clusters::{KeyPlacement, NodeFault, StoreCluster};
 use crate::fast_load::LoadConnection;
 use crate::limits::{
     BENCH_FAILURE_PAUSE, BENCH_GAP_WAIT_MAX, BENCH_GAP_WRITE_TIMEOUT, BENCH_GAP_WRITERS,
@@ -20,25 +20,6 @@ use tetrarch_runtime::{Env, Instant};
 
 /// How long the writers work before the fault.
 const WARMUP: Duration = Duration::from_secs(1);
-
-/// How a node fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NodeFault {
-    /// SIGKILL: the system closes its connections.
-    Kill,
-    /// SIGSTOP: its connections stay open, and are silent.
-    Stop,
-}
-
-impl NodeFault {
-    /// Returns its name in tables.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill -9",
-            Self::Stop => "SIGSTOP",
-        }
-    }
-}
 
 /// Where and when the writers write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

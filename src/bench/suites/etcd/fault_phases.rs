@@ -6,8 +6,9 @@
 use std::time::Duration;
 
 use super::Bench;
+use super::clusters::NodeFault;
 use super::clusters::{NODES, StoreCluster, TetrarchCluster, options};
-use super::failover_gap::{FailoverGaps, NodeFault, Situation, gaps};
+use super::failover_gap::{FailoverGaps, Situation, gaps};
 use super::members::EtcdCluster;
 use super::settings::ComparisonPhase;
 use super::table::{Measured, WaitingGaps};

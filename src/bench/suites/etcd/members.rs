@@ -11,8 +11,8 @@ use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use super::application_clients::{self, Called, Clients};
+use super::clusters::NodeFault;
 use super::clusters::{EtcdApi, KeyPlacement, NODES, POLL_PAUSE, StoreCluster, pause};
-use super::failover_gap::NodeFault;
 use crate::etcd_callers::EtcdConnections;
 use crate::fast_load::LoadConnections;
 use crate::fast_load::target_adapter::TargetConnections;

@@ -10,14 +10,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "no simulation has an audit log")]
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::Kind;
 use super::limits::AUDIT_QUEUE_BYTES;
-use super::pending::PendingFiles;
+use super::pending::{PendingFiles, append_to};
 use crate::limits::{AUDIT_FILE_BYTES, AUDIT_FILES_MAX};
 
 /// The file that is being written, and the older ones.
@@ -181,8 +181,4 @@ impl Series {
         self.file = append_to(&self.path)?;
         Ok(())
     }
-}
-
-pub(super) fn append_to(path: &Path) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }

@@ -8,13 +8,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "no simulation has an audit log")]
 
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::de::IgnoredAny;
-
-use super::file::append_to;
 
 /// The files of the pending records of one log.
 pub(super) struct PendingFiles {
@@ -77,4 +76,8 @@ impl PendingFiles {
         all.sort();
         Ok(all)
     }
+}
+
+pub(super) fn append_to(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }

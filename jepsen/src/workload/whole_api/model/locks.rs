@@ -6,7 +6,7 @@
 use serde_json::{Value as Json, json};
 
 use super::{
-    ANY, Context, Expected, Expiring, LiveLease, Place, State, refusal, shown, success, with,
+    ANY, Context, Expected, Expiring, LiveLease, QueueEntry, State, refusal, shown, success, with,
 };
 use crate::workload::whole_api::call::{Expiry, Lease, Proof, User};
 use crate::workload::whole_api::users::{Right, may};
@@ -65,7 +65,7 @@ impl State {
 
     pub(super) fn has_rights(&self, user: User, lease: &Lease) -> bool {
         let keys = self.rows.iter().filter(|(_, row)| row.lease.as_ref() == Some(&lease.id));
-        let has_place = |queue: &[Place]| queue.iter().any(|place| place.lease == lease.id);
+        let has_place = |queue: &[QueueEntry]| queue.iter().any(|place| place.lease == lease.id);
         let locks = self.locks.iter().filter(|(_, queue)| has_place(queue));
         let keys = keys.map(|(key, _)| may(user, Right::Write, key));
         let rights = keys.chain(locks.map(|(name, _)| may(user, Right::Lock, name)));
@@ -100,7 +100,8 @@ impl State {
             return Err(refusals);
         }
         if own_token.is_none() {
-            let place = Place { lease: cx.lease.id.clone(), token: cx.at, owner: owner.to_owned() };
+            let place =
+                QueueEntry { lease: cx.lease.id.clone(), token: cx.at, owner: owner.to_owned() };
             self.locks.entry(name.to_owned()).or_default().push(place);
         }
         let token = shown(own_token.unwrap_or(cx.at));
@@ -120,7 +121,7 @@ impl State {
     }
 
     /// Removes a place from a queue; returns whether it was there.
-    pub(super) fn leave(&mut self, name: &str, is_it: impl Fn(&Place) -> bool) -> bool {
+    pub(super) fn leave(&mut self, name: &str, is_it: impl Fn(&QueueEntry) -> bool) -> bool {
         let Some(queue) = self.locks.get_mut(name) else { return false };
         let was_there = queue.iter().any(&is_it);
         queue.retain(|place| !is_it(place));

@@ -102,7 +102,7 @@ struct LiveLease {
 
 /// A place in the queue of a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place {
+struct QueueEntry {
     lease: String,
     token: Stamp,
     owner: String,
@@ -113,7 +113,7 @@ struct Place {
 pub(super) struct State {
     rows: BTreeMap<String, Row>,
     leases: BTreeMap<String, LiveLease>,
-    locks: BTreeMap<String, Vec<Place>>,
+    locks: BTreeMap<String, Vec<QueueEntry>>,
     /// The newest revision of an ordered namespace; a spread one does not use it.
     counter: Stamp,
     /// For each deletion by prefix that has begun: the keys of its view, and how many it has deleted.
