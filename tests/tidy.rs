@@ -32,8 +32,11 @@ const BANNED: &[(&str, &[&str])] = &[
 
 /// Words that are forbidden in some layers and allowed elsewhere.
 const BANNED_FROM: &[(&str, &[&str])] = &[
-    ("HashMap", &["model", "placement"]),
-    ("HashSet", &["model", "placement"]),
+    ("HashMap", &["model", "placement", "types"]),
+    ("HashSet", &["model", "placement", "types"]),
+    ("tetrarch_model", &["client"]),
+    ("tetrarch_placement", &["client"]),
+    ("tetrarch_cli", &["app"]),
     ("serde_json", &["model", "placement", "storage", "peer", "consensus"]),
 ];
 
@@ -49,11 +52,23 @@ const RETIRED_WORDS: &[(&str, &str)] = &[
     ("ground", "context"),
     ("lanes", "connections"),
     ("manner", "behaviour"),
+    ("room", "space, capacity or write stall"),
     ("scene", "view"),
     ("shop", "runner"),
     ("tally", "stats"),
     ("wish", "request"),
 ];
+
+/// Former names whose words have other, valid meanings, each with the current name.
+const RETIRED_NAMES: &[(&str, &str)] = &[
+    ("LeaseMarks", "LeaseCheckpoints"),
+    ("Patience", "RetryBudget"),
+    ("SharedPlaces", "SharedPermits"),
+    ("may_pass", "is_retryable"),
+];
+
+/// The folders of `src/http`, from the top. None imports from one above it.
+const HTTP_FOLDERS: &[&str] = &["connection", "handlers", "request"];
 
 /// The maximum length of the name of a test. About 50 characters say the subject and what it does.
 const TEST_NAME_MAX: usize = 70;
@@ -67,6 +82,7 @@ const RULES: &[Rule] = &[
     opens_with_a_header,
     is_not_too_long,
     keeps_words_in_their_packages,
+    http_imports_go_down,
     names_say_something,
     names_have_no_retired_word,
     test_names_are_short,
@@ -110,6 +126,22 @@ fn keeps_words_in_their_packages(path: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
+fn http_imports_go_down(path: &str, text: &str) -> Vec<String> {
+    let is_inside = |folder: &&str| path.starts_with(&format!("src/http/{folder}/"));
+    let own = HTTP_FOLDERS.iter().position(is_inside).filter(|_| !path.ends_with("/tests.rs"));
+    let code = code_of(text);
+    let is_used = |folder: &&&str| {
+        ["crate::", "crate::{", "super::super::"]
+            .iter()
+            .any(|root| uses(&code, &format!("{root}{folder}")))
+    };
+    let above = HTTP_FOLDERS.iter().take(own.unwrap_or(0));
+    above
+        .filter(is_used)
+        .map(|folder| format!("imports from {folder}, which is above it"))
+        .collect()
+}
+
 fn names_say_something(path: &str, text: &str) -> Vec<String> {
     if !is_rust(path) {
         return Vec::new();
@@ -139,7 +171,10 @@ fn names_have_no_retired_word(path: &str, text: &str) -> Vec<String> {
         let is_constant = !name.contains(char::is_lowercase);
         let words = if is_constant { words_of(&name.to_lowercase()) } else { words_of(name) };
         let is_used = |retired: &str| words.iter().any(|word| word == retired);
-        let (word, standard) = RETIRED_WORDS.iter().find(|(word, _)| is_used(word))?;
+        let (word, standard) = RETIRED_WORDS
+            .iter()
+            .find(|(word, _)| is_used(word))
+            .or_else(|| RETIRED_NAMES.iter().find(|(old, _)| *old == name))?;
         Some(format!("the name {name} has the retired word \"{word}\": say \"{standard}\""))
     };
     names.into_iter().filter_map(violation).collect()
@@ -324,6 +359,8 @@ fn the_repository_is_tidy() {
     assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
 }
 
+#[path = "tidy/borders.rs"]
+mod borders;
 #[path = "tidy/links.rs"]
 mod links;
 #[path = "tidy/manual.rs"]

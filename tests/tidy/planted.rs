@@ -43,6 +43,8 @@ fn a_word_outside_its_package_is_caught() {
         ("src/storage/state.rs", "use sled as tree;"),
         ("src/service/mod.rs", "use axum::Router;"),
         ("src/cli/mod.rs", "StatusCode::OK"),
+        ("src/client/keys.rs", "use tetrarch_model::Row;"),
+        ("src/app/node.rs", "tetrarch_cli::run()"),
         ("src/model/row.rs", "use std::collections::HashMap;"),
         ("src/placement/rebalance.rs", "use std::collections::{BTreeMap, HashSet};"),
         ("src/model/row.rs", "serde_json::to_vec(x)"),
@@ -68,6 +70,19 @@ fn a_word_outside_its_package_is_caught() {
     ] {
         passes(rule, path, text);
     }
+}
+
+#[test]
+fn an_upward_import_in_http_is_caught() {
+    let rule = http_imports_go_down;
+    caught(rule, "src/http/request/error.rs", "use crate::handlers::keys;", "above it");
+    caught(rule, "src/http/handlers/txn.rs", "crate::connection::routes::TABLE", "above it");
+    passes(
+        rule,
+        "src/http/handlers/txn.rs",
+        "use crate::request::error; use crate::handlers::keys;",
+    );
+    passes(rule, "src/cli/kv.rs", "use crate::connection::Connection;");
 }
 
 #[test]
@@ -104,10 +119,18 @@ fn a_place_that_nobody_else_has_is_caught() {
 #[test]
 fn a_retired_word_is_caught() {
     let rule = names_have_no_retired_word;
-    for text in ["let door = 1;", "struct MomentWish;", "const LANES_MAX: u8", "x.the_draft()"] {
+    for text in [
+        "let door = 1;",
+        "struct MomentWish;",
+        "const LANES_MAX: u8",
+        "x.the_draft()",
+        "Patience::new()",
+    ] {
         caught(rule, "src/model/row.rs", text, "retired word");
     }
-    for text in ["let background = 1;", "// a draft", "name(\"door\")", "const PLANE: u8"] {
+    for text in
+        ["let background = 1;", "// a draft", "name(\"door\")", "const PLANE: u8", "let patience"]
+    {
         passes(rule, "src/model/row.rs", text);
     }
 }
