@@ -216,9 +216,10 @@ impl ClientError {
             | Self::NoAnswer { .. }
             | Self::CutOff { .. }
             | Self::TimeUp => true,
+            // A proxy may answer with any status while its node restarts.
+            Self::Strange { .. } => true,
             Self::Unsure { last } => last.is_retryable(),
             Self::Refused { problem, .. } => Self::is_retryable_status(problem.status),
-            Self::Strange { status, .. } => *status >= 500 || Self::is_retryable_status(*status),
         }
     }
 
@@ -420,8 +421,7 @@ mod tests {
             (ClientError::unreached(""), true, true),
             (ClientError::TimeUp, true, false),
             (answer(504, Outcome::Applied), true, false),
-            (proxy(404), false, false),
-            (proxy(429), true, false),
+            (proxy(404), true, false),
             (proxy(502), true, true),
         ];
         let temporary = [408, 429, 500, 503, 504].map(|status| (refused(status), true, true));

@@ -60,7 +60,7 @@ pub struct LeaseKeeper {
     id: String,
     ttl: Duration,
     state: watch::Receiver<LeaseState>,
-    /// The time until which the lease is certainly live, in nanoseconds of a [`Instant`].
+    /// The time until which the lease is certainly live, in nanoseconds of an [`Instant`].
     until: Arc<AtomicU64>,
     /// The lock that the lease holds. A renewal counts only if this lock is still held after it.
     lock: Arc<OnceLock<HeldLock>>,

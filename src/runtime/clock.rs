@@ -1,14 +1,14 @@
 //! The time of a node, behind one trait.
 //!
 //! Why it exists: tests and simulations must control the time, which is impossible in code that
-//! reads `Instant::now`. Monotonic time is a [`Instant`] (nanoseconds since an arbitrary start), so
+//! reads `std::time::Instant::now`. Monotonic time is our own [`Instant`] (nanoseconds since an arbitrary start), so
 //! that tests can create any value. Wall time is in milliseconds since the Unix epoch and is used
 //! for display only.
 //!
 //! Promises: `now` never decreases, and it continues while the machine is suspended. Leases, bounds
 //! on staleness and deadlines need that, because time continues for the clients and nodes that rely
 //! on them. Tokio's timers and instants stop during a suspension, so an expired timer proves
-//! nothing about the time. Code that waits for a [`Instant`] reads the clock again after a timer, or
+//! nothing about the time. Code that waits for an [`Instant`] reads the clock again after a timer, or
 //! uses [`sleep_until`]. Relies on: `CLOCK_BOOTTIME`.
 
 use std::fmt::Debug;

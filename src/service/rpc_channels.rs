@@ -11,9 +11,9 @@ use crate::routing::forward_batch::{self, Answer, WriteBatch};
 use tetrarch_peer::Priority::Data;
 use tetrarch_peer::{CallChannel, Channel, Encoding};
 
-/// Returns whether a number is one of those that the service may use.
+/// Returns whether a number is that of a channel in this file.
 pub(crate) const fn is_own(channel: Channel) -> bool {
-    matches!(channel.0, 16 | 18 | 41..=63)
+    matches!(channel.0, 16 | 18 | 41 | 45)
 }
 
 /// A client's request, forwarded to the leader of its group.

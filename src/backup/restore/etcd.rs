@@ -12,7 +12,6 @@ use tetrarch_client::Client;
 use tetrarch_model::etcd::KeyValue;
 use tetrarch_model::floor::SHORT_REVISION_MAX;
 use tetrarch_model::{NamespaceId, Row, rows};
-use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease};
 
 use super::leases::LeaseTimes;
@@ -101,7 +100,7 @@ impl FinalLeases {
 
     /// Returns their times. A lease without keys gets 0, since the backup does not tell whether it was revoked.
     pub(super) fn finish(mut self) -> Load {
-        let used: BTreeSet<i64> = self.of_keys.into_values().collect_btree();
+        let used: BTreeSet<i64> = self.of_keys.into_values().collect();
         self.times
             .iter_mut()
             .filter(|(id, _)| !used.contains(id))
@@ -119,10 +118,10 @@ pub(super) async fn loads(
 ) -> Result<BTreeMap<NamespaceId, Load>, BackupError> {
     let last: BTreeMap<Bytes, Option<Bytes>> = if step.has_changes {
         let changes = repository.changes(step.chunk).await?;
-        changes.into_iter().map(|change| (change.key, change.value)).collect_btree()
+        changes.into_iter().map(|change| (change.key, change.value)).collect()
     } else {
         let rows = repository.rows(step.chunk).await?;
-        rows.into_iter().map(|(row_key, row)| (row_key, Some(row))).collect_btree()
+        rows.into_iter().map(|(row_key, row)| (row_key, Some(row))).collect()
     };
     let mut loads = BTreeMap::<NamespaceId, Load>::new();
     for (row_key, row) in &last {

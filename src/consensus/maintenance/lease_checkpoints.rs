@@ -99,5 +99,5 @@ impl LeaseCheckpoints {
     }
 }
 
-/// The nanoseconds of a [`Instant`] in a millisecond.
+/// The nanoseconds of an [`Instant`] in a millisecond.
 pub const NANOS_PER_MS: u64 = 1_000_000;

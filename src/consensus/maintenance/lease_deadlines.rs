@@ -30,8 +30,8 @@ use crate::maintenance::lease_checkpoints::{LeaseCheckpoints, NANOS_PER_MS};
 use tetrarch_model::lease_clock::stated_start_ms;
 use tetrarch_model::ttl_index::TtlStart;
 use tetrarch_model::{ClockRecord, LeaseEvent, LeaseId, LeaseState};
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{CollectBTree, Instant};
 
 /// Deadlines that other tasks may read between the updates of the driver.
 pub type SharedLeaseDeadlines = Arc<Mutex<LeaseDeadlines>>;
@@ -85,7 +85,7 @@ impl LeaseDeadlines {
 
     /// Replaces all leases, when it is not known which of them have changed.
     pub fn replace(&mut self, time: Instant, leases: Vec<LeaseState>) {
-        let there: BTreeSet<LeaseId> = leases.iter().map(|lease| lease.id).collect_btree();
+        let there: BTreeSet<LeaseId> = leases.iter().map(|lease| lease.id).collect();
         let known = self.granted.keys().chain(self.of_keys.keys()).chain(&self.remote);
         let ended: Vec<LeaseId> = known.filter(|id| !there.contains(id)).copied().collect();
         for id in ended {

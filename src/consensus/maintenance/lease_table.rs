@@ -16,7 +16,6 @@ use tokio::sync::Notify;
 use super::ttl_throttle::TtlThrottle;
 use crate::maintenance::limits::LEASE_CHANGES_MAX;
 use tetrarch_model::{LeaseEvent, LeaseId, LeaseState};
-use tetrarch_runtime::CollectBTree;
 
 /// The leases of one group.
 #[derive(Debug)]
@@ -59,7 +58,7 @@ impl LeaseTable {
 
     /// Replaces all leases with those read from the rows.
     pub fn load(&self, leases: Vec<LeaseState>) {
-        let leases = leases.into_iter().map(|lease| (lease.id, lease)).collect_btree();
+        let leases = leases.into_iter().map(|lease| (lease.id, lease)).collect();
         *self.inner.lock() = Inner { leases, changed: None };
         self.lease_notify.notify_one();
     }

@@ -18,7 +18,6 @@ use crate::limits::{
     ETCD_BYTES_PER_ROW, ETCD_CHUNK_ROWS, ETCD_COUNT_STEP_ROWS, ETCD_COUNTED_KEYS, ETCD_PAGE_ROWS,
 };
 use crate::rows::{ETCD_EVENT, split_data_key};
-use tetrarch_runtime::CollectBTree;
 
 /// The number of keys in `[from, to)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +97,7 @@ impl KeysAt<'_> {
             // Again after the keys, so that the events cover each change that these reflect.
             if self.read_events()? {
                 let key_of = |row: &Bytes| Some(row.slice_ref(split_data_key(row)?.1));
-                let mut keys: BTreeSet<_> = rows.iter().filter_map(key_of).collect_btree();
+                let mut keys: BTreeSet<_> = rows.iter().filter_map(key_of).collect();
                 let end = keys.last().filter(|_| has_more).map(|last| after(last));
                 let covered = Span { from: span.from.clone(), to: end.clone().or(span.to.clone()) };
                 let changed = self.changed.range(span.from.clone()..);
