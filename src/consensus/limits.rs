@@ -67,6 +67,9 @@ pub const STREAM_ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Minimum timeout of a heartbeat, vote or transfer, also when the heartbeat interval is shorter.
 pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
+/// The pause before a new group asks a voter again that has not opened it yet.
+pub const FIRST_VOTE_RETRY: Duration = Duration::from_millis(50);
+
 /// Proposals that wait for one group; one more is rejected (503).
 pub const PROPOSAL_QUEUE_QUEUE_MAX: usize = 8192;
 

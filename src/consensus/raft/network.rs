@@ -19,6 +19,7 @@ use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreacha
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::{AnyError, EmptyNode, OptionalSend};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::append_stream::AppendStream;
 use super::copy_pace::CopyPace;
@@ -32,7 +33,7 @@ use super::wire::{self, AppendReply};
 use super::{catch_up, codec};
 use crate::detour::Detours;
 use crate::follower_commit::leader::FlushNotices;
-use crate::limits::{RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
+use crate::limits::{FIRST_VOTE_RETRY, RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
 use crate::maintenance::log_gc::behind::Behind;
 use crate::membership::rollback_detector::RollbackDetector;
 use crate::rpc_channels::{
@@ -250,7 +251,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(&RAFT_VOTE, rpc.into(), option.hard_ttl()).await
+        // The voters of a new group may not have opened it yet, and the next election is a whole timeout away.
+        let is_new = rpc.last_log_id.is_some_and(|id| id.index == 0);
+        let until = Instant::now() + option.hard_ttl();
+        loop {
+            match self.call(&RAFT_VOTE, rpc.clone().into(), option.hard_ttl()).await {
+                Err(RpcError::Unreachable(_)) if is_new && Instant::now() < until => {
+                    tokio::time::sleep(FIRST_VOTE_RETRY).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     async fn pre_vote(
