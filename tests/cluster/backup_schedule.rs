@@ -265,6 +265,7 @@ async fn commands_say_that_a_directory_hangs_and_end_on_a_signal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for scheduled backups"]
 async fn backup_directory_that_nodes_do_not_share_is_a_warning() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;

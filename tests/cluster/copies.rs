@@ -86,6 +86,7 @@ async fn copy_is_refused_and_a_refusal_can_be_undone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the simulator has `scenarios::copies`"]
 async fn snapshots_of_different_times_are_recovered_as_advised() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let mut cluster = Cluster::start(&Shape::default()).await;
@@ -125,6 +126,7 @@ async fn snapshots_of_different_times_are_recovered_as_advised() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the simulator has `scenarios::copies`"]
 async fn recover_does_not_mix_two_histories() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;
@@ -214,6 +216,7 @@ async fn copy_neither_counts_nor_deletes_the_backups_of_its_original() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the simulator has `scenarios::copies`"]
 async fn copy_is_told_apart_before_an_upgrade_is_finalized() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let mut clusters = Vec::new();
@@ -271,7 +274,8 @@ async fn copy_that_advertises_its_original_backs_up_only_itself() {
     original.api.put_surely(&original.url(1), b"k", "original".into()).await;
     let place = root.path().join("backups").display().to_string();
     let flags =
-        ["--advertise", &original.node(1).address(), "--backup-to", &place].map(str::to_owned);
+        ["--advertise", &original.node(1).address(), "--backup-to", &place, "--backup-every", "1s"]
+            .map(str::to_owned);
     let mut copy = Node::new(1, ports::free(1)[0], &dir, root.path(), &flags);
     copy.start();
     logs(&copy, "another copy of this cluster answers", 1).await;

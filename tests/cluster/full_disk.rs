@@ -50,6 +50,7 @@ fn one_group(founders: u64) -> Shape {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the simulator has `scenarios::full_disks`"]
 async fn node_with_a_full_disk_catches_up_without_a_restart() {
     let mut rng = seeded();
     let shape = Shape { flags: vec!["--segment-mib", "9"], ..Shape::default() };
@@ -239,6 +240,7 @@ async fn wait_for(cluster: &Cluster, path: &str, holds: impl Fn(u16, &Value) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the simulator has `scenarios::full_disks`"]
 async fn full_disk_recovers_beside_ttls_locks_history_and_a_resharding() {
     let flags = vec!["--segment-mib", "9"];
     let started = SmallDisk::start(1, 72, Shape { flags, ..one_group(1) }).await;

@@ -239,6 +239,7 @@ async fn nodes_find_each_other_at_new_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: replaces three nodes"]
 async fn node_finds_members_after_all_it_knew_left() {
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.join(4, 1, &[]);

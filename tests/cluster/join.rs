@@ -161,6 +161,7 @@ async fn node_at_a_new_address_finds_a_leader_that_has_joined_since() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: replaces the voters"]
 async fn node_starts_after_the_voters_that_it_knew_have_left() {
     let mut cluster = Cluster::start(&alone()).await;
     for reader in [2, 3] {

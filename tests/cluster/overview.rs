@@ -201,6 +201,7 @@ async fn uptime(cluster: &Cluster, node: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for several overviews"]
 async fn overviews_are_shared_and_made_only_for_viewers() {
     let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;

@@ -137,6 +137,7 @@ async fn quiesced_groups_serve_without_an_election() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the simulator has `scenarios::failover`"]
 async fn quiesced_groups_of_a_killed_node_fail_over() {
     let (mut cluster, keys) = start(&[]).await;
     let killed = Instant::now();

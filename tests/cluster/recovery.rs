@@ -167,6 +167,7 @@ async fn grows(mut cluster: Cluster, notes: &[(String, String)], rng: &mut fastr
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the recovery from two directories is a short test"]
 async fn recovery_from_one_directory_names_its_losses() {
     let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape { flags: SMALL.to_vec(), ..Shape::default() }).await;

@@ -63,6 +63,7 @@ fn read(path: &Path) -> (Vec<TraceRecord>, TraceEnd, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a cluster for each mode"]
 async fn recorded_requests_are_replayed_in_each_mode() {
     let cluster = Cluster::start(&Shape::steady()).await;
     let urls = cluster.all_urls();

@@ -164,6 +164,7 @@ async fn a_bad_block_costs_only_the_keys_that_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: `recovery::salvage` has the unit tests"]
 async fn another_directory_supplies_the_rows_of_a_bad_block() {
     let mut cluster = with_checkpoints().await;
     cluster.join(2, 1, &[]);

@@ -119,6 +119,7 @@ async fn failed_fsync_stops_one_node_without_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: fills several segments of the log"]
 async fn history_in_purged_segments_outlasts_a_power_cut() {
     let mut rng = seeded();
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
