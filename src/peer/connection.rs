@@ -189,8 +189,10 @@ impl Connection {
                 size.record(bytes, began.elapsed());
             }
             // Lets other ready tasks run first, which may add to the next batch. Under load this
-            // saves most writes, and an idle connection loses nothing.
-            tokio::task::yield_now().await;
+            // saves most writes; otherwise it only costs a system call.
+            if self.env.is_short_of_cpu() {
+                tokio::task::yield_now().await;
+            }
         }
         "closed here".to_owned()
     }

@@ -14,6 +14,7 @@
 mod backoff;
 pub mod clock;
 mod collect;
+mod cpu_load;
 pub mod descriptors;
 mod directory_lock;
 mod effect;
@@ -43,6 +44,7 @@ pub use backoff::Backoff;
 pub use clock::Instant as Moment;
 pub use clock::{Clock, Instant};
 pub use collect::CollectBTree;
+pub use cpu_load::CpuLoad;
 pub use directory_lock::DirectoryLock;
 pub use effect::{CONTROL_KIND_MIN, Effect, Recorded};
 pub use error_chain::causes;
@@ -67,7 +69,14 @@ impl Env {
     /// Creates the real environment: system clocks, entropy from the operating system, tokio tasks
     /// and threads.
     pub fn system() -> Self {
-        Self::new(Arc::new(clock::SystemClock::default()), Rng::from_entropy())
+        let env = Self::new(Arc::new(clock::SystemClock::default()), Rng::from_entropy());
+        env.tasks.cpu_load().measure();
+        env
+    }
+
+    /// Returns whether the node is so short of CPU that waiting for a larger batch pays.
+    pub fn is_short_of_cpu(&self) -> bool {
+        self.tasks.cpu_load().is_short(&*self.clock)
     }
 
     /// Creates an environment for tests: tokio's clock, which they can pause, and seeded randomness.

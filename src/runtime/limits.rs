@@ -65,3 +65,6 @@ pub const TRANSIENT_BYTES_MAX: usize = 512;
 
 /// Length of that buffer.
 pub const TRANSIENT_BUFFER_BYTES: usize = 4 * 1024;
+
+/// Shortest time between two samples of the CPU load, which is also how long it lags behind.
+pub const CPU_SAMPLE_EVERY: Duration = Duration::from_millis(20);

@@ -25,7 +25,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::Progress;
+use super::{CpuLoad, Progress};
 
 /// Spawns tasks and threads, and signals them when the node stops.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +41,7 @@ struct Shared {
     /// Cancelled with `retries`, or before it.
     waits: CancellationToken,
     progress: Progress,
+    cpu_load: CpuLoad,
     fatal: parking_lot::Mutex<Option<String>>,
     inline: bool,
 }
@@ -50,8 +51,8 @@ impl Default for Shared {
         let stop = CancellationToken::new();
         let retries = stop.child_token();
         let waits = retries.child_token();
-        let (is_stopping, progress, fatal) = Default::default();
-        Self { is_stopping, stop, retries, waits, progress, fatal, inline: false }
+        let (is_stopping, progress, cpu_load, fatal) = Default::default();
+        Self { is_stopping, stop, retries, waits, progress, cpu_load, fatal, inline: false }
     }
 }
 
@@ -162,6 +163,11 @@ impl Tasks {
     /// Returns the progress of the node's start.
     pub fn progress(&self) -> &Progress {
         &self.0.progress
+    }
+
+    /// Returns the load of the workers that run these tasks.
+    pub fn cpu_load(&self) -> &CpuLoad {
+        &self.0.cpu_load
     }
 
     /// Ends waits for an event (a lock, a change): the first step of a stop.

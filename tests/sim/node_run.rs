@@ -200,7 +200,9 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
 /// Returns the environment of a process.
 pub fn env(world: &World, wall_offset_ms: Arc<AtomicI64>, seed: u64) -> Env {
     let clock = Arc::new(SimClock { start: world.start, wall_offset_ms });
-    Env { clock, rng: Arc::new(Rng::seeded(seed)), tasks: Tasks::inline() }
+    let tasks = Tasks::inline();
+    tasks.cpu_load().set_short(Rng::seeded(seed).next().is_multiple_of(2));
+    Env { clock, rng: Arc::new(Rng::seeded(seed)), tasks }
 }
 
 impl NodeRun {

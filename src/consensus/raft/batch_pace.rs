@@ -1,4 +1,4 @@
-//! Decides how long a group waits between two batches of proposals.
+//! Decides how long a group waits between two batches of proposals while its node is short of CPU.
 //!
 //! Why it exists: a batch costs about the same whatever is in it. On busy nodes a batch takes longer
 //! because it waits for a processor or a disk. If the next one waits as well, more proposals share
@@ -21,7 +21,7 @@ use tetrarch_runtime::Instant;
 const AVERAGE_BATCHES: u32 = 8;
 
 /// After so many batches of one proposal each, nobody would share the next one.
-const ALONE_BATCHES: u32 = 16;
+const ALONE_BATCHES: u32 = 4;
 
 /// The durations of a group's last batches.
 #[derive(Debug, Default)]

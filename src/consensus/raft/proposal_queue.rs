@@ -4,8 +4,8 @@
 //! together. A proposal to an idle group is submitted at once. A proposal that arrives while a
 //! batch is in flight waits for that batch, together with those that arrive after it: the busier
 //! the machine, the larger the batches. That wait is bounded. If the followers are distant,
-//! batches follow each other at a small part of the round trip. Concurrent lease renewals
-//! wait longer, see `renewal_pace`.
+//! batches follow each other at a small part of the round trip. While the node is short of CPU,
+//! batches also wait for more proposals, see `batch_pace` and `renewal_pace`.
 //!
 //! Promises: a proposal that was rejected here, or whose deadline passed while it waited here, was
 //! certainly not applied. After a proposal was submitted to openraft, only its reply tells whether
@@ -289,8 +289,11 @@ impl ProposalBatcher {
             {
                 return;
             }
-            let is_busy = free_slots() < all_slots;
-            renewals.gather(&mut waiting, &mut batch, is_busy, |it| self.wait_max(it)).await;
+            let is_short_of_cpu = self.env.is_short_of_cpu();
+            if is_short_of_cpu {
+                let is_busy = free_slots() < all_slots;
+                renewals.gather(&mut waiting, &mut batch, is_busy, |it| self.wait_max(it)).await;
+            }
             let distance = self.followers.distance().filter(|_| !is_full(&batch));
             let permit = match distance {
                 Some(_) => Arc::clone(&distant_slots).acquire_owned().await.ok(),
@@ -298,7 +301,7 @@ impl ProposalBatcher {
             };
             let Some(permit) = permit else { return };
             let now = self.env.clock.now();
-            let mut pause = self.pace.pause(now);
+            let mut pause = if is_short_of_cpu { self.pace.pause(now) } else { Duration::ZERO };
             if let Some(distance) = distance {
                 let gap = (distance / limits::PROPOSAL_QUEUE_BATCHES_PER_ROUND_TRIP)
                     .clamp(limits::PROPOSAL_QUEUE_DISTANT_GAP_MIN, PROPOSAL_QUEUE_LINGER_MAX);

@@ -1,4 +1,4 @@
-//! Lets concurrent lease renewals wait for each other, so that they share a round of consensus.
+//! Lets concurrent lease renewals share a round of consensus while the node is short of CPU.
 //!
 //! Why it exists: many clients that each renew now and then would get a round and a disk sync each, although none of
 //! them is in a hurry. Promises: any other proposal ends the wait at once. A renewal waits only for a small part of the
