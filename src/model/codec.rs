@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tetrarch_runtime::transient;
+use tetrarch_runtime::{buffers, transient};
 
 /// The version that this release writes.
 pub const VERSION: u8 = 1;
@@ -73,7 +73,7 @@ pub enum CodecError {
 /// Never for the headers of this crate: they hold numbers, booleans, strings, byte buffers and
 /// vectors of these, all of which postcard can write.
 pub fn encode<H: Serialize>(header: &H, tails: &[&[u8]]) -> Bytes {
-    seal_with_tails(VERSION, header, tails)
+    encode_with_tails(VERSION, header, tails)
 }
 
 /// Writes a header in a format of its own version.
@@ -81,19 +81,19 @@ pub fn encode<H: Serialize>(header: &H, tails: &[&[u8]]) -> Bytes {
 /// # Panics
 /// As [`encode`].
 pub fn encode_as<H: Serialize>(version: u8, header: &H) -> Bytes {
-    seal_with_tails(version, header, &[])
+    encode_with_tails(version, header, &[])
 }
 
-fn seal_with_tails<H: Serialize>(version: u8, header: &H, tails: &[&[u8]]) -> Bytes {
+fn encode_with_tails<H: Serialize>(version: u8, header: &H, tails: &[&[u8]]) -> Bytes {
     let tail_bytes: usize = tails.iter().map(|tail| tail.len()).sum();
-    let mut buffer = Vec::with_capacity(HEADER_BYTES_GUESS + tail_bytes);
+    let mut buffer = buffers::with_capacity(HEADER_BYTES_GUESS + tail_bytes);
     buffer.push(version);
     let mut buffer =
         postcard::to_io(header, buffer).expect("headers hold only what postcard can write");
     for tail in tails {
         buffer.extend_from_slice(tail);
     }
-    Bytes::from(buffer)
+    buffers::freeze(buffer)
 }
 
 /// Estimated length of version and header, so that the buffer rarely grows.

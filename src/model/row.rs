@@ -16,6 +16,7 @@ use super::codec::{CodecError, IntoShared, VERSION};
 use super::etcd::EtcdLease;
 use super::id::Slot;
 use super::lease::LeaseId;
+use tetrarch_runtime::buffers;
 
 /// The stored state of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,9 +85,9 @@ impl Row {
         let more_numbers =
             usize::from(revised) + 2 * usize::from(overwritten) + usize::from(self.lease.is_some());
         let etcd_bytes = self.etcd_lease.map_or(0, |_| 8 + 2);
-        // Exactly the row's length: rows stay in memory for a while.
+        // No spare bytes: rows stay in memory for a while.
         let length = HEADER_BYTES_MIN + 8 * more_numbers + etcd_bytes + typed + self.value.len();
-        let mut buffer = Vec::with_capacity(length);
+        let mut buffer = buffers::with_capacity(length);
         buffer.push(VERSION);
         buffer.push(
             flag(revised, REVISED)
@@ -119,7 +120,7 @@ impl Row {
         }
         buffer.extend_from_slice(&self.value);
         debug_assert_eq!(buffer.len(), length, "the length is exact");
-        Bytes::from(buffer)
+        buffers::freeze(buffer)
     }
 
     /// Returns the lease of an encoded row, without decoding the rest.

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use super::data_queues::DATA_QUEUES;
 use super::{Backlog, Channel, Priority};
 use crate::limits::PEER_FRAME_BYTES_MAX;
+use tetrarch_runtime::buffers;
 
 /// The version of the frame format, which every frame contains.
 const FORMAT: u8 = 1;
@@ -232,7 +233,7 @@ pub struct FrameReader<R> {
 #[derive(Debug)]
 struct Begun {
     id: u64,
-    payload: BytesMut,
+    payload: Vec<u8>,
     missing: usize,
 }
 
@@ -273,7 +274,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 None => self.payload(length).await?,
                 Some(Begun { mut payload, missing, .. }) if missing == length => {
                     self.extend(&mut payload, length).await?;
-                    payload.freeze()
+                    buffers::freeze(payload)
                 }
                 Some(_) => return Err(FrameError::Parts),
             };
@@ -301,7 +302,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(FrameError::Parts);
         }
         let mut payload =
-            begun.map_or_else(|| BytesMut::with_capacity(missing), |begun| begun.payload);
+            begun.map_or_else(|| buffers::with_capacity(missing), |begun| begun.payload);
         self.extend(&mut payload, length).await?;
         self.begun.push(Begun { id, payload, missing: missing - length });
         self.backlog.iter().for_each(Backlog::record_progress);
@@ -316,13 +317,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.buffer.advance(length);
             return Ok(payload);
         }
-        let mut payload = BytesMut::with_capacity(length);
+        let mut payload = buffers::with_capacity(length);
         self.extend(&mut payload, length).await?;
-        Ok(payload.freeze())
+        Ok(buffers::freeze(payload))
     }
 
     /// Appends the next bytes to a payload.
-    async fn extend(&mut self, payload: &mut BytesMut, length: usize) -> Result<(), FrameError> {
+    async fn extend(&mut self, payload: &mut Vec<u8>, length: usize) -> Result<(), FrameError> {
         let end = payload.len() + length;
         payload.put((&mut self.buffer).take(length));
         while payload.len() < end {

@@ -12,6 +12,7 @@
 //! Relies on: tokio, getrandom, fastrand.
 
 mod backoff;
+pub mod buffers;
 pub mod clock;
 mod collect;
 mod cpu_load;

@@ -68,3 +68,12 @@ pub const TRANSIENT_BUFFER_BYTES: usize = 4 * 1024;
 
 /// Shortest time between two samples of the CPU load, which is also how long it lags behind.
 pub const CPU_SAMPLE_EVERY: Duration = Duration::from_millis(20);
+
+/// The lengths of the buffers that are reused. The allocator reuses shorter ones itself.
+pub const POOLED_BYTES: std::ops::Range<usize> = 64 * 1024..8 * 1024 * 1024;
+
+/// Most bytes of buffers that wait to be reused: what the flush of the memtables frees at once.
+pub const BUFFER_POOL_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The ticks after which such a buffer is freed.
+pub const BUFFER_POOL_TICKS: u64 = 5;

@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 
 use bytes::{Bytes, BytesMut};
 
+use crate::buffers;
 use crate::limits::{TRANSIENT_BUFFER_BYTES, TRANSIENT_BYTES_MAX};
 
 thread_local! {
@@ -18,7 +19,9 @@ thread_local! {
 /// Returns a copy of some bytes.
 pub fn copy(bytes: &[u8]) -> Bytes {
     if bytes.len() > TRANSIENT_BYTES_MAX {
-        return Bytes::copy_from_slice(bytes);
+        let mut buffer = buffers::with_capacity(bytes.len());
+        buffer.extend_from_slice(bytes);
+        return buffers::freeze(buffer);
     }
     BUFFER.with_borrow_mut(|buffer| {
         if !buffer.try_reclaim(bytes.len()) {
@@ -32,11 +35,11 @@ pub fn copy(bytes: &[u8]) -> Bytes {
 /// Returns what `write` adds to an empty vector, which is about `estimate` bytes.
 pub fn written(estimate: usize, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Bytes {
     let is_short = estimate <= TRANSIENT_BYTES_MAX;
-    let mut vector = if is_short { SCRATCH.take() } else { Vec::new() };
+    let mut vector = if is_short { SCRATCH.take() } else { buffers::with_capacity(estimate) };
     vector.reserve(estimate);
     let mut vector = write(vector);
     if !is_short || vector.len() > TRANSIENT_BYTES_MAX {
-        return vector.into();
+        return buffers::freeze(vector);
     }
     let bytes = copy(&vector);
     vector.clear();

@@ -168,7 +168,7 @@ pub const CHECKPOINT_WRITE_BYTES: usize = 256 * 1024;
 pub const CHECKPOINT_SYNC_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Blocks up to this size are read into a buffer that each reading thread keeps. A larger block
-/// holds one large row, and copying it costs more than allocating a buffer.
+/// holds one large row, which keeps the buffer of its block.
 pub const CHECKPOINT_READ_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// Longest key, value, `mark` or block in a checkpoint. A longer one is rejected before memory is

@@ -16,6 +16,7 @@ use super::types::{
     StoredMembership, Vote,
 };
 use super::wire::{self, Wire};
+use tetrarch_runtime::buffers;
 
 /// Version of all formats in this file.
 pub const VERSION: u8 = 1;
@@ -84,7 +85,7 @@ const ENTRY_HEADER_BYTES: usize = 40;
 
 /// Encodes an entry: version, header, then the unencoded bytes of a command.
 pub fn encode_entry(entry: &Entry) -> Bytes {
-    Bytes::from(append_entry(Vec::with_capacity(entry_capacity(entry)), entry))
+    buffers::freeze(append_entry(buffers::with_capacity(entry_capacity(entry)), entry))
 }
 
 /// Most bytes of a buffer that entries share. It stays in memory as long as one of them does, so the
@@ -247,7 +248,7 @@ pub fn encode_append(request: &AppendRequest) -> Bytes {
         entries: u32::try_from(request.entries.len()).expect("a request has few entries"),
     };
     let entries: usize = request.entries.iter().map(|entry| 4 + entry_capacity(entry)).sum();
-    let mut bytes = Vec::with_capacity(APPEND_HEADER_BYTES + entries);
+    let mut bytes = buffers::with_capacity(APPEND_HEADER_BYTES + entries);
     bytes.push(VERSION);
     let mut bytes = postcard::to_io(&header, bytes)
         .expect("a vector takes any length, and our types always serialize");
@@ -259,7 +260,7 @@ pub fn encode_append(request: &AppendRequest) -> Bytes {
         let length_bytes = bytes.get_mut(start - 4..start).expect("four bytes were just added");
         length_bytes.copy_from_slice(&length.to_be_bytes());
     }
-    Bytes::from(bytes)
+    buffers::freeze(bytes)
 }
 
 /// Decodes an append request; commands are slices of `bytes`.

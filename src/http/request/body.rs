@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Version, header};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -28,7 +28,7 @@ use crate::limits::{
 };
 use crate::request::context::RequestContext;
 use crate::request::parse::{content_type, refuse_query};
-use tetrarch_runtime::transient;
+use tetrarch_runtime::{buffers, transient};
 use tetrarch_service::ErrorCode;
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::{MemoryExhausted, Purpose, Reservation};
@@ -216,7 +216,7 @@ async fn gather<'a>(
     reserve: &(impl Fn() -> BoxFuture<'a, Result<Reservation, MemoryExhausted>> + Sync),
 ) -> Result<Bytes, BodyError> {
     let mut body = Limited::new(body, bound);
-    let mut all = BytesMut::new();
+    let mut all = Vec::new();
     loop {
         let frame = match body.frame().now_or_never() {
             Some(frame) => frame,
@@ -225,7 +225,7 @@ async fn gather<'a>(
                 next.await.map_err(|_late| BodyError::Stalled)?
             }
         };
-        let Some(frame) = frame else { return Ok(held(all.freeze(), memory)) };
+        let Some(frame) = frame else { return Ok(held(buffers::freeze(all), memory)) };
         match frame {
             Ok(frame) => {
                 let Ok(data) = frame.into_data() else { continue };
@@ -236,8 +236,11 @@ async fn gather<'a>(
                     // Copied: the body must not keep the connection's whole read buffer.
                     return Ok(held(transient::copy(&data), memory));
                 }
-                // Growth in steps would copy a long body several times.
-                all.reserve(data.len() + usize::try_from(body.size_hint().lower()).unwrap_or(0));
+                if all.is_empty() {
+                    // Growth in steps would copy a long body several times.
+                    let rest = usize::try_from(body.size_hint().lower()).unwrap_or(0);
+                    all = buffers::with_capacity(data.len() + rest);
+                }
                 all.extend_from_slice(&data);
             }
             Err(error) if error.is::<LengthLimitError>() => return Err(BodyError::TooLong),

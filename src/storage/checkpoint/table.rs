@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 
 use super::block_search::BlockSearch;
 use super::format::{self, BLOCK_HEAD, HISTORY, RowTotals};
@@ -26,6 +26,7 @@ use crate::limits::{
     PREFETCH_BLOCK_BYTES_MAX, READ_AHEAD_STEP_BYTES,
 };
 use crate::{Disk, DiskFile, GroupId, StorageError};
+use tetrarch_runtime::buffers;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -270,28 +271,34 @@ impl Table {
         }
     }
 
-    /// Returns a copy of the value of a key if a block has it.
+    /// Returns the value of a key if a block has it. The value keeps no other row in memory.
     pub(crate) fn get_in(&self, number: usize, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let (at, len) = self.block_extent(number)?;
         if len > CHECKPOINT_READ_BUFFER_BYTES_MAX {
-            return self.find(at, key, &mut vec![0; len]);
+            // Such a block has one row.
+            let (at, rows) = self.payload(number)?;
+            return Ok(self.find(at, key, &rows)?.map(|value| rows.slice_ref(value)));
         }
         BUFFER.with_borrow_mut(|buffer| {
             if buffer.len() < len {
                 buffer.resize(len, 0);
             }
-            self.find(at, key, buffer.get_mut(..len).unwrap_or_default())
+            let rows = self.read_checked(at, buffer.get_mut(..len).unwrap_or_default())?;
+            Ok(self.find(at, key, rows)?.map(Bytes::copy_from_slice))
         })
     }
 
-    /// Reads the block at `at` into a buffer of its length, and searches it for a key.
-    fn find(&self, at: u64, key: &[u8], buffer: &mut [u8]) -> Result<Option<Bytes>, StorageError> {
-        let mut rest = self.read_checked(at, buffer)?;
-        while !rest.is_empty() {
-            let (found, value) = format::split_row(&self.path, at, &mut rest)?;
+    /// Searches the rows of the block at `at` for a key.
+    fn find<'a>(
+        &self,
+        at: u64,
+        key: &[u8],
+        mut rows: &'a [u8],
+    ) -> Result<Option<&'a [u8]>, StorageError> {
+        while !rows.is_empty() {
+            let (found, value) = format::split_row(&self.path, at, &mut rows)?;
             match found.cmp(key) {
-                // Copied, because the buffer is reused.
-                std::cmp::Ordering::Equal => return Ok(Some(Bytes::copy_from_slice(value))),
+                std::cmp::Ordering::Equal => return Ok(Some(value)),
                 std::cmp::Ordering::Greater => return Ok(None),
                 std::cmp::Ordering::Less => {}
             }
@@ -395,10 +402,9 @@ impl Table {
 
     fn payload(&self, number: usize) -> Result<(u64, Bytes), StorageError> {
         let (at, len) = self.block_extent(number)?;
-        let mut bytes = BytesMut::zeroed(len);
+        let mut bytes = buffers::with_length(len);
         self.read_checked(at, &mut bytes)?;
-        bytes.advance(BLOCK_HEAD);
-        Ok((at, bytes.freeze()))
+        Ok((at, buffers::freeze(bytes).split_off(BLOCK_HEAD)))
     }
 }
 

@@ -140,6 +140,7 @@ impl Inner {
     pub(super) fn check_groups(&self) -> Result<(), StorageError> {
         self.lacks_space.store(false, Ordering::Relaxed);
         self.stored_chunks.tick();
+        tetrarch_runtime::buffers::tick();
         let groups = self.all_groups();
         let checked = groups.iter().try_for_each(|group| {
             self.date_floor(group);
