@@ -116,6 +116,8 @@ pub enum Feature {
     AdminEvents,
     /// Deadlines in scans and histories, ids of versions above a floor, and the time of a namespace's creation.
     VersionDetails,
+    /// Relays of writes that need memory, which they take without waiting.
+    LargeRelays,
 }
 
 impl Feature {
@@ -165,7 +167,11 @@ impl Feature {
             | Self::FirstPages
             | Self::RestoreBlocks
             | Self::TrackedRemovals => 4,
-            Self::Drain | Self::Lineage | Self::AdminEvents | Self::VersionDetails => 5,
+            Self::Drain
+            | Self::Lineage
+            | Self::AdminEvents
+            | Self::VersionDetails
+            | Self::LargeRelays => 5,
         }
     }
 }

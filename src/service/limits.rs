@@ -118,6 +118,12 @@ pub const READ_INDEX_QUEUE_MAX: usize = 16_384;
 /// meanwhile share the next one.
 pub const READ_INDEX_ROUNDS_MAX: usize = 2;
 
+/// How many of these requests begin in one round trip to a distant leader.
+pub const READ_INDEX_ROUNDS_PER_ROUND_TRIP: u32 = 16;
+
+/// The most that are in progress then.
+pub const READ_INDEX_DISTANT_ROUNDS_MAX: usize = 32;
+
 /// A voter relays the writes of a node if the leader is at least so many times as far away.
 pub const RELAY_DISTANCE_DIVISOR: u32 = 4;
 

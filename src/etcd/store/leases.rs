@@ -135,7 +135,8 @@ impl EtcdNamespace {
     ) -> Result<(u64, Option<Duration>), EtcdError> {
         let context = self.service.with_gained_rights(context.clone());
         // An id names a native lease until that ends, so a successful renewal confirms what any replica says.
-        if let Some(known) = self.read_here(self.home(), &Wanted::Leases(vec![id]), &context).await
+        if let Some(known) =
+            self.read_nearby(self.home(), &Wanted::Leases(vec![id]), &context).await
             && let Some(&(_, native)) = known.leases.first()
         {
             match unless_ended(self.service.lease_renew(native, context.clone()).await) {

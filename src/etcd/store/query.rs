@@ -102,8 +102,8 @@ impl EtcdNamespace {
         Ok((found.answer?, Freshness::AtLeast(group, found.index)))
     }
 
-    /// Executes a serializable query on the local replica, if there is one that need not catch up first.
-    pub(super) async fn read_here(
+    /// Executes a serializable query on the local replica, unless that must catch up first; without one, at the nearest.
+    pub(super) async fn read_nearby(
         &self,
         slot: Slot,
         wanted: &Wanted,
@@ -113,6 +113,10 @@ impl EtcdNamespace {
         let routes = coordinator.routing_table()?;
         let (group, epoch, deadline) =
             (routes.group(slot)?, routes.catalog.epoch, context.deadline);
+        if !coordinator.groups.hosts(group) {
+            let read = Box::pin(self.read(slot, wanted, self.serializable(slot), context));
+            return Some(read.await.ok()?.0);
+        }
         let query = self.query_by(&routes, slot, wanted).ok()?;
         let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
         let min_index = self.min_index(&routes, group, self.serializable(slot));

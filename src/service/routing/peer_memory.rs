@@ -41,6 +41,13 @@ impl<'a> PeerMemory<'a> {
         Ok(())
     }
 
+    /// Reserves the memory of a relayed write, without waiting. The relay then waits for the leader's budget, so it
+    /// counts as a client's request, and never holds what work for a leader needs.
+    pub(super) fn reserve_as_relay(&mut self, bytes: usize) -> Result<(), MemoryExhausted> {
+        self.reservation = Some(self.budget.try_reserve(bytes)?);
+        Ok(())
+    }
+
     /// Keeps at most so many bytes reserved; returns how many were.
     pub(crate) fn shrink_to(&mut self, bytes: usize) -> usize {
         let Some(reserved) = &mut self.reservation else { return 0 };

@@ -9,12 +9,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::limits::{
-    FOLLOWER_LAG_WAIT_MAX, READ_INDEX_QUEUE_MAX, READ_INDEX_ROUNDS_MAX, READ_INDEX_WAIT_MAX,
+    FOLLOWER_LAG_WAIT_MAX, READ_INDEX_DISTANT_ROUNDS_MAX, READ_INDEX_QUEUE_MAX,
+    READ_INDEX_ROUNDS_MAX, READ_INDEX_ROUNDS_PER_ROUND_TRIP, READ_INDEX_WAIT_MAX,
 };
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature};
@@ -37,12 +39,18 @@ pub(crate) struct ReadIndexBatcher {
 struct Waiting {
     senders: Vec<oneshot::Sender<Option<u64>>>,
     rounds: usize,
+    /// When the last request was sent.
+    sent_at: Option<Instant>,
 }
 
 impl ReadIndexBatcher {
     /// Queues a read; returns its receiver and whether a new round has to begin for it. `None`: too
     /// many reads wait.
-    fn wait(&self, group: GroupId) -> Option<(oneshot::Receiver<Option<u64>>, bool)> {
+    fn wait(
+        &self,
+        group: GroupId,
+        rounds_max: usize,
+    ) -> Option<(oneshot::Receiver<Option<u64>>, bool)> {
         let mut groups = self.groups.lock();
         let waiting = groups.entry(group).or_default();
         if waiting.senders.len() >= READ_INDEX_QUEUE_MAX {
@@ -51,13 +59,18 @@ impl ReadIndexBatcher {
         let (sender, receiver) = oneshot::channel();
         waiting.senders.push(sender);
         // The round that takes the first waiting read takes the others too.
-        let begin = waiting.senders.len() == 1 && waiting.rounds < READ_INDEX_ROUNDS_MAX;
+        let begin = waiting.senders.len() == 1 && waiting.rounds < rounds_max;
         waiting.rounds += usize::from(begin);
         Some((receiver, begin))
     }
 
+    /// Returns when the last request was sent, unless all rounds have ended since.
+    fn sent_at(&self, group: GroupId) -> Option<Instant> {
+        self.groups.lock().get(&group)?.sent_at
+    }
+
     /// Returns all reads that wait now, for one round; ends the round when there are none.
-    fn take(&self, group: GroupId) -> Vec<oneshot::Sender<Option<u64>>> {
+    fn take(&self, group: GroupId, now: Instant) -> Vec<oneshot::Sender<Option<u64>>> {
         let mut groups = self.groups.lock();
         let Some(waiting) = groups.get_mut(&group) else { return Vec::new() };
         let senders = std::mem::take(&mut waiting.senders);
@@ -66,6 +79,8 @@ impl ReadIndexBatcher {
             if waiting.rounds == 0 {
                 groups.remove(&group);
             }
+        } else {
+            waiting.sent_at = Some(now);
         }
         senders
     }
@@ -100,16 +115,39 @@ pub async fn catch_up_as_follower(
     deadline: Instant,
 ) -> Option<Instant> {
     let (here, leaders) = (coordinator.node, &coordinator.leaders);
-    coordinator
+    let leader = coordinator
         .groups
         .leader(group)
         .filter(|it| *it != here && !leaders.is_cut_off(here, group))?;
-    let index = request_index(coordinator, group, deadline).await?;
+    let distance = coordinator.transport.distance(leader);
+    let index = request_index(coordinator, group, distance, deadline).await?;
     let until = deadline.min(coordinator.env.clock.now() + FOLLOWER_LAG_WAIT_MAX);
     if !planted::active(Bug::FollowerReadUnapplied) {
         coordinator.groups.wait_applied(group, index.max(min_index), until).await.ok()?;
     }
     Some(until)
+}
+
+/// Executes the linearizable read of another node on the local replica, if that follows and keeps up.
+pub(super) async fn read_for_neighbour(
+    coordinator: &Arc<Coordinator>,
+    Forwarded { group, epoch, request, request_id, .. }: &Forwarded,
+    deadline: Instant,
+) -> Option<GroupResponse> {
+    let (group, epoch) = (*group, *epoch);
+    match request {
+        GroupRequest::Read(read) => {
+            let context = Context::new(deadline, request_id.as_str());
+            read_as_follower(coordinator, group, epoch, read, &context).await
+        }
+        GroupRequest::Etcd(read) => {
+            catch_up_as_follower(coordinator, group, read.min_index, deadline).await?;
+            let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
+            let answer = execution.etcd_answer(&read.query, true).await.ok()?;
+            Some(GroupResponse::Etcd(Box::new(answer)))
+        }
+        _ => None,
+    }
 }
 
 impl Coordinator {
@@ -120,16 +158,21 @@ impl Coordinator {
         catalog: &Catalog,
         request: &GroupRequest,
         group: GroupId,
+        leader: Option<NodeId>,
     ) -> Option<NodeId> {
         let zone = catalog.zone(self.node);
-        let is_read = matches!(request, GroupRequest::Read(_));
+        let entry = catalog.groups.get(&group).filter(|_| !zone.is_empty())?;
+        let is_read = match request {
+            GroupRequest::Read(_) => true,
+            GroupRequest::Etcd(_) => catalog.zone(leader.unwrap_or(entry.preferred)) != zone,
+            _ => false,
+        };
         let is_near = |node: &NodeId| {
             catalog.zone(*node) == zone
                 && self.transport.is_connected(*node)
                 && !self.leaders.is_avoided(*node)
         };
-        let replicas = catalog.groups.get(&group).filter(|_| is_read && !zone.is_empty())?;
-        replicas.replicas.iter().copied().find(is_near)
+        entry.replicas.iter().copied().find(|node| is_read && is_near(node))
     }
 }
 
@@ -137,24 +180,35 @@ impl Coordinator {
 async fn request_index(
     coordinator: &Arc<Coordinator>,
     group: GroupId,
+    distance: Option<Duration>,
     deadline: Instant,
 ) -> Option<u64> {
-    let (receiver, begin) = coordinator.read_index.wait(group)?;
+    let rounds_max = distance.map_or(READ_INDEX_ROUNDS_MAX, |_| READ_INDEX_DISTANT_ROUNDS_MAX);
+    let (receiver, begin) = coordinator.read_index.wait(group, rounds_max)?;
     if begin {
         // A separate task: the read that began the round may be dropped before the others.
         let coordinator = Arc::clone(coordinator);
-        coordinator.env.tasks.clone().spawn("read index", run_rounds(coordinator, group));
+        coordinator.env.tasks.clone().spawn("read index", run_rounds(coordinator, group, distance));
     }
     let remaining = deadline.since(coordinator.env.clock.now());
     tokio::time::timeout(remaining, receiver).await.ok()?.ok()?
 }
 
-/// Requests read indexes until no read waits.
-async fn run_rounds(coordinator: Arc<Coordinator>, group: GroupId) {
+/// Requests read indexes until no read waits. `distance` is the round trip to a distant leader.
+async fn run_rounds(coordinator: Arc<Coordinator>, group: GroupId, distance: Option<Duration>) {
+    let clock = &coordinator.env.clock;
+    // A burst of reads must not take all rounds at once: the next reads would wait for a whole round trip.
+    if let Some(distance) = distance
+        && let Some(sent_at) = coordinator.read_index.sent_at(group)
+        && let Some(pause) =
+            (distance / READ_INDEX_ROUNDS_PER_ROUND_TRIP).checked_sub(clock.now().since(sent_at))
+    {
+        tokio::time::sleep(pause).await;
+    }
     // A new task runs before those that are ready: without this, the first read would have a request to itself.
     tokio::task::yield_now().await;
     loop {
-        let senders = coordinator.read_index.take(group);
+        let senders = coordinator.read_index.take(group, clock.now());
         if senders.is_empty() {
             return;
         }
@@ -195,15 +249,16 @@ mod tests {
     fn concurrent_reads_share_a_round() {
         let reads = ReadIndexBatcher::default();
         let group = GroupId(1);
-        let begins = || reads.wait(group).unwrap().1;
+        let begins = || reads.wait(group, READ_INDEX_ROUNDS_MAX).unwrap().1;
+        let take = || reads.take(group, Instant(0));
         assert_eq!((begins(), begins(), begins()), (true, false, false));
-        assert_eq!(reads.take(group).len(), 3);
+        assert_eq!(take().len(), 3);
         // The request is sent: it does not cover reads that arrive now.
         assert_eq!((begins(), begins()), (true, false));
-        assert_eq!(reads.take(group).len(), 2);
+        assert_eq!(take().len(), 2);
         assert!(!begins(), "two rounds at most");
-        assert_eq!(reads.take(group).len(), 1);
-        assert_eq!((reads.take(group).len(), reads.take(group).len()), (0, 0));
+        assert_eq!(take().len(), 1);
+        assert_eq!((take().len(), take().len()), (0, 0));
         assert!(reads.groups.lock().is_empty(), "both rounds have ended");
     }
 
@@ -211,8 +266,8 @@ mod tests {
     fn waiting_reads_are_bounded() {
         let reads = ReadIndexBatcher::default();
         let _kept: Vec<_> =
-            (0..READ_INDEX_QUEUE_MAX).map(|_| reads.wait(GroupId(1)).unwrap()).collect();
-        assert!(reads.wait(GroupId(1)).is_none());
-        assert!(reads.wait(GroupId(2)).is_some());
+            (0..READ_INDEX_QUEUE_MAX).map(|_| reads.wait(GroupId(1), 1).unwrap()).collect();
+        assert!(reads.wait(GroupId(1), 1).is_none());
+        assert!(reads.wait(GroupId(2), 1).is_some());
     }
 }

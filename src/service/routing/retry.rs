@@ -298,7 +298,7 @@ impl<'a> RetryLoop<'a> {
 
     /// Returns whether the node that has executed the request leads. Followers serve reads too.
     fn shows_leader(&self, request: &GroupRequest, node: NodeId) -> bool {
-        let is_read = matches!(request, GroupRequest::Read(_));
+        let is_read = matches!(request, GroupRequest::Read(_) | GroupRequest::Etcd(_));
         !request.is_local() && (!is_read || self.rotation.hint() == Some(node))
     }
 
@@ -323,7 +323,7 @@ impl<'a> RetryLoop<'a> {
         if routed.request.is_local() && self.rotation.is_fresh() && replica() && !waits_in_vain {
             return Some(here);
         }
-        let near = || self.coordinator.near_reader(&routes.catalog, &routed.request, group);
+        let near = || self.coordinator.near_reader(&routes.catalog, &routed.request, group, leader);
         if self.rotation.is_fresh() { near().or(leader) } else { leader }
     }
 

@@ -9,17 +9,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tracing::Instrument;
 
-use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound};
+use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::local::{LocalExecution, execute_local};
 use super::peer_memory::{PeerMemory, RequestSize, query_bytes, request_size};
-use super::read_index::read_as_follower;
+use super::read_index::read_for_neighbour;
 use super::shortcut::Shortcut;
+use crate::Service;
 use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
 use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
 use crate::rpc_channels::{self, FIRST_PAGES, FORWARD, FORWARD_BATCH, REPLICA_READ};
-use crate::{Context, Service};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, Rejected, serve_calls};
 use tetrarch_placement::Feature;
@@ -94,7 +94,10 @@ impl ServiceRpcServer {
         let deadline = clock.now() + forwarded.remaining;
         loop {
             if bytes > MEMORY_UNRESERVED_BYTES {
-                let reserved = memory.reserve(bytes, deadline.since(clock.now())).await;
+                let reserved = match forwarded.shortcut {
+                    Some(Shortcut::Relay(_)) => memory.reserve_as_relay(bytes),
+                    _ => memory.reserve(bytes, deadline.since(clock.now())).await,
+                };
                 reserved.map_err(|_exhausted| ForwardError::Overloaded)?;
                 forwarded.remaining = deadline.since(clock.now());
             }
@@ -137,16 +140,13 @@ impl ServiceRpcServer {
             deadline,
             ticket,
         };
-        if let GroupRequest::Read(row_read) = &forwarded.request
-            && row_read.staleness == StalenessBound::Linearizable
+        if matches!(forwarded.request, GroupRequest::Read(_) | GroupRequest::Etcd(_))
+            && !forwarded.request.is_local()
             && coordinator.groups.leader(forwarded.group) != Some(coordinator.node)
+            && let Some(response) =
+                Box::pin(read_for_neighbour(coordinator, forwarded, deadline)).await
         {
-            let context = Context::new(deadline, forwarded.request_id.as_str());
-            let read =
-                read_as_follower(coordinator, forwarded.group, forwarded.epoch, row_read, &context);
-            if let Some(response) = Box::pin(read).await {
-                return Ok(response);
-            }
+            return Ok(response);
         }
         let is_write = forwarded.request.is_write();
         match tokio::time::timeout(

@@ -4,8 +4,8 @@
 //! voter relay the write.
 //!
 //! Promises: the result means the same as that of a direct call to the leader. A relay makes one call, to the
-//! node that the sender has named. It reserves no memory, since it would keep that while the leader waits for a
-//! lock or for memory of its own. Relies on `consensus::follower_commit`.
+//! node that the sender has named. A relay without memory for the write refuses it at once, and the sender calls
+//! the leader. Relies on `consensus::follower_commit`.
 
 use std::time::Duration;
 
@@ -52,8 +52,10 @@ impl Coordinator {
         if !matches!(write.request, GroupRequest::Propose(_)) {
             return self.forward(attempt, write.encoded()).await;
         }
+        let takes_large =
+            || self.routing_table().is_some_and(|it| it.catalog.allows(Feature::LargeRelays));
         if let Some(voter) = self.near_voter(attempt)
-            && request_size(&write.request).bytes <= MEMORY_UNRESERVED_BYTES
+            && (takes_large() || request_size(&write.request).bytes <= MEMORY_UNRESERVED_BYTES)
         {
             let RemoteAttempt { node: to, is_repeatable, timeout, .. } = attempt;
             let relay =

@@ -33,13 +33,24 @@ async fn write_goes_past_a_relay_only_if_that_surely_did_not_get_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_that_reserves_memory_is_not_relayed() {
+async fn long_write_goes_past_a_relay_that_has_no_memory() {
     let (world, service) = near_a_follower();
-    let value = vec![0; limits::MEMORY_UNRESERVED_BYTES].into();
-    let long = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
-    let context = within(&service, 1_000);
-    service.write("default", Bytes::from_static(b"k"), long.into(), context).await.unwrap();
-    assert_eq!(world.forwards(), [1]);
+    let write = async || {
+        let value = vec![0; limits::MEMORY_UNRESERVED_BYTES].into();
+        let long = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
+        let context = within(&service, 1_000);
+        service.write("default", Bytes::from_static(b"k"), long.into(), context).await.unwrap();
+    };
+    let relay = world.service(2, true);
+    write().await;
+    assert_eq!((world.forwards(), relay.memory().reserved()), (vec![2, 1], 0));
+    let _all = relay
+        .memory()
+        .try_reserve_for(crate::memory::Purpose::SmallResult, relay.memory().limit())
+        .unwrap();
+    write().await;
+    assert_eq!((world.forwards(), world.proposals()), (vec![2, 1, 2, 1], 2));
+    assert_eq!(relay.memory().reserved(), relay.memory().limit());
 }
 
 #[tokio::test(start_paused = true)]

@@ -41,6 +41,7 @@ mod peer_messages;
 mod reads;
 mod resharding;
 mod rollback;
+mod round_trip_table;
 mod round_trips;
 mod snapshots;
 mod timeline;

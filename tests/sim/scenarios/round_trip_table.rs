@@ -1,0 +1,108 @@
+//! Checks the table of round trips in the guide to sizing, at sites that do not lead.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::json;
+use tetrarch::model::{GroupId, NodeId};
+use tokio::time::sleep;
+
+use super::call::{Call, key_path};
+use super::cluster::Cluster;
+use super::round_trips::{ROUND_TRIP, count, distant, warm_up};
+use super::run_with;
+use crate::simulation::plan::Plan;
+use crate::simulation::request::ETCD_NAMESPACE;
+
+const GUIDE: &str = include_str!("../../../docs/guides/sizing.md");
+
+/// Returns a request for each row of the table.
+async fn requests(cluster: &Cluster) -> Vec<(&'static str, Call)> {
+    let namespace = json!({"name": ETCD_NAMESPACE, "layout": "etcd"});
+    cluster.expect(201, &Call::post("/v1/namespaces", &namespace)).await;
+    let etcd = |path: &str, body| Call::post(&format!("/v3/{path}"), &body);
+    let granted = cluster.expect(200, &etcd("lease/grant", json!({"TTL": 3_000}))).await.json();
+    let (key, put) = (json!({"key": "aw=="}), json!({"key": "aw==", "value": "dg=="}));
+    let update = json!({
+        "compare": [{"key": "aw==", "target": "VERSION", "result": "GREATER", "version": 0}],
+        "success": [{"request_put": put}],
+        "failure": [{"request_range": key}],
+    });
+    let transaction = json!({"then": [{"get": "k"}, {"put": "l", "value": "v"}]});
+    vec![
+        ("write", Call::put(&key_path("k"), "v")),
+        ("write", Call::put(&key_path("large"), &"v".repeat(100_000))),
+        ("linearizable read", Call::get(&key_path("k"))),
+        ("transaction in one group", Call::post("/v1/ns/default/txn", &transaction)),
+        ("etcd: put, or compare and update", etcd("kv/put", put)),
+        ("etcd: put, or compare and update", etcd("kv/txn", update)),
+        ("etcd: get, or short list", etcd("kv/range", key)),
+        ("etcd: get, or short list", etcd("kv/range", json!({"key": "YQ==", "range_end": "eg=="}))),
+        ("etcd: keepalive", etcd("lease/keepalive", json!({"ID": granted["ID"]}))),
+    ]
+}
+
+/// Checks a column of the table, at the nodes for which `is_voter` is as given.
+fn check_column(column: usize, plan: Plan, is_voter: bool) {
+    run_with(plan, async |cluster| {
+        let requests = requests(cluster).await;
+        let voters = cluster.world.catalog().unwrap().groups[&GroupId(1)].replicas.clone();
+        let site = cluster.world.leader(1).unwrap() % 3;
+        let is_chosen =
+            |node: &u64| node % 3 != site && voters.contains(&NodeId(*node)) == is_voter;
+        let nodes: Vec<u64> = cluster.nodes().filter(is_chosen).collect();
+        assert!(!nodes.is_empty());
+        let mut wrong = Vec::new();
+        for (name, call) in requests {
+            let call = warm_up(cluster, call).await;
+            let row =
+                GUIDE.lines().find(|row| row.starts_with(&format!("| {name} |"))).expect(name);
+            let stated: f64 = row.split('|').nth(column + 1).unwrap().trim().parse().unwrap();
+            for node in &nodes {
+                sleep(ROUND_TRIP).await;
+                let taken = count(cluster, *node, &call).await;
+                println!("node {node}: {taken:.2} round trips: {name}");
+                if taken > stated + 0.25 {
+                    wrong.push(format!("{name} takes {taken:.2} round trips at node {node}"));
+                }
+            }
+        }
+        assert_eq!(wrong, [""; 0]);
+    });
+}
+
+#[test]
+fn table_holds_at_a_replica() {
+    check_column(1, distant(), true);
+}
+
+#[test]
+fn table_holds_beside_a_replica() {
+    check_column(2, Plan { nodes: 6, ..distant() }, false);
+}
+
+#[test]
+fn table_holds_with_five_replicas() {
+    check_column(3, Plan { nodes: 5, replicas: 5, ..distant() }, true);
+}
+
+#[test]
+fn concurrent_reads_at_a_follower_take_one_round_trip() {
+    run_with(distant(), async |cluster| {
+        warm_up(cluster, Call::put(&key_path("k"), "v")).await;
+        let get = warm_up(cluster, Call::get(&key_path("k"))).await;
+        let follower = cluster.next_node(cluster.world.leader(1).unwrap());
+        let longest = RefCell::new(0.0_f64);
+        // A burst, and then a read every 3 ms.
+        let starts = (0..40).map(|n| n * 100).chain((2..100).map(|n| n * 3_000));
+        join_all(starts.map(async |start| {
+            sleep(Duration::from_micros(start)).await;
+            let taken = count(cluster, follower, &get).await;
+            longest.replace_with(|longest| longest.max(taken));
+        }))
+        .await;
+        let longest = longest.take();
+        assert!(longest <= 1.15, "{longest:.2} round trips");
+    });
+}
