@@ -20,6 +20,9 @@ use crate::stats::ratio;
 /// The accounts of transfers that seldom meet.
 const MANY_ACCOUNTS: u64 = 10_000;
 
+/// For how long a lone client is measured right after many.
+const AFTER_BURST: Duration = Duration::from_millis(100);
+
 /// Measures the phases of one cluster that are loads.
 pub(super) struct LoadPhases<'a> {
     pub(super) bench: &'a Bench<'a>,
@@ -69,6 +72,33 @@ impl LoadPhases<'_> {
         }
     }
 
+    /// Measures the few clients of a usual application: plain ones, if the store has them.
+    async fn few_clients(
+        &self,
+        (operation, puts): (&str, u64),
+        measured: &mut Measured,
+        report: &mut PeerReport,
+    ) -> Result<(), String> {
+        let duration = self.bench.settings.conditions.duration;
+        // The first follows the heaviest load at once.
+        let loads = [
+            (1, AFTER_BURST, "1 plain client after a burst"),
+            (1, duration, "1 plain client"),
+            (16, duration, "16 plain clients"),
+        ];
+        for (callers, duration, clients) in loads {
+            self.bench.report_step(format!("{}: {clients}", self.name));
+            let connections = match self.cluster.plain_connections().await? {
+                Some(plain) => plain,
+                None => self.cluster.connections(callers).await?,
+            };
+            let load = Load::Closed { callers, puts, duration };
+            let result = self.phase_on(connections, load, report).await;
+            measured.record(&format!("{operation}, {clients}"), &result);
+        }
+        Ok(())
+    }
+
     /// Measures the phases whose requests have one key.
     async fn single_key_phases(
         &self,
@@ -104,6 +134,7 @@ impl LoadPhases<'_> {
             measured.plain_put_per_s = plain.as_ref().map(PhaseResult::per_second);
             measured.record_cpu("PUT", put.cpu_us_per_op());
             measured.record_cpu("PUT, plain clients", plain.unwrap_or(put).cpu_us_per_op());
+            self.few_clients(("PUT", 100), measured, report).await?;
         }
         if includes(ComparisonPhase::Open) {
             report_step(format!("{} writes a second", conditions.rate));
@@ -125,6 +156,7 @@ impl LoadPhases<'_> {
             measured.plain_get_per_s = plain.as_ref().map(PhaseResult::per_second);
             measured.record_cpu("GET", get.cpu_us_per_op());
             measured.record_cpu("GET, plain clients", plain.unwrap_or(get).cpu_us_per_op());
+            self.few_clients(("GET", 0), measured, report).await?;
         }
         Ok(())
     }
