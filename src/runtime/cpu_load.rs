@@ -4,7 +4,7 @@
 //! while the CPU is short. A worker that waits for a core is not idle, so other processes count too.
 //!
 //! Promises: no thread or timer of its own; the callers take the samples. Tests and simulations set the answer.
-//! Relies on: tokio's time of busy workers, and on Linux `schedstat` for their waits.
+//! Relies on: Linux's `schedstat`; elsewhere on tokio's time of busy workers, which lacks their waits.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -78,8 +78,9 @@ impl Sampler {
             #[allow(clippy::disallowed_methods, reason = "a simulation takes no samples")]
             self.workers.extend(File::open("/proc/thread-self/schedstat"));
         }
-        let busy = (0..workers).map(|worker| metrics.worker_total_busy_duration(worker));
-        (busy.chain(self.workers.iter().filter_map(time_waited)).sum(), workers)
+        let busy = || (0..workers).map(|worker| metrics.worker_total_busy_duration(worker)).sum();
+        let runnable = self.workers.iter().filter_map(time_runnable).reduce(|a, b| a + b);
+        (runnable.filter(|time| !time.is_zero()).unwrap_or_else(busy), workers)
     }
 
     /// Returns whether the CPU was short since the last sample.
@@ -91,12 +92,12 @@ impl Sampler {
     }
 }
 
-/// Returns for how long a thread has waited for a core: the second number of its `schedstat`.
-fn time_waited(schedstat: &File) -> Option<Duration> {
+/// Returns for how long a thread has run or waited for a core: the first two numbers of its `schedstat`.
+fn time_runnable(schedstat: &File) -> Option<Duration> {
     let mut bytes = [0; 64];
     let length = schedstat.read_at(&mut bytes, 0).ok()?;
     let text = std::str::from_utf8(bytes.get(..length)?).ok()?;
-    text.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+    text.split(' ').take(2).map(|nanos| nanos.parse().ok().map(Duration::from_nanos)).sum()
 }
 
 #[cfg(test)]
@@ -125,7 +126,10 @@ mod tests {
                 }
             }
         });
-        worker.await.unwrap();
+        tokio::time::timeout(Duration::from_secs(30), worker)
+            .await
+            .expect("the load changes")
+            .unwrap();
         assert_eq!(tasks.failure(), None);
     }
 }
