@@ -13,6 +13,7 @@
 //! Promises: `stopping` resolves for every caller once the node stops. Relies on: tokio.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -26,6 +27,9 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{CpuLoad, Progress};
+
+/// The number of times that tasks have run, by their name.
+pub type TaskRuns = BTreeMap<&'static str, u64>;
 
 /// Spawns tasks and threads, and signals them when the node stops.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +48,8 @@ struct Shared {
     cpu_load: CpuLoad,
     fatal: parking_lot::Mutex<Option<String>>,
     inline: bool,
+    /// How often the inline tasks of each name have run, while a test counts that.
+    runs: parking_lot::Mutex<Option<TaskRuns>>,
 }
 
 impl Default for Shared {
@@ -51,8 +57,8 @@ impl Default for Shared {
         let stop = CancellationToken::new();
         let retries = stop.child_token();
         let waits = retries.child_token();
-        let (is_stopping, progress, cpu_load, fatal) = Default::default();
-        Self { is_stopping, stop, retries, waits, progress, cpu_load, fatal, inline: false }
+        let (is_stopping, progress, cpu_load, fatal, runs) = Default::default();
+        Self { is_stopping, stop, retries, waits, progress, cpu_load, fatal, inline: false, runs }
     }
 }
 
@@ -61,6 +67,11 @@ impl Tasks {
     /// thread runs everything in a repeatable order.
     pub fn inline() -> Self {
         Self(Arc::new(Shared { inline: true, ..Shared::default() }))
+    }
+
+    /// Returns how often inline tasks have run since the last call. The first call begins the count.
+    pub fn take_runs(&self) -> TaskRuns {
+        self.0.runs.lock().replace(TaskRuns::new()).unwrap_or_default()
     }
 
     /// Runs a future until it ends or the node stops.
@@ -77,6 +88,11 @@ impl Tasks {
             let result = poll_fn(|cx| {
                 if tasks.is_stopping() {
                     return Poll::Ready(Ok(()));
+                }
+                if tasks.0.inline
+                    && let Some(runs) = &mut *tasks.0.runs.lock()
+                {
+                    *runs.entry(name).or_default() += 1;
                 }
                 match future.poll_unpin(cx) {
                     // The waker of a task never changes, so the token needs it only once.

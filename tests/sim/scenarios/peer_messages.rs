@@ -1,9 +1,10 @@
-//! Bounds the messages between nodes that a PUT, a GET and a small scan cause.
+//! Bounds the messages between nodes that a PUT, a GET and a small scan cause, and the work of one Raft round.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use super::call::{Call, key_path};
 use super::cluster::Cluster;
@@ -69,4 +70,67 @@ fn requests_cause_few_messages_among_three_nodes() {
 #[test]
 fn requests_cause_few_messages_among_nine_nodes() {
     check(9, [6, 6, 6, 4, 28, 56]);
+}
+
+#[test]
+fn lone_put_runs_few_tasks() {
+    const PUTS: u64 = 200;
+    let (delay, sync) = (Default::default(), (Duration::from_millis(1), Duration::from_millis(1)));
+    let heartbeat = Duration::from_millis(300);
+    let plan = Plan { groups: 1, has_fixed_groups: true, delay, sync, heartbeat, ..plan() };
+    run_with(plan, async |cluster| {
+        let (leader, put) = (cluster.world.leader(1).unwrap(), Call::put(&key_path("k"), "v"));
+        cluster.expect(201, &put).await;
+        let nodes = cluster.world.node_runs();
+        for node in &nodes {
+            node.env.tasks.cpu_load().set_short(false);
+            node.env.tasks.take_runs();
+        }
+        let before = cluster.world.network.messages_sent();
+        for _ in 0..PUTS {
+            assert_eq!(cluster.send(leader, &put).await.unwrap().status, 204);
+            sleep(Duration::from_millis(1)).await;
+        }
+        let messages = cluster.world.network.messages_sent() - before;
+        let runs: Vec<_> = nodes.iter().map(|node| node.env.tasks.take_runs()).collect();
+        // Those of the simulated network are left out.
+        let own = runs.iter().flatten().filter(|(name, _)| !name.starts_with("memory-"));
+        let all: u64 = own.map(|(_, runs)| runs).sum();
+        println!("{messages} messages; {all} runs: {runs:?}");
+        // Each follower gets the entry and answers. The commit index goes with the next entry.
+        assert!((4 * PUTS..=5 * PUTS).contains(&messages), "{messages} messages");
+        // Three log writers, the proposal queue, and twice the task that sends the replies.
+        assert!((PUTS..7 * PUTS).contains(&all), "{all} runs: {runs:?}");
+    });
+}
+
+/// Returns the median time of a request that arrives 250 times a second.
+async fn median_time(cluster: &Cluster, node: u64, call: &Call) -> Duration {
+    let request = async |start| {
+        sleep(Duration::from_millis(start)).await;
+        let began = Instant::now();
+        assert!(cluster.send(node, call).await.unwrap().status < 300);
+        began.elapsed()
+    };
+    // The first two arrive together.
+    let mut times = join_all((0..100).map(|n| n * 4).chain([0]).map(request)).await;
+    times.sort();
+    times[times.len() / 2]
+}
+
+#[test]
+fn renewals_wait_for_others_only_while_the_cpu_is_short() {
+    let (delay, sync) = (Default::default(), (Duration::from_millis(1), Duration::from_millis(1)));
+    run_with(Plan { groups: 1, has_fixed_groups: true, delay, sync, ..plan() }, async |cluster| {
+        let lease = cluster.expect(201, &Call::post("/v1/leases", &json!({"ttl": "10m"}))).await;
+        let id = lease.json()["id"].as_str().unwrap().to_owned();
+        let renew = Call::post(&format!("/v1/leases/{id}/renew"), &json!({}));
+        let leader = cluster.world.leader(1).unwrap();
+        let put = median_time(cluster, leader, &Call::put(&key_path("k"), "v")).await;
+        for is_short in [false, true] {
+            cluster.world.node_run(leader).unwrap().env.tasks.cpu_load().set_short(is_short);
+            let renewal = median_time(cluster, leader, &renew).await;
+            assert_eq!(renewal > put * 3 / 2, is_short, "{renewal:?}, and a PUT {put:?}");
+        }
+    });
 }
