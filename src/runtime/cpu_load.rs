@@ -6,10 +6,10 @@
 //! Promises: no thread or timer of its own; the callers take the samples. Tests and simulations set the answer.
 //! Relies on: Linux's `schedstat`; elsewhere on tokio's time of busy workers, which lacks their waits.
 
-use std::cell::Cell;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,10 +29,18 @@ pub struct CpuLoad {
 
 #[derive(Debug, Default)]
 struct Sampler {
-    /// The time of the last sample, and for how long the workers had not been idle until then.
+    /// The time of the last sample, and tokio's busy time until then.
     last: Option<(Instant, Duration)>,
-    /// The file `schedstat` of each worker that has taken a sample.
-    workers: Vec<File>,
+    /// The threads that have taken the last samples, the latest last. A worker changes its thread when that blocks.
+    threads: Vec<SampledThread>,
+}
+
+#[derive(Debug)]
+struct SampledThread {
+    id: ThreadId,
+    schedstat: File,
+    /// Its time at the last sample.
+    runnable: Duration,
 }
 
 impl Default for CpuLoad {
@@ -61,34 +69,42 @@ impl CpuLoad {
             && let Some(mut sampler) = self.sampler.try_lock()
         {
             self.due.store((now + CPU_SAMPLE_EVERY).0, Ordering::Relaxed);
-            let (used, workers) = sampler.time_not_idle();
-            self.is_short.store(sampler.record(now, used, workers), Ordering::Relaxed);
+            self.is_short.store(sampler.sample(now), Ordering::Relaxed);
         }
         self.is_short.load(Ordering::Relaxed)
     }
 }
 
 impl Sampler {
-    /// Returns for how long the workers have run or waited for a core, and their number.
-    fn time_not_idle(&mut self) -> (Duration, usize) {
-        thread_local!(static IS_KNOWN: Cell<bool> = const { Cell::new(false) });
+    /// Returns whether the CPU was short since the last sample.
+    fn sample(&mut self, now: Instant) -> bool {
         let metrics = Handle::current().metrics();
         let workers = metrics.num_workers();
-        if self.workers.len() < workers && !IS_KNOWN.replace(true) {
-            #[allow(clippy::disallowed_methods, reason = "a simulation takes no samples")]
-            self.workers.extend(File::open("/proc/thread-self/schedstat"));
-        }
-        let busy = || (0..workers).map(|worker| metrics.worker_total_busy_duration(worker)).sum();
-        let runnable = self.workers.iter().filter_map(time_runnable).reduce(|a, b| a + b);
-        (runnable.filter(|time| !time.is_zero()).unwrap_or_else(busy), workers)
+        let busy = (0..workers).map(|worker| metrics.worker_total_busy_duration(worker)).sum();
+        let mut runnable = Duration::ZERO;
+        self.threads.retain_mut(|thread| {
+            let Some(time) = time_runnable(&thread.schedstat) else { return false };
+            runnable += time.saturating_sub(std::mem::replace(&mut thread.runnable, time));
+            true
+        });
+        self.note_this_thread(2 * workers);
+        let Some((then, busy_before)) = self.last.replace((now, busy)) else { return false };
+        let not_idle = runnable.max(busy.saturating_sub(busy_before));
+        2 * not_idle.as_nanos() > now.since(then).as_nanos() * workers as u128
     }
 
-    /// Returns whether the CPU was short since the last sample.
-    fn record(&mut self, now: Instant, used: Duration, workers: usize) -> bool {
-        self.last.replace((now, used)).is_some_and(|(then, before)| {
-            2 * used.saturating_sub(before).as_nanos()
-                > now.since(then).as_nanos() * workers as u128
-        })
+    #[allow(clippy::disallowed_methods, reason = "a simulation takes no samples")]
+    fn note_this_thread(&mut self, threads_max: usize) {
+        let id = std::thread::current().id();
+        let known = self.threads.iter().position(|thread| thread.id == id);
+        let thread = known.map(|at| self.threads.remove(at)).or_else(|| {
+            let schedstat = File::open("/proc/thread-self/schedstat").ok()?;
+            Some(SampledThread { id, runnable: time_runnable(&schedstat)?, schedstat })
+        });
+        self.threads.extend(thread);
+        if self.threads.len() > threads_max {
+            self.threads.remove(0);
+        }
     }
 }
 
@@ -104,26 +120,23 @@ fn time_runnable(schedstat: &File) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn cpu_is_short_above_half_of_all_workers() {
-        let (mut sampler, ms) = (Sampler::default(), Duration::from_millis);
-        let samples = [(0, 500), (10, 519), (20, 540), (1_020, 600), (1_030, 0)];
-        let short = samples.map(|(now, used)| sampler.record(Instant(0) + ms(now), ms(used), 4));
-        assert_eq!(short, [false, false, true, false, false]);
-    }
-
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn measured_load_follows_the_worker() {
+    async fn load_follows_a_worker_that_changes_its_thread() {
         let env = crate::Env::system();
         let tasks = env.tasks.clone();
         let worker = tasks.spawn_to_end("load", async move {
-            for _ in 0..2 {
+            for _ in 0..4 {
                 while !env.is_short_of_cpu() {
                     tokio::task::yield_now().await;
                 }
                 while env.is_short_of_cpu() {
                     tokio::time::sleep(CPU_SAMPLE_EVERY).await;
                 }
+                // The other thread has the worker once it runs this task.
+                let (taken, is_taken) = std::sync::mpsc::channel();
+                env.tasks.spawn("other", async move { taken.send(()).unwrap() });
+                tokio::task::block_in_place(|| is_taken.recv().unwrap());
+                tokio::time::sleep(CPU_SAMPLE_EVERY).await;
             }
         });
         tokio::time::timeout(Duration::from_secs(30), worker)
