@@ -106,4 +106,5 @@ pub(super) fn size_memory_budget(budget: &MemoryBudget, config: &Config) {
         Some(limit) => budget.set_limit(bytes(limit)),
         None => budget.set_default_limit(memory_limit_bytes().map(bytes)),
     }
+    tetrarch_runtime::buffers::set_limit(budget.limit());
 }

@@ -85,7 +85,7 @@ impl Row {
         let more_numbers =
             usize::from(revised) + 2 * usize::from(overwritten) + usize::from(self.lease.is_some());
         let etcd_bytes = self.etcd_lease.map_or(0, |_| 8 + 2);
-        // No spare bytes: rows stay in memory for a while.
+        // Exactly the row's length, unless it is large: rows stay in memory for a while.
         let length = HEADER_BYTES_MIN + 8 * more_numbers + etcd_bytes + typed + self.value.len();
         let mut buffer = buffers::with_capacity(length);
         buffer.push(VERSION);

@@ -3,16 +3,17 @@
 //! Why it exists: the allocator returns large blocks to the system soon after they are freed. The next value then
 //! costs a page fault for every 4 KiB, which takes longer than copying it.
 //!
-//! Promises: the pool has at most [`BUFFER_POOL_BYTES_MAX`], and frees a buffer that is not reused for
-//! [`BUFFER_POOL_TICKS`] ticks. Before a new buffer is allocated, it frees as many bytes, so that it does not raise
-//! the peak of the memory in such buffers.
+//! Promises: the pool keeps nothing until a node sets its limit, and frees a buffer that is not reused for
+//! [`BUFFER_POOL_TICKS`] ticks. Before it allocates a new buffer, it frees as many bytes of other lengths.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::limits::{BUFFER_POOL_BYTES_MAX, BUFFER_POOL_TICKS, POOLED_BYTES};
+use crate::limits::{
+    BUFFER_POOL_BUDGET_PART, BUFFER_POOL_BYTES_MAX, BUFFER_POOL_TICKS, POOLED_BYTES,
+};
 
 static POOL: Pool = Pool::new();
 
@@ -36,6 +37,11 @@ pub fn freeze(buffer: Vec<u8>) -> Bytes {
         true => Bytes::from_owner(Pooled(buffer)),
         false => buffer.into(),
     }
+}
+
+/// Lets the pool keep a part of a node's memory budget, in addition to that.
+pub fn set_limit(memory_budget: usize) {
+    POOL.set_limit(memory_budget);
 }
 
 /// Frees the buffers that have not been reused for long. A node calls it once a second.
@@ -63,6 +69,7 @@ struct Spare {
     /// Each with the tick at which it was returned; the oldest first.
     buffers: VecDeque<(u64, Vec<u8>)>,
     bytes: usize,
+    bytes_max: usize,
     ticks: u64,
 }
 
@@ -82,7 +89,12 @@ impl Spare {
 
 impl Pool {
     const fn new() -> Self {
-        Self(Mutex::new(Spare { buffers: VecDeque::new(), bytes: 0, ticks: 0 }))
+        Self(Mutex::new(Spare { buffers: VecDeque::new(), bytes: 0, bytes_max: 0, ticks: 0 }))
+    }
+
+    fn set_limit(&self, memory_budget: usize) {
+        self.0.lock().bytes_max =
+            BUFFER_POOL_BYTES_MAX.min(memory_budget / BUFFER_POOL_BUDGET_PART);
     }
 
     fn take(&self, bytes: usize) -> Vec<u8> {
@@ -106,10 +118,10 @@ impl Pool {
 
     fn put(&self, buffer: Vec<u8>) {
         let mut spare = self.0.lock();
-        let ticks = spare.ticks;
+        let Spare { ticks, bytes_max, .. } = *spare;
         spare.bytes += buffer.capacity();
         spare.buffers.push_back((ticks, buffer));
-        let _removed = spare.shrink_to(BUFFER_POOL_BYTES_MAX);
+        let _removed = spare.shrink_to(bytes_max);
         drop(spare);
     }
 
@@ -132,6 +144,7 @@ mod tests {
     #[test]
     fn buffer_is_reused_for_a_similar_length() {
         let pool = Pool::new();
+        pool.set_limit(usize::MAX);
         let mut buffer = pool.take(MIB);
         buffer.push(7);
         pool.put(buffer);
@@ -143,6 +156,7 @@ mod tests {
     #[test]
     fn pool_is_bounded_and_shrinks() {
         let pool = Pool::new();
+        pool.set_limit(usize::MAX);
         let bytes = || pool.0.lock().bytes;
         for _ in 0..2 * BUFFER_POOL_BYTES_MAX / MIB {
             pool.put(Vec::with_capacity(MIB));
@@ -160,6 +174,7 @@ mod tests {
 
     #[test]
     fn slice_keeps_its_bytes_while_other_buffers_are_reused() {
+        set_limit(usize::MAX);
         let filled = |byte| {
             let mut buffer = with_capacity(MIB);
             assert!(buffer.is_empty());

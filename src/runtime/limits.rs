@@ -75,5 +75,8 @@ pub const POOLED_BYTES: std::ops::Range<usize> = 64 * 1024..8 * 1024 * 1024;
 /// Most bytes of buffers that wait to be reused: what the flush of the memtables frees at once.
 pub const BUFFER_POOL_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// They are at most this part of the memory budget.
+pub const BUFFER_POOL_BUDGET_PART: usize = 4;
+
 /// The ticks after which such a buffer is freed.
 pub const BUFFER_POOL_TICKS: u64 = 5;
