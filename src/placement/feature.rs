@@ -116,8 +116,8 @@ pub enum Feature {
     AdminEvents,
     /// Deadlines in scans and histories, ids of versions above a floor, and the time of a namespace's creation.
     VersionDetails,
-    /// Relays of writes that need memory, which they take without waiting.
-    LargeRelays,
+    /// Relays of writes that need memory, and reads of etcd's API that a follower serves for its zone.
+    NearReplicas,
 }
 
 impl Feature {
@@ -171,7 +171,7 @@ impl Feature {
             | Self::Lineage
             | Self::AdminEvents
             | Self::VersionDetails
-            | Self::LargeRelays => 5,
+            | Self::NearReplicas => 5,
         }
     }
 }

@@ -113,6 +113,7 @@ use routing::catalog_refresh::CatalogRefresher;
 use routing::current_table::CurrentTable;
 use routing::forward_queue::ForwardQueue;
 use routing::leaders::Leaders;
+use routing::near_reads::SkippedFollowers;
 use routing::ownership_cache::OwnershipCache;
 use routing::read_index::ReadIndexBatcher;
 use routing::route::{RoutingTable, Target};
@@ -196,6 +197,7 @@ pub struct Coordinator {
     /// counts too, since it may have taken one before it started.
     keyed_by_user_at: parking_lot::Mutex<Option<Instant>>,
     read_index: ReadIndexBatcher,
+    skipped_followers: SkippedFollowers,
     lease_approvals: LeaseApprovals,
     large_key_reads: tokio::sync::Semaphore,
     /// The transactions across groups that it coordinates.
@@ -261,6 +263,7 @@ impl Service {
             token_expiry: access::token_expiry::TokenExpiry::default(),
             keyed_by_user_at: parking_lot::Mutex::default(),
             read_index: ReadIndexBatcher::default(),
+            skipped_followers: SkippedFollowers::default(),
             lease_approvals: LeaseApprovals::default(),
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             transactions: transactions::Transactions::default(),

@@ -118,7 +118,7 @@ pub const READ_INDEX_QUEUE_MAX: usize = 16_384;
 /// meanwhile share the next one.
 pub const READ_INDEX_ROUNDS_MAX: usize = 2;
 
-/// How many of these requests begin in one round trip to a distant leader.
+/// With a distant leader, one more begins this part of a round trip after the last one.
 pub const READ_INDEX_ROUNDS_PER_ROUND_TRIP: u32 = 16;
 
 /// The most that are in progress then.
@@ -133,6 +133,9 @@ pub const READ_INDEX_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The time for which a read waits for the local replica to apply the read index before it is
 /// forwarded.
 pub const FOLLOWER_LAG_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// For how long etcd's reads go past a near follower that has failed one.
+pub const NEAR_FOLLOWER_SKIPPED: Duration = Duration::from_secs(5);
 
 /// The time in which a replica must apply what a session requires before the next one is tried.
 pub const SESSION_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -15,7 +15,9 @@ use tetrarch_placement::{CatalogCommand, EtcdUrls, Feature};
 use tetrarch_runtime::boxed;
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorKind, ServiceError};
-use tetrarch_service::routing::retry::wait_until;
+use tetrarch_service::routing::forward::GroupRequest;
+use tetrarch_service::routing::retry::{RoutedRequest, execute_with_retry, wait_until};
+use tetrarch_service::routing::route::{RoutingTable, Target};
 
 /// A node that serves a namespace through etcd's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +90,20 @@ impl EtcdNamespace {
         self.read(self.home(), &Wanted::State, freshness, context).await.map(drop)
     }
 
+    /// Lets a node without a replica learn who leads. A read does not tell, since a near follower may serve it.
+    async fn find_leader(&self, context: &Context) {
+        let coordinator = &self.service.coordinator;
+        let group = coordinator.routing_table().and_then(|routes| routes.group(self.home()));
+        if let Some(group) = group.filter(|group| !coordinator.groups.hosts(*group)) {
+            let request = |_: &RoutingTable| {
+                Ok(RoutedRequest::read(Target::Slot(self.home()), GroupRequest::ReadIndex))
+            };
+            if let Err(error) = execute_with_retry(coordinator, context, &request).await {
+                tracing::debug!(%group, %error, "cannot find the leader");
+            }
+        }
+    }
+
     /// Returns the status.
     ///
     /// # Errors
@@ -96,7 +112,8 @@ impl EtcdNamespace {
     pub async fn status(&self, context: &Context) -> Result<EtcdStatus, EtcdError> {
         let soon = self.service.env().clock.now() + ETCD_STATUS_CONFIRM_MAX;
         let short = Context { deadline: context.deadline.min(soon), ..context.clone() };
-        let is_led = self.revision(&short).await.is_ok();
+        let (revision, ()) = tokio::join!(self.revision(&short), self.find_leader(&short));
+        let is_led = revision.is_ok();
         let (answer, seen) =
             self.read(self.home(), &Wanted::State, Freshness::Any, context).await?;
         let (leader, index) = match seen {

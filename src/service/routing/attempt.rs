@@ -10,6 +10,7 @@ use super::forward_batch::Answer;
 use super::leaders::RemoteAttempt;
 use super::local::{LocalExecution, execute_local};
 use super::retry::RoutedRequest;
+use super::route::RoutingTable;
 use crate::compat::large_replies;
 use crate::error::ErrorKind;
 use crate::limits::{IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
@@ -64,6 +65,23 @@ impl Attempt {
             }
             result => Sample::of(result),
         }
+    }
+
+    /// Returns whether this was a read of etcd's API at a near follower, which is skipped after a failure.
+    pub(super) fn note_near_follower(
+        &self,
+        coordinator: &Coordinator,
+        RoutingTable { catalog, .. }: &RoutingTable,
+        routed: &RoutedRequest,
+        has_succeeded: bool,
+    ) -> bool {
+        let leader = || self.leader.or_else(|| Some(catalog.groups.get(&self.group)?.preferred));
+        let is_near = matches!(routed.request, GroupRequest::Etcd(_))
+            && leader().is_some_and(|it| coordinator.is_zone_of_followers(catalog, self.node, it));
+        if is_near && !has_succeeded {
+            coordinator.skipped_followers.add(self.group, coordinator.env.clock.now());
+        }
+        is_near
     }
 
     /// Executes the request once. Cancel-safe as `execute_local` is.

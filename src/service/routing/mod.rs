@@ -11,6 +11,7 @@ pub mod full_disk;
 pub(crate) mod leaders;
 pub(crate) mod limits;
 pub mod local;
+pub(crate) mod near_reads;
 pub(crate) mod ownership_cache;
 pub(crate) mod peer_memory;
 pub mod read_index;

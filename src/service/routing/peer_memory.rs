@@ -42,8 +42,11 @@ impl<'a> PeerMemory<'a> {
     }
 
     /// Reserves the memory of a relayed write, without waiting. The relay then waits for the leader's budget, so it
-    /// counts as a client's request, and never holds what work for a leader needs.
+    /// counts as a client's request, and never holds what work for a leader needs. Its own clients have precedence.
     pub(super) fn reserve_as_relay(&mut self, bytes: usize) -> Result<(), MemoryExhausted> {
+        if self.budget.is_crowded_by(&[Purpose::SmallResult, Purpose::LargeResult]) {
+            return Err(MemoryExhausted { bytes, limit: self.budget.limit() });
+        }
         self.reservation = Some(self.budget.try_reserve(bytes)?);
         Ok(())
     }

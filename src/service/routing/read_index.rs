@@ -18,8 +18,8 @@ use crate::limits::{
     FOLLOWER_LAG_WAIT_MAX, READ_INDEX_DISTANT_ROUNDS_MAX, READ_INDEX_QUEUE_MAX,
     READ_INDEX_ROUNDS_MAX, READ_INDEX_ROUNDS_PER_ROUND_TRIP, READ_INDEX_WAIT_MAX,
 };
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_model::GroupId;
+use tetrarch_placement::Feature;
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -126,54 +126,6 @@ pub async fn catch_up_as_follower(
         coordinator.groups.wait_applied(group, index.max(min_index), until).await.ok()?;
     }
     Some(until)
-}
-
-/// Executes the linearizable read of another node on the local replica, if that follows and keeps up.
-pub(super) async fn read_for_neighbour(
-    coordinator: &Arc<Coordinator>,
-    Forwarded { group, epoch, request, request_id, .. }: &Forwarded,
-    deadline: Instant,
-) -> Option<GroupResponse> {
-    let (group, epoch) = (*group, *epoch);
-    match request {
-        GroupRequest::Read(read) => {
-            let context = Context::new(deadline, request_id.as_str());
-            read_as_follower(coordinator, group, epoch, read, &context).await
-        }
-        GroupRequest::Etcd(read) => {
-            catch_up_as_follower(coordinator, group, read.min_index, deadline).await?;
-            let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
-            let answer = execution.etcd_answer(&read.query, true).await.ok()?;
-            Some(GroupResponse::Etcd(Box::new(answer)))
-        }
-        _ => None,
-    }
-}
-
-impl Coordinator {
-    /// Returns a node in this node's zone that can execute a read: only its question for the read
-    /// index then leaves the zone.
-    pub(super) fn near_reader(
-        &self,
-        catalog: &Catalog,
-        request: &GroupRequest,
-        group: GroupId,
-        leader: Option<NodeId>,
-    ) -> Option<NodeId> {
-        let zone = catalog.zone(self.node);
-        let entry = catalog.groups.get(&group).filter(|_| !zone.is_empty())?;
-        let is_read = match request {
-            GroupRequest::Read(_) => true,
-            GroupRequest::Etcd(_) => catalog.zone(leader.unwrap_or(entry.preferred)) != zone,
-            _ => false,
-        };
-        let is_near = |node: &NodeId| {
-            catalog.zone(*node) == zone
-                && self.transport.is_connected(*node)
-                && !self.leaders.is_avoided(*node)
-        };
-        entry.replicas.iter().copied().find(|node| is_read && is_near(node))
-    }
 }
 
 /// Returns the read index of the leader, from a request that all waiting reads of the group share.

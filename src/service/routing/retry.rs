@@ -235,9 +235,10 @@ impl<'a> RetryLoop<'a> {
         if let Some(permit) = permit {
             permit.finish(attempt.sample(self.coordinator, &result));
         }
+        let is_near = attempt.note_near_follower(self.coordinator, routes, routed, result.is_ok());
         let rejection = match classify(routed, result) {
             AttemptResult::Done(response, reply) => {
-                if leader != Some(node) && self.shows_leader(&routed.request, node) {
+                if leader != Some(node) && !is_near && self.shows_leader(&routed.request, node) {
                     leaders.remember(group, node);
                 }
                 return Ok(Some(GroupResult { group, node, response, reply }));
@@ -298,7 +299,7 @@ impl<'a> RetryLoop<'a> {
 
     /// Returns whether the node that has executed the request leads. Followers serve reads too.
     fn shows_leader(&self, request: &GroupRequest, node: NodeId) -> bool {
-        let is_read = matches!(request, GroupRequest::Read(_) | GroupRequest::Etcd(_));
+        let is_read = matches!(request, GroupRequest::Read(_));
         !request.is_local() && (!is_read || self.rotation.hint() == Some(node))
     }
 

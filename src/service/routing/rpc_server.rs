@@ -11,8 +11,8 @@ use tracing::Instrument;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::local::{LocalExecution, execute_local};
+use super::near_reads;
 use super::peer_memory::{PeerMemory, RequestSize, query_bytes, request_size};
-use super::read_index::read_for_neighbour;
 use super::shortcut::Shortcut;
 use crate::Service;
 use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
@@ -78,7 +78,8 @@ impl ServiceRpcServer {
             self.service.coordinator.groups.count_forwarded(forwarded.group, from, load);
         }
         let mut memory = PeerMemory::new(self.service.memory());
-        let response = self.execute_within(forwarded, bytes, &mut memory).instrument(span).await;
+        let response =
+            self.execute_within(from, forwarded, bytes, &mut memory).instrument(span).await;
         memory.hold(FORWARD.encode_reply(&response))
     }
 
@@ -86,6 +87,7 @@ impl ServiceRpcServer {
     /// and a read again if it had to wait for the memory of its row.
     async fn execute_within(
         &self,
+        from: NodeId,
         mut forwarded: Forwarded,
         mut bytes: usize,
         memory: &mut PeerMemory<'_>,
@@ -101,7 +103,7 @@ impl ServiceRpcServer {
                 reserved.map_err(|_exhausted| ForwardError::Overloaded)?;
                 forwarded.remaining = deadline.since(clock.now());
             }
-            let response = self.execute(&forwarded, memory).await?;
+            let response = self.execute(from, &forwarded, memory).await?;
             match memory.lacks_capacity_for(&response) {
                 Some(needed) => bytes = needed,
                 None => return Ok(response),
@@ -111,6 +113,7 @@ impl ServiceRpcServer {
 
     async fn execute(
         &self,
+        from: NodeId,
         forwarded: &Forwarded,
         memory: &mut PeerMemory<'_>,
     ) -> Result<GroupResponse, ForwardError> {
@@ -141,10 +144,9 @@ impl ServiceRpcServer {
             ticket,
         };
         if matches!(forwarded.request, GroupRequest::Read(_) | GroupRequest::Etcd(_))
-            && !forwarded.request.is_local()
             && coordinator.groups.leader(forwarded.group) != Some(coordinator.node)
             && let Some(response) =
-                Box::pin(read_for_neighbour(coordinator, forwarded, deadline)).await
+                Box::pin(near_reads::serve(coordinator, from, forwarded, deadline)).await?
         {
             return Ok(response);
         }

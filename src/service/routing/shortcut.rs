@@ -53,7 +53,7 @@ impl Coordinator {
             return self.forward(attempt, write.encoded()).await;
         }
         let takes_large =
-            || self.routing_table().is_some_and(|it| it.catalog.allows(Feature::LargeRelays));
+            || self.routing_table().is_some_and(|it| it.catalog.allows(Feature::NearReplicas));
         if let Some(voter) = self.near_voter(attempt)
             && (takes_large() || request_size(&write.request).bytes <= MEMORY_UNRESERVED_BYTES)
         {

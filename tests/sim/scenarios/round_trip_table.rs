@@ -9,7 +9,7 @@ use tetrarch::model::{GroupId, NodeId};
 use tokio::time::sleep;
 
 use super::call::{Call, key_path};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Failure};
 use super::round_trips::{ROUND_TRIP, count, distant, warm_up};
 use super::run_with;
 use crate::simulation::plan::Plan;
@@ -104,5 +104,34 @@ fn concurrent_reads_at_a_follower_take_one_round_trip() {
         .await;
         let longest = longest.take();
         assert!(longest <= 1.15, "{longest:.2} round trips");
+    });
+}
+
+#[test]
+fn neighbour_knows_the_leader_and_goes_past_a_lagging_follower() {
+    run_with(Plan { nodes: 6, ..distant() }, async |cluster| {
+        let calls = requests(cluster).await;
+        let call = |at: usize| &calls[at].1;
+        let (put, get, keepalive) = (call(4), call(6), call(8));
+        let voters = cluster.world.catalog().unwrap().groups[&GroupId(1)].replicas.clone();
+        let leader = cluster.world.leader(1).unwrap();
+        let follower = voters.iter().map(|node| node.0).find(|node| *node != leader).unwrap();
+        let neighbour = (follower + 2) % 6 + 1;
+        cluster.recover(cluster.fail(neighbour, Failure::Crash)).await;
+        cluster.decide_at(neighbour, get).await;
+        let status = Call::post("/v3/maintenance/status", &json!({}));
+        let status = async |node| cluster.decide_at(node, &status).await.json()["leader"].clone();
+        let named = status(leader).await;
+        assert!(named.is_string());
+        assert_eq!(status(neighbour).await, named);
+
+        // The follower's entries now take seconds, and its other messages do not.
+        cluster.world.set_slow(follower, Some(Duration::from_secs(3)));
+        for round in 0..5 {
+            cluster.decide_at(neighbour, put).await;
+            let taken = count(cluster, neighbour, keepalive).await;
+            println!("{taken:.2} round trips");
+            assert!(taken < 5.0, "{taken:.2} round trips in round {round}");
+        }
     });
 }
