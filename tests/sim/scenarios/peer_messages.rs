@@ -99,8 +99,8 @@ fn lone_put_runs_few_tasks() {
         println!("{messages} messages; {all} runs: {runs:?}");
         // Each follower gets the entry and answers. The commit index goes with the next entry.
         assert!((4 * PUTS..=5 * PUTS).contains(&messages), "{messages} messages");
-        // Three log writers, the proposal queue, and twice the task that sends the replies.
-        assert!((PUTS..7 * PUTS).contains(&all), "{all} runs: {runs:?}");
+        // Each log writer runs before and after its sync, the proposal queue once, and the task of the replies twice.
+        assert!((PUTS..10 * PUTS).contains(&all), "{all} runs: {runs:?}");
     });
 }
 

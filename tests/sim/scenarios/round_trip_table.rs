@@ -112,7 +112,7 @@ fn neighbour_knows_the_leader_and_goes_past_a_lagging_follower() {
     run_with(Plan { nodes: 6, ..distant() }, async |cluster| {
         let calls = requests(cluster).await;
         let call = |at: usize| &calls[at].1;
-        let (put, get, keepalive) = (call(4), call(6), call(8));
+        let (put, get) = (call(4), call(6));
         let voters = cluster.world.catalog().unwrap().groups[&GroupId(1)].replicas.clone();
         let leader = cluster.world.leader(1).unwrap();
         let follower = voters.iter().map(|node| node.0).find(|node| *node != leader).unwrap();
@@ -125,13 +125,13 @@ fn neighbour_knows_the_leader_and_goes_past_a_lagging_follower() {
         assert!(named.is_string());
         assert_eq!(status(neighbour).await, named);
 
-        // The follower's entries now take seconds, and its other messages do not.
-        cluster.world.set_slow(follower, Some(Duration::from_secs(3)));
-        for round in 0..5 {
-            cluster.decide_at(neighbour, put).await;
-            let taken = count(cluster, neighbour, keepalive).await;
-            println!("{taken:.2} round trips");
-            assert!(taken < 5.0, "{taken:.2} round trips in round {round}");
+        cluster.cut_without_relay(leader, follower);
+        cluster.decide_at(leader, put).await;
+        let first = count(cluster, neighbour, get).await;
+        assert!(first > 2.25, "the follower has not delayed the read: {first:.2} round trips");
+        for _ in 0..3 {
+            let taken = count(cluster, neighbour, get).await;
+            assert!(taken < 2.25, "{taken:.2} round trips");
         }
     });
 }
