@@ -113,10 +113,10 @@ use routing::catalog_refresh::CatalogRefresher;
 use routing::current_table::CurrentTable;
 use routing::forward_queue::ForwardQueue;
 use routing::leaders::Leaders;
-use routing::near_reads::SkippedFollowers;
 use routing::ownership_cache::OwnershipCache;
 use routing::read_index::ReadIndexBatcher;
 use routing::route::{RoutingTable, Target};
+use routing::skipped_followers::SkippedFollowers;
 
 /// The components that a service is created from.
 pub struct ServiceParts {

@@ -134,8 +134,17 @@ pub const READ_INDEX_WAIT_MAX: Duration = Duration::from_millis(500);
 /// forwarded.
 pub const FOLLOWER_LAG_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// For how long etcd's reads go past a near follower that has failed one.
-pub const NEAR_FOLLOWER_SKIPPED: Duration = Duration::from_secs(5);
+/// For how long etcd's reads and relayed writes go past a near follower that has failed or delayed one.
+pub const NEAR_FOLLOWER_SKIPPED_MIN: Duration = Duration::from_secs(5);
+
+/// The same after repeated failures.
+pub const NEAR_FOLLOWER_SKIPPED_MAX: Duration = Duration::from_secs(60);
+
+/// A relayed write counts as delayed after this time and [`RELAY_SLOW_ROUND_TRIPS`] to the leader.
+pub const RELAY_SLOW_AFTER: Duration = Duration::from_millis(150);
+
+/// A direct write takes two.
+pub const RELAY_SLOW_ROUND_TRIPS: u32 = 4;
 
 /// The time in which a replica must apply what a session requires before the next one is tried.
 pub const SESSION_WAIT_MAX: Duration = Duration::from_secs(1);

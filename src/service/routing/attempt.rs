@@ -79,7 +79,7 @@ impl Attempt {
         let is_near = matches!(routed.request, GroupRequest::Etcd(_))
             && leader().is_some_and(|it| coordinator.is_zone_of_followers(catalog, self.node, it));
         if is_near && !has_succeeded {
-            coordinator.skipped_followers.add(self.group, coordinator.env.clock.now());
+            coordinator.skipped_followers.add(self.node, coordinator.env.clock.now());
         }
         is_near
     }

@@ -19,3 +19,4 @@ pub mod retry;
 pub mod route;
 pub(crate) mod rpc_server;
 pub(crate) mod shortcut;
+pub(crate) mod skipped_followers;

@@ -6,35 +6,16 @@
 //! Promises: a follower that lags delays a read of etcd's API by at most [`FOLLOWER_LAG_WAIT_MAX`] and its read index,
 //! and is then skipped for a while. Relies on `read_index`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-use parking_lot::Mutex;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::local::LocalExecution;
 use super::read_index::{catch_up_as_follower, read_as_follower};
-use crate::limits::{FOLLOWER_LAG_WAIT_MAX, NEAR_FOLLOWER_SKIPPED};
+use crate::limits::FOLLOWER_LAG_WAIT_MAX;
 use crate::{Context, Coordinator};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::Instant;
-
-/// The groups whose near follower has failed a read of etcd's API, and until when it is skipped.
-#[derive(Debug, Default)]
-pub(crate) struct SkippedFollowers(Mutex<BTreeMap<GroupId, Instant>>);
-
-impl SkippedFollowers {
-    pub(super) fn add(&self, group: GroupId, now: Instant) {
-        let mut skipped = self.0.lock();
-        skipped.retain(|_, until| *until > now);
-        skipped.insert(group, now + NEAR_FOLLOWER_SKIPPED);
-    }
-
-    fn contains(&self, group: GroupId, now: Instant) -> bool {
-        self.0.lock().get(&group).is_some_and(|until| *until > now)
-    }
-}
 
 impl Coordinator {
     /// Returns whether another node of this zone and this one leave etcd's reads to a follower: the leader is in
@@ -67,7 +48,7 @@ impl Coordinator {
             GroupRequest::Read(_) => catalog.zone(node) == zone,
             GroupRequest::Etcd(_) => {
                 self.is_zone_of_followers(catalog, node, leader.unwrap_or(entry.preferred))
-                    && !self.skipped_followers.contains(group, self.env.clock.now())
+                    && !self.skipped_followers.contains(node, self.env.clock.now())
             }
             _ => false,
         };

@@ -7,6 +7,7 @@
 //! node that the sender has named. A relay without memory for the write refuses it at once, and the sender calls
 //! the leader. Relies on `consensus::follower_commit`.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,9 @@ use super::leaders::RemoteAttempt;
 use super::peer_memory::request_size;
 use crate::Coordinator;
 use crate::compat::large_replies;
-use crate::limits::{MEMORY_UNRESERVED_BYTES, RELAY_DISTANCE_DIVISOR};
+use crate::limits::{
+    MEMORY_UNRESERVED_BYTES, RELAY_DISTANCE_DIVISOR, RELAY_SLOW_AFTER, RELAY_SLOW_ROUND_TRIPS,
+};
 use crate::metrics::ForwardOutcome;
 use tetrarch_consensus::Ticket;
 use tetrarch_model::{GroupId, NodeId};
@@ -62,7 +65,7 @@ impl Coordinator {
                 Relay { to, is_repeatable, margin: timeout.saturating_sub(write.remaining) };
             let relayed = Forwarded { shortcut: Some(Shortcut::Relay(relay)), ..write.clone() };
             let began = self.env.clock.now();
-            match self.forward(RemoteAttempt { node: voter, ..attempt }, relayed.encoded()).await {
+            match self.call_relay(voter, attempt, relayed).await {
                 // The write had no effect, and the cause may be at the voter.
                 Err(ForwardError::Stopped { .. } | ForwardError::Overloaded) => {}
                 lost @ Err(ForwardError::Unknown { .. }) => {
@@ -78,6 +81,24 @@ impl Coordinator {
             attempt.timeout = timeout.saturating_sub(spent);
         }
         self.forward_with_ticket(attempt, write).await
+    }
+
+    /// Sends a write to a relay. Later writes go past a relay that takes long, also while this one still waits.
+    async fn call_relay(
+        &self,
+        voter: NodeId,
+        attempt: RemoteAttempt,
+        write: Forwarded,
+    ) -> Result<GroupResponse, ForwardError> {
+        let distance = self.transport.distance(attempt.node).unwrap_or_default();
+        let mut call =
+            pin!(self.forward(RemoteAttempt { node: voter, ..attempt }, write.encoded()));
+        let usual = RELAY_SLOW_AFTER + distance * RELAY_SLOW_ROUND_TRIPS;
+        if let Ok(result) = tokio::time::timeout(usual, &mut call).await {
+            return result;
+        }
+        self.skipped_followers.add(voter, self.env.clock.now());
+        call.await
     }
 
     /// Forwards the write of a near node.
@@ -127,6 +148,7 @@ impl Coordinator {
         voters.iter().copied().find(|voter| {
             self.transport.shortest_round_trip(*voter).is_some_and(|time| time <= limit)
                 && !self.leaders.is_avoided(*voter)
+                && !self.skipped_followers.contains(*voter, self.env.clock.now())
         })
     }
 }

@@ -54,6 +54,23 @@ async fn long_write_goes_past_a_relay_that_has_no_memory() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn slow_relay_is_skipped_for_a_while() {
+    let (world, service) = near_a_follower();
+    world.set_link(2, LinkState::NoResponse);
+    let later = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        put(&service, 1_000).await.unwrap();
+    };
+    let (first, ()) = tokio::join!(put(&service, 3_000), later);
+    assert!(first.is_err());
+    assert_eq!(world.forwards(), [2, 1, 1]);
+    world.set_link(2, LinkState::Open);
+    tokio::time::sleep(limits::NEAR_FOLLOWER_SKIPPED_MIN).await;
+    put(&service, 1_000).await.unwrap();
+    assert_eq!(world.forwards(), [2, 1, 1, 2, 1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn end_of_a_batch_of_transactions_reaches_the_leader() {
     let (world, service) = near_a_follower();
     let router = |_: &RoutingTable| {
