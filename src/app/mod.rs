@@ -211,6 +211,7 @@ async fn serve_node(
     if result.is_ok() && env.tasks.failure().is_none() {
         node.peers.announce_stop();
         background::transfer_all_leaders(&node.groups, STOP_LEADER_TRANSFER_MAX).await;
+        tetrarch_service::finish_forwarded_writes(&node.service).await;
     }
     env.tasks.end_retries();
     server.close(node).await;

@@ -92,7 +92,7 @@ pub use response::{
     WriteResult,
 };
 pub use routing::forward::ceil_ms;
-pub use routing::rpc_server::ServiceRpcServer;
+pub use routing::rpc_server::{ServiceRpcServer, finish_forwarded_writes};
 pub use scan::{
     CountResult, CursorCapacity, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
 };
@@ -198,6 +198,8 @@ pub struct Coordinator {
     keyed_by_user_at: parking_lot::Mutex<Option<Instant>>,
     read_index: ReadIndexBatcher,
     skipped_followers: SkippedFollowers,
+    /// The writes of other nodes that run here.
+    forwarded_writes: tokio_util::task::TaskTracker,
     lease_approvals: LeaseApprovals,
     large_key_reads: tokio::sync::Semaphore,
     /// The transactions across groups that it coordinates.
@@ -264,6 +266,7 @@ impl Service {
             keyed_by_user_at: parking_lot::Mutex::default(),
             read_index: ReadIndexBatcher::default(),
             skipped_followers: SkippedFollowers::default(),
+            forwarded_writes: tokio_util::task::TaskTracker::new(),
             lease_approvals: LeaseApprovals::default(),
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             transactions: transactions::Transactions::default(),

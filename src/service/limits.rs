@@ -374,3 +374,6 @@ pub const LIST_TIMES_AT_ONCE: usize = 256;
 
 /// Most times that the indexes of all groups are read for a cut.
 pub const CUT_READINGS_MAX: u32 = 20;
+
+/// How long a planned stop waits for the writes of other nodes.
+pub const STOP_FORWARDED_WRITES_MAX: Duration = Duration::from_secs(2);

@@ -15,7 +15,7 @@ use super::near_reads;
 use super::peer_memory::{PeerMemory, RequestSize, query_bytes, request_size};
 use super::shortcut::Shortcut;
 use crate::Service;
-use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
+use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE, STOP_FORWARDED_WRITES_MAX};
 use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
@@ -23,6 +23,7 @@ use crate::rpc_channels::{self, FIRST_PAGES, FORWARD, FORWARD_BATCH, REPLICA_REA
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, Rejected, serve_calls};
 use tetrarch_placement::Feature;
+use tetrarch_runtime::boxed;
 
 /// The most hops that a request may have when it arrives.
 const HOPS_MAX: u8 = 1;
@@ -53,8 +54,28 @@ impl PeerRequestHandler for ServiceRpcServer {
         }
         let coordinator = &self.service.coordinator;
         serve_calls!(from, channel, &body, {
-            FORWARD_BATCH(batch) => coordinator.execute_batch(from, batch).await,
+            FORWARD_BATCH(batch) => {
+                let _running = coordinator.forwarded_writes.token();
+                coordinator.execute_batch(from, batch).await
+            },
         })
+    }
+}
+
+/// Waits until the writes of other nodes have their responses, and relays no more. A
+/// connection that is closed before leaves their outcome unknown.
+#[boxed]
+pub async fn finish_forwarded_writes(service: &Service) {
+    let coordinator = &service.coordinator;
+    let distance = coordinator.leaders.longest_distance();
+    let finished = async {
+        coordinator.forwarded_writes.close();
+        coordinator.forwarded_writes.wait().await;
+        // Distant nodes still send writes, until a refusal tells them who leads.
+        tokio::time::sleep(2 * distance).await;
+    };
+    if tokio::time::timeout(STOP_FORWARDED_WRITES_MAX, finished).await.is_err() {
+        tracing::warn!("the node stopped before it had answered all writes of other nodes");
     }
 }
 
@@ -77,6 +98,8 @@ impl ServiceRpcServer {
         if load > 0 && !matches!(forwarded.shortcut, Some(Shortcut::Relay(_))) {
             self.service.coordinator.groups.count_forwarded(forwarded.group, from, load);
         }
+        let writes = &self.service.coordinator.forwarded_writes;
+        let _running = forwarded.request.is_write().then(|| writes.token());
         let mut memory = PeerMemory::new(self.service.memory());
         let response =
             self.execute_within(from, forwarded, bytes, &mut memory).instrument(span).await;

@@ -68,6 +68,10 @@ impl Coordinator {
             match self.call_relay(voter, attempt, relayed).await {
                 // The write had no effect, and the cause may be at the voter.
                 Err(ForwardError::Stopped { .. } | ForwardError::Overloaded) => {}
+                // The voter may be stopping.
+                Err(ForwardError::NotHere) => {
+                    self.skipped_followers.add(voter, self.env.clock.now())
+                }
                 lost @ Err(ForwardError::Unknown { .. }) => {
                     self.metrics.fast_paths.relay_lost.inc();
                     if !planted::active(Bug::LostRelayResent) {
@@ -107,6 +111,9 @@ impl Coordinator {
         Relay { to, is_repeatable, margin }: Relay,
         write: &Forwarded,
     ) -> Result<GroupResponse, ForwardError> {
+        if self.forwarded_writes.is_closed() {
+            return Err(ForwardError::NotHere);
+        }
         let (group, timeout) = (write.group, write.remaining.saturating_add(margin));
         let leader = self.leaders.known(group);
         // The sender calls that node itself, and so learns who leads.

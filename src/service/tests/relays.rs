@@ -56,18 +56,40 @@ async fn long_write_goes_past_a_relay_that_has_no_memory() {
 #[tokio::test(start_paused = true)]
 async fn slow_relay_is_skipped_for_a_while() {
     let (world, service) = near_a_follower();
-    world.set_link(2, LinkState::NoResponse);
+    world.set_link(2, LinkState::Hangs);
     let later = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         put(&service, 1_000).await.unwrap();
     };
     let (first, ()) = tokio::join!(put(&service, 3_000), later);
     assert!(first.is_err());
-    assert_eq!(world.forwards(), [2, 1, 1]);
+    assert_eq!(world.forwards(), [2, 1]);
     world.set_link(2, LinkState::Open);
     tokio::time::sleep(limits::NEAR_FOLLOWER_SKIPPED_MIN).await;
     put(&service, 1_000).await.unwrap();
-    assert_eq!(world.forwards(), [2, 1, 1, 2, 1]);
+    assert_eq!(world.forwards(), [2, 1, 2, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_relay_waits_for_its_writes() {
+    let (world, service) = near_a_follower();
+    let relay = world.service(2, true);
+    let time_to_stop = async || {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let began = tokio::time::Instant::now();
+        finish_forwarded_writes(&relay).await;
+        began.elapsed()
+    };
+    world.set_link(1, LinkState::Hangs);
+    let (_, waited) = tokio::join!(put(&service, 1_000), time_to_stop());
+    assert!((500..2_000).contains(&waited.as_millis()), "{waited:?}");
+    world.set_link(1, LinkState::Open);
+    tokio::time::sleep(limits::NEAR_FOLLOWER_SKIPPED_MIN).await;
+    // The first is refused, and the second goes directly.
+    put(&service, 1_000).await.unwrap();
+    put(&service, 1_000).await.unwrap();
+    assert_eq!((world.forwards(), world.proposals()), (vec![2, 1, 2, 1, 1], 2));
+    assert!(time_to_stop().await < Duration::from_millis(200));
 }
 
 #[tokio::test(start_paused = true)]
