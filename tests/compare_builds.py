@@ -134,6 +134,7 @@ FAST_PATH_LOADS = {
 LOADS: dict[str, Steps] = {
     **FAST_PATH_LOADS,
     "PUT, no idempotency key": bench("--keys=2000 --puts=100 --pinned --no-idempotency"),
+    "PUT of 1 MiB": bench("--keys=96 --puts=100 --pinned --value-size=1048576", connections=8),
     # These keys are several times as many as the memtables hold.
     "GET of checkpointed data": bench("--keys=600000 --puts=0 --pinned --no-idempotency --batch=128"),
     "batched write": bench("--keys=100000 --puts=100 --pinned --no-idempotency --batch=128", connections=16),

@@ -2,22 +2,25 @@
 # Builds the packages of Tetrarch: a tarball with a static binary, a Debian package, and the directory of a
 # container image, with the image itself if buildah, podman or docker can build it.
 #
-#   src/packaging/build.sh [--binary FILE] [--out DIR] [--quick]
+#   src/packaging/build.sh [--binary FILE | --profile FILE] [--out DIR] [--quick]
 #
-# --binary packages a program that is built already. --quick, for tests, compresses little and builds no image.
+# The server is built twice: the first build runs train.sh, whose profile guides the optimization of the second.
+# --profile takes the profile of an earlier run instead. --binary packages a program that is built already.
+# --quick, for tests, makes no profile, compresses little and builds no image.
 # The same commit and program give the same packages.
 set -euo pipefail
 umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 
-binary='' out=$root/target/packages level=9 deb_level=9 builders=(buildah podman docker)
+binary='' profile='' trains=1 out=$root/target/packages level=9 deb_level=9 builders=(buildah podman docker)
 while [ $# -gt 0 ]; do
   case $1 in
   --binary) binary=$(realpath "$2") && shift 2 ;;
+  --profile) profile=$(realpath "$2") && shift 2 ;;
   --out) out=$(realpath -m "$2") && shift 2 ;;
-  --quick) level=1 deb_level=0 builders=() && shift ;;
-  *) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+  --quick) trains=0 level=1 deb_level=0 builders=() && shift ;;
+  *) sed -n '2,10s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
   esac
 done
 if [ -z "${SOURCE_DATE_EPOCH-}" ]; then
@@ -34,11 +37,30 @@ if [ -z "$binary" ]; then
   cc -O2 -c "$here/lookup.c" -o "$root/target/static/lookup.o"
   flags=(-Ctarget-feature=+crt-static "-Clink-arg=$root/target/static/lookup.o"
     "--remap-path-prefix=$root=/tetrarch" "--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo")
-  CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${flags[*]}")
-  export CARGO_ENCODED_RUSTFLAGS
-  (cd "$root" && cargo build --locked --release --no-default-features --target "$target" --target-dir target/static \
-    -p tetrarch --bin tetrarch)
+  # build FLAG...: builds the server with further flags of the compiler.
+  build() {
+    local all=("${flags[@]}" "$@")
+    (cd "$root" && CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${all[*]}") cargo build --locked --release \
+      --no-default-features --target "$target" --target-dir target/static -p tetrarch --bin tetrarch)
+  }
   binary=$root/target/static/$target/release/tetrarch
+  profdata=$(PATH=$(rustc --print sysroot)/lib/rustlib/$target/bin:$PATH command -v llvm-profdata || true)
+  if [ -z "$profile" ] && [ "$trains" = 1 ] && [ -z "$profdata" ]; then
+    echo "warning: llvm-profdata is missing, so the server will need more CPU: run rustup component add llvm-tools" >&2
+  elif [ -z "$profile" ] && [ "$trains" = 1 ]; then
+    raw=$root/target/static/raw-profiles profile=$root/target/static/tetrarch.profdata
+    build "-Cprofile-generate=$raw"
+    rm -rf "$raw" && mkdir "$raw"
+    "$here/train.sh" "$binary" "$raw"
+    "$profdata" merge --output "$profile" "$raw"/node-{1,2,3}.profraw
+  fi
+  if [ -n "$profile" ]; then
+    # Cargo sees only the name of a profile, so that must change with its content.
+    named=$root/target/static/$(sha256sum <"$profile" | cut -c1-16).profdata
+    cp "$profile" "$named"
+    flags+=("-Cprofile-use=$named")
+  fi
+  build
 fi
 
 version=$("$binary" --version)
