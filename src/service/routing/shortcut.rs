@@ -70,7 +70,7 @@ impl Coordinator {
                 Err(ForwardError::Stopped { .. } | ForwardError::Overloaded) => {}
                 // The voter may be stopping.
                 Err(ForwardError::NotHere) => {
-                    self.skipped_followers.add(voter, self.env.clock.now())
+                    self.skipped_followers.add(voter, self.env.clock.now());
                 }
                 lost @ Err(ForwardError::Unknown { .. }) => {
                     self.metrics.fast_paths.relay_lost.inc();
