@@ -148,6 +148,7 @@ pub enum Bug {
     /// A rollback takes each group back by its own times, without regard to transactions.
     RollbackSkipsCut,
     /// A full disk refuses the renewal of a lease.
+    #[cfg_attr(feature = "planted-bugs", serde(alias = "renewal-needs-room"))]
     RenewalNeedsSpace,
     /// The TTL index counts each TTL from the start of the lease clock.
     TtlIndexedEarly,
@@ -347,6 +348,7 @@ mod switches {
                 [Bug::StaleRead, Bug::LeaseEarly]
             );
             assert_eq!(parse("").unwrap(), []);
+            assert_eq!(parse("renewal-needs-room").unwrap()[0].1, Bug::RenewalNeedsSpace);
             assert!(parse("nonsense").unwrap_err().contains("swapped-answers"));
         }
 
