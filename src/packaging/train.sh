@@ -16,7 +16,7 @@ founders=1=127.0.0.1:$port,2=127.0.0.1:$((port + 1)),3=127.0.0.1:$((port + 2))
 for node in 1 2 3; do
   LLVM_PROFILE_FILE=$profiles/node-$node.profraw "$program" serve --node "$node" --founders "$founders" \
     --listen "127.0.0.1:$((port + node - 1))" --etcd-listen "etcd=127.0.0.1:$((port + node + 2))" \
-    --data-dir "$work/$node" --log-level error &
+    --data-dir "$work/$node" 2>"$work/$node.log" &
   pids+=($!)
 done
 # The clients are the same program, and their work does not count.
@@ -25,9 +25,13 @@ url=http://127.0.0.1:$port etcd=http://127.0.0.1:$((port + 3))/v3
 request() { curl --silent --show-error --fail --fail-early --noproxy '*' "$@"; }
 run() { "$program" "$@" >"$work/output" 2>&1 || { cat "$work/output" >&2 && return 1; }; }
 
-sleep 2
-for pid in "${pids[@]}"; do
-  kill -0 "$pid" 2>/dev/null || { echo "error: a node did not start: set TETRARCH_TRAINING_PORT" >&2 && exit 1; }
+# Another server may have one of the ports. A node logs that it listens only after it has bound all of its own.
+for node in 1 2 3; do
+  until grep -qs ' listening ' "$work/$node.log"; do
+    kill -0 "${pids[node - 1]}" 2>/dev/null && [ "$SECONDS" -lt 120 ] && sleep 0.1 && continue
+    cat "$work/$node.log" >&2
+    echo "error: node $node did not start: if its port is taken, set TETRARCH_TRAINING_PORT" >&2 && exit 1
+  done
 done
 request --retry 60 --retry-delay 1 --retry-all-errors "$url/readyz" >/dev/null
 
