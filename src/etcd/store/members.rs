@@ -91,7 +91,8 @@ impl EtcdNamespace {
     }
 
     /// Lets a node without a replica learn who leads. A read does not tell, since a near follower may serve it.
-    async fn find_leader(&self, context: &Context) {
+    /// Returns whether the node's knowledge is current.
+    async fn find_leader(&self, context: &Context) -> bool {
         let coordinator = &self.service.coordinator;
         let group = coordinator.routing_table().and_then(|routes| routes.group(self.home()));
         if let Some(group) = group.filter(|group| !coordinator.groups.hosts(*group)) {
@@ -100,8 +101,10 @@ impl EtcdNamespace {
             };
             if let Err(error) = execute_with_retry(coordinator, context, &request).await {
                 tracing::debug!(%group, %error, "cannot find the leader");
+                return false;
             }
         }
+        true
     }
 
     /// Returns the status.
@@ -112,8 +115,8 @@ impl EtcdNamespace {
     pub async fn status(&self, context: &Context) -> Result<EtcdStatus, EtcdError> {
         let soon = self.service.env().clock.now() + ETCD_STATUS_CONFIRM_MAX;
         let short = Context { deadline: context.deadline.min(soon), ..context.clone() };
-        let (revision, ()) = tokio::join!(self.revision(&short), self.find_leader(&short));
-        let is_led = revision.is_ok();
+        let (revision, is_found) = tokio::join!(self.revision(&short), self.find_leader(&short));
+        let is_led = revision.is_ok() && is_found;
         let (answer, seen) =
             self.read(self.home(), &Wanted::State, Freshness::Any, context).await?;
         let (leader, index) = match seen {

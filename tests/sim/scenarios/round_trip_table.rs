@@ -1,4 +1,4 @@
-//! Checks the table of round trips in the guide to sizing, at sites that do not lead.
+//! Checks the table of round trips in the guide to sizing.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -132,6 +132,56 @@ fn neighbour_knows_the_leader_and_goes_past_a_lagging_follower() {
         for _ in 0..3 {
             let taken = count(cluster, neighbour, get).await;
             assert!(taken < 2.25, "{taken:.2} round trips");
+        }
+    });
+}
+
+#[test]
+fn neighbour_names_no_leader_that_it_cannot_confirm() {
+    run_with(Plan { nodes: 6, ..distant() }, async |cluster| {
+        let get = warm_up(cluster, requests(cluster).await.swap_remove(6).1).await;
+        let voters = cluster.world.catalog().unwrap().groups[&GroupId(1)].replicas.clone();
+        let leader = cluster.world.leader(1).unwrap();
+        let follower = voters.iter().map(|node| node.0).find(|node| *node != leader).unwrap();
+        let neighbour = (follower + 2) % 6 + 1;
+        cluster.cut_without_relay(neighbour, leader);
+        assert_eq!(cluster.send(neighbour, &get).await.unwrap().status, 200);
+        let status =
+            Call::post("/v3/maintenance/status", &json!({})).timeout(Duration::from_secs(10));
+        assert_eq!(cluster.decide_at(neighbour, &status).await.json().get("leader"), None);
+    });
+}
+
+#[test]
+fn each_operation_takes_one_round_trip_at_the_leader() {
+    for plan in [distant(), Plan { nodes: 5, replicas: 5, ..distant() }] {
+        run_with(plan, async |cluster| {
+            for (name, call) in requests(cluster).await {
+                let call = warm_up(cluster, call).await;
+                let taken = count(cluster, cluster.world.leader(1).unwrap(), &call).await;
+                assert!(taken <= 1.25, "{name} takes {taken:.2} round trips");
+            }
+        });
+    }
+}
+
+#[test]
+fn locks_stale_reads_and_eventual_writes_take_the_stated_round_trips() {
+    run_with(distant(), async |cluster| {
+        let namespace = json!({"name": "notes", "mode": "eventual", "type": "lww"});
+        cluster.expect(201, &Call::post("/v1/namespaces", &namespace)).await;
+        warm_up(cluster, Call::put(&key_path("k"), "v")).await;
+        let stale = warm_up(cluster, Call::get(&format!("{}?read=stale", key_path("k")))).await;
+        let eventual = warm_up(cluster, Call::put("/v1/ns/notes/keys/k", "v")).await;
+        for node in cluster.nodes() {
+            let lock = Call::post(&format!("/v1/ns/default/locks/l{node}"), &json!({"ttl": "1m"}));
+            for (call, stated) in [(&stale, 0.0), (&eventual, 0.0), (&lock, 2.0)] {
+                let taken = count(cluster, node, call).await;
+                assert!(
+                    taken <= stated + 0.25,
+                    "{call} takes {taken:.2} round trips at node {node}"
+                );
+            }
         }
     });
 }
