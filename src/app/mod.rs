@@ -209,13 +209,18 @@ async fn serve_node(
     env.tasks.end_waits();
     node.service.end_watches();
     if result.is_ok() && env.tasks.failure().is_none() {
-        node.peers.announce_stop();
-        background::transfer_all_leaders(&node.groups, STOP_LEADER_TRANSFER_MAX).await;
-        tetrarch_service::finish_forwarded_writes(&node.service).await;
+        hand_over(node).await;
     }
     env.tasks.end_retries();
     server.close(node).await;
     result
+}
+
+/// Prepares a planned stop: transfers the node's leaderships, and answers the writes of other nodes.
+pub async fn hand_over(node: &Node) {
+    node.peers.announce_stop();
+    background::transfer_all_leaders(&node.groups, STOP_LEADER_TRANSFER_MAX).await;
+    tetrarch_service::finish_forwarded_writes(&node.service).await;
 }
 
 /// Takes part in the cluster; returns only with an error.

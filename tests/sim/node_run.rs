@@ -232,8 +232,13 @@ pub async fn execute(world: Arc<World>, node_run: Arc<NodeRun>) {
     }
 }
 
-/// Flushes and closes the files of a node, as after a stop signal.
+/// Hands over the groups of a node and closes its files, as after a stop signal.
 async fn close(world: &Arc<World>, node_run: &NodeRun) {
+    if let Some(node) = node_run.node.get()
+        && node_run.ended.run_until_cancelled(app::hand_over(node)).await.is_none()
+    {
+        return;
+    }
     node_run.env.tasks.stop();
     let Some(node) = node_run.node.get() else { return world.end(node_run.id, false, "stopped") };
     let closed = tokio::select! {

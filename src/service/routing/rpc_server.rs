@@ -67,16 +67,14 @@ impl PeerRequestHandler for ServiceRpcServer {
 #[boxed]
 pub async fn finish_forwarded_writes(service: &Service) {
     let coordinator = &service.coordinator;
-    let distance = coordinator.leaders.longest_distance();
-    let finished = async {
-        coordinator.forwarded_writes.close();
-        coordinator.forwarded_writes.wait().await;
-        // Distant nodes still send writes, until a refusal tells them who leads.
-        tokio::time::sleep(2 * distance).await;
-    };
-    if tokio::time::timeout(STOP_FORWARDED_WRITES_MAX, finished).await.is_err() {
+    let until = tokio::time::Instant::now() + STOP_FORWARDED_WRITES_MAX;
+    coordinator.forwarded_writes.close();
+    if tokio::time::timeout_at(until, coordinator.forwarded_writes.wait()).await.is_err() {
         tracing::warn!("the node stopped before it had answered all writes of other nodes");
     }
+    // Distant nodes still send writes, until a refusal tells them who leads.
+    let informed = tokio::time::Instant::now() + 2 * coordinator.leaders.longest_distance();
+    tokio::time::sleep_until(informed.min(until)).await;
 }
 
 impl ServiceRpcServer {
