@@ -40,6 +40,8 @@ pub(crate) struct FastPathMetrics {
     pub(crate) txn_batch_locked: Counter,
     pub(crate) first_pages_lost: Counter,
     pub(crate) first_pages_locked: Counter,
+    pub(crate) near_reads: Counter,
+    pub(crate) relayed_writes: Counter,
 }
 
 impl FastPathMetrics {
@@ -48,7 +50,13 @@ impl FastPathMetrics {
         let events: Family<FastPathLabels, Counter> =
             metrics.register(|r| r.add("fast_path_events", help, Family::default()));
         let counter = |path, event| events.get_or_create_owned(&FastPathLabels { path, event });
+        let plain = |name, help| metrics.register(|r| r.add(name, help, Counter::default()));
         Self {
+            near_reads: plain(
+                "etcd_near_reads",
+                "Reads of etcd's API served for a node of this zone",
+            ),
+            relayed_writes: plain("relayed_writes", "Writes relayed for a node without a replica"),
             forward_batch_lost: counter("forward_batch", "lost_reply"),
             forward_batch_locked: counter("forward_batch", "open_transaction"),
             relay_lost: counter("relay", "lost_reply"),

@@ -19,8 +19,12 @@ const BATCHED: &str = "tetrarch_txn_batched_total";
 /// The history files that the history index has ruled out.
 const SKIPPED_FILES: &str = "tetrarch_state_history_skipped_files_total";
 
+/// What a follower does for a node of its zone that has no replica.
+const NEAR_READS: &str = "tetrarch_etcd_near_reads_total";
+const RELAYED_WRITES: &str = "tetrarch_relayed_writes_total";
+
 /// The counters that are read.
-pub const NAMES: &[&str] = &[FOLLOWER_REPLIES, BATCHED, SKIPPED_FILES];
+pub const NAMES: &[&str] = &[FOLLOWER_REPLIES, BATCHED, SKIPPED_FILES, NEAR_READS, RELAYED_WRITES];
 
 const READ_EVERY: Duration = Duration::from_secs(3);
 

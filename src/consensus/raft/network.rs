@@ -368,3 +368,33 @@ pub(super) fn chunks(
     })
     .boxed()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::groups::Groups;
+    use crate::raft::types::{LeaderId, LogId};
+    use crate::testing::{test_env, test_node};
+    use tetrarch_peer::MemoryNetwork;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_new_group_waits_for_a_voter_to_open_it() {
+        for (index, waits) in [(0, true), (1, false)] {
+            let (id, links) = (GroupId(4), MemoryNetwork::new(1));
+            let (candidate, _rpc_server) = test_node(&links, NodeId(1), test_env());
+            let (voter, rpc_server) = test_node(&links, NodeId(2), test_env());
+            let voter = Arc::new(Groups::new(voter).unwrap());
+            rpc_server.open(Arc::clone(&voter));
+            let mut client =
+                Network::new(crate::testing::network(id, &candidate), NodeId(2), false);
+            let last = LogId::new(LeaderId { term: 0, node_id: 1 }, index);
+            let request = VoteRequest::new(Vote::new(1, 1), Some(last));
+            let open = async {
+                tokio::time::sleep(3 * FIRST_VOTE_RETRY).await;
+                voter.open(id).await.unwrap();
+            };
+            let vote = client.vote(request, RPCOption::new(10 * FIRST_VOTE_RETRY));
+            assert_eq!(tokio::join!(vote, open).0.is_ok(), waits);
+        }
+    }
+}

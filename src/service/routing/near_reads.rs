@@ -81,6 +81,7 @@ pub(super) async fn serve(
             if is_current.await.is_none() {
                 return Ok(None);
             }
+            coordinator.metrics.fast_paths.near_reads.inc();
             let answer = execution.etcd_answer(&read.query, true).await;
             answer.ok().map(|answer| GroupResponse::Etcd(Box::new(answer)))
         }

@@ -120,6 +120,7 @@ impl Coordinator {
         if leader.is_some_and(|leader| leader != to) {
             return Err(ForwardError::Stopped { reason: format!("node {to} may not lead") });
         }
+        self.metrics.fast_paths.relayed_writes.inc();
         let attempt = RemoteAttempt { node: to, group, leader, is_repeatable, timeout };
         self.forward_with_ticket(attempt, Forwarded { shortcut: None, ..write.clone() }).await
     }
