@@ -261,6 +261,7 @@ async fn summary(
         seed: options.seed,
         revision: options::revision(),
         version: options.version().await,
+        unoptimized: options.is_unoptimized(),
         nodes: options.target.nodes(),
         backend: backend.to_owned(),
         started: run_dir.started(),

@@ -158,11 +158,20 @@ pub fn machine(data: &Path) -> Machine {
     let kib = after_colon(&read("/proc/meminfo"), "MemTotal")
         .and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    // For macOS, which has no `/proc`.
+    let sysctl = |name| {
+        let output = std::process::Command::new("sysctl").args(["-n", name]).output().ok()?;
+        Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+    };
+    let cpu = after_colon(&read("/proc/cpuinfo"), "model name");
     Machine {
         cores: u64::try_from(cores).unwrap_or(u64::MAX),
-        memory: kib.unwrap_or(0) * 1024,
-        kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-        cpu: after_colon(&read("/proc/cpuinfo"), "model name").unwrap_or_default(),
+        memory: kib
+            .map(|kib| kib * 1024)
+            .or_else(|| sysctl("hw.memsize")?.parse().ok())
+            .unwrap_or(0),
+        kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
+        cpu: cpu.or_else(|| sysctl("machdep.cpu.brand_string")).unwrap_or_default(),
         disk: disk(&read("/proc/mounts"), data),
     }
 }

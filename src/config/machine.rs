@@ -15,10 +15,9 @@ pub struct Machine {
 impl Machine {
     /// Reads them from the environment and the operating system.
     pub fn read() -> Self {
-        let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
         Self {
             data_home: data_home(|name| std::env::var_os(name)),
-            host_name: host_name.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()),
+            host_name: tetrarch_runtime::machine::host_name(),
         }
     }
 

@@ -10,8 +10,8 @@
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::limits::{
-    DESCRIPTORS_CHECKPOINTS_MAX, DESCRIPTORS_CHECKPOINTS_MIN, DESCRIPTORS_KEPT_MAX,
-    DESCRIPTORS_KEPT_MIN, HTTP_CONNECTIONS_MAX, HTTP_SPARE_CONNECTIONS_MAX,
+    DESCRIPTORS_CHECKPOINTS_MAX, DESCRIPTORS_CHECKPOINTS_MIN, DESCRIPTORS_IF_UNLIMITED,
+    DESCRIPTORS_KEPT_MAX, DESCRIPTORS_KEPT_MIN, HTTP_CONNECTIONS_MAX, HTTP_SPARE_CONNECTIONS_MAX,
 };
 
 /// The limit of open files of this process.
@@ -24,8 +24,9 @@ impl Descriptors {
     /// Raises the limit to the highest value that the process may set, and returns the new limit.
     pub fn raise() -> Self {
         let mut limits = getrlimit(Resource::Nofile);
-        if limits.current != limits.maximum {
-            limits.current = limits.maximum;
+        let highest = limits.maximum.unwrap_or(DESCRIPTORS_IF_UNLIMITED);
+        if limits.current.is_some_and(|current| current < highest) {
+            limits.current = Some(highest);
             if let Err(error) = setrlimit(Resource::Nofile, limits) {
                 tracing::warn!(%error, "cannot raise the limit of open files");
             }

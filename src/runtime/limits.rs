@@ -20,6 +20,10 @@ pub const DESCRIPTORS_CHECKPOINTS_MAX: usize = 8 * 1024;
 /// Checkpoint files that are kept open even at a low limit of open files.
 pub const DESCRIPTORS_CHECKPOINTS_MIN: usize = 8;
 
+/// The limit of open files that a process sets if its hard limit is "unlimited", as on macOS, which refuses that as a
+/// soft limit. It is `OPEN_MAX` there.
+pub const DESCRIPTORS_IF_UNLIMITED: u64 = 10_240;
+
 /// Most descriptors reserved for the log, other files and peer connections.
 pub const DESCRIPTORS_KEPT_MAX: usize = 1_024;
 

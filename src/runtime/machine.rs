@@ -23,6 +23,11 @@ pub fn disk_space(directory: &Path) -> Option<DiskSpace> {
     })
 }
 
+/// Returns the host name; `None` if the machine has none.
+pub fn host_name() -> Option<String> {
+    Some(rustix::system::uname().nodename().to_str().ok()?.to_owned()).filter(|it| !it.is_empty())
+}
+
 /// Returns the memory that this process uses; `None` if the system does not say.
 pub fn memory_bytes() -> Option<u64> {
     resident_bytes(&std::fs::read_to_string("/proc/self/status").ok()?)

@@ -5,13 +5,14 @@
 //! however that ends: the kernel sends the signal when the thread that started the process ends, so
 //! these processes are started by one thread that never ends.
 
-use std::fs;
 use std::io;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{
+    Pid, Resource, Signal, WaitId, WaitIdOptions, getrlimit, kill_process, setrlimit, waitid,
+};
 use tokio::sync::oneshot;
 
 /// How often a process is checked while its end is awaited.
@@ -55,6 +56,18 @@ pub fn dies_with_us() -> &'static [&'static str] {
     if *found { &["setpriv", "--pdeathsig", "KILL"] } else { &[] }
 }
 
+/// Raises the limit of open files of this program and its children. The default of macOS, 256, is too low for the
+/// clients and proxies of a cluster.
+pub fn raise_open_files() {
+    /// The most that macOS accepts.
+    const OPEN_FILES: u64 = 10_240;
+    let mut limit = getrlimit(Resource::Nofile);
+    let highest = limit.maximum.unwrap_or(u64::MAX).min(OPEN_FILES);
+    limit.current = limit.current.map(|current| current.max(highest));
+    // With the old limit, the error of the first connection that exceeds it names the cause.
+    setrlimit(Resource::Nofile, limit).ok();
+}
+
 /// A running process, or one that has ended and was not waited for yet.
 #[derive(Debug)]
 pub struct Process {
@@ -92,14 +105,18 @@ impl Process {
     /// Sends SIGSTOP, and waits until the kernel reports the process as stopped.
     pub async fn pause(&mut self) -> bool {
         self.signal(Signal::STOP);
-        let pid = self.child.id();
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let pid = Pid::from_child(&self.child);
         let stopped = async {
-            while state(pid).is_some_and(|state| state != 'T') {
-                tokio::time::sleep(POLL_INTERVAL).await;
+            loop {
+                match waitid(WaitId::Pid(pid), options) {
+                    Ok(Some(status)) => return status.stopped(),
+                    Ok(None) => tokio::time::sleep(POLL_INTERVAL).await,
+                    Err(_ended) => return false,
+                }
             }
         };
-        drop(tokio::time::timeout(STOPPED_WITHIN, stopped).await);
-        self.paused = state(pid) == Some('T');
+        self.paused = tokio::time::timeout(STOPPED_WITHIN, stopped).await.unwrap_or(false);
         self.paused
     }
 
@@ -147,13 +164,6 @@ impl Drop for Process {
     }
 }
 
-/// Returns the state letter of a process in `/proc`; `None` on other systems than Linux.
-fn state(pid: u32) -> Option<char> {
-    let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name is in parentheses and may itself contain parentheses.
-    line.rsplit_once(')')?.1.trim_start().chars().next()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -180,7 +190,9 @@ mod tests {
         let process = Process::start(sleeper()).await.unwrap();
         let pid = process.child.id();
         drop(process);
-        assert_eq!(state(pid), None);
+        assert!(
+            rustix::process::test_kill_process(Pid::from_raw(pid.cast_signed()).unwrap()).is_err()
+        );
     }
 
     #[tokio::test]

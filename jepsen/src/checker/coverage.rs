@@ -18,7 +18,7 @@ use crate::api::VariationsCount;
 use crate::checker::verdict::{Validity, Verdict};
 use crate::history::{History, Kind};
 use crate::nemesis::{MOVING, SLOW};
-use crate::report::{Outcome, Window, windows};
+use crate::report::{CLIENT_PAUSE, Outcome, Window, is_fault, windows};
 
 const NAME: &str = "coverage";
 /// How long an instantaneous fault counts as in force, in nanoseconds.
@@ -29,10 +29,6 @@ const LEADER_CHANGING: &[&str] = &["kill", "pause", "power"];
 const KILLING: &[&str] = &["kill", "power"];
 /// Operations that are at most one in so many need not have succeeded during a fault.
 const OPTIONAL: u64 = 20;
-/// Events of the nemesis that are no faults.
-const NOTES: &[&str] = &["heal", "link-delay", SILENCE];
-/// The event while which clients start no operations.
-const SILENCE: &str = "silence";
 
 /// The results of the final tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +75,8 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
     let all = windows(history);
     let (load, is_slow_named) = (load(&all, evidence), names(evidence).contains(SLOW));
     // Slow nodes that the plan does not name are as usual as pauses of the clients.
-    let is_note = |name: &str| NOTES.contains(&name) || name == SLOW && !is_slow_named;
+    let is_note = |name: &str| !is_fault(name) || name == SLOW && !is_slow_named;
+    let faults = all.iter().filter(|window| window.has_effect() && is_fault(&window.name)).count();
     let windows: Vec<Window> = all.into_iter().filter(|window| !is_note(&window.name)).collect();
     let installed: BTreeMap<&str, u64> = counted(&windows, Outcome::Installed);
     let spans = spans(&windows);
@@ -133,7 +130,7 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
         "counted_after_last_fault": later,
     });
     let verdict = if gaps.is_empty() {
-        Verdict::valid(NAME, summary_sentence(&installed, evidence, later))
+        Verdict::valid(NAME, summary_sentence(faults, evidence, later))
     } else {
         Verdict::unknown(NAME, gaps.join("; "))
     };
@@ -190,8 +187,7 @@ fn check_observations(
     }
 }
 
-fn summary_sentence(installed: &BTreeMap<&str, u64>, evidence: &Evidence, later: u64) -> String {
-    let faults: u64 = installed.values().sum();
+fn summary_sentence(faults: usize, evidence: &Evidence, later: u64) -> String {
     if faults == 0 {
         return "there were no faults, and enough operations of each kind were ok".to_owned();
     }
@@ -231,9 +227,8 @@ fn load(windows: &[Window], evidence: &Evidence) -> serde_json::Value {
         let named = windows.iter().filter(move |window| window.name == name && window.has_effect());
         named.map(|window| (window.begin, window.end)).collect::<Vec<_>>()
     };
-    let silences = there(SILENCE);
-    let is_note = |window: &&Window| NOTES.contains(&window.name.as_str());
-    let faults = windows.iter().filter(|window| window.has_effect() && !is_note(window));
+    let silences = there(CLIENT_PAUSE);
+    let faults = windows.iter().filter(|window| window.has_effect() && is_fault(&window.name));
     let in_silence = faults.filter(|window| is_within(&silences, window.begin)).count();
     json!({
         "silences": silences.len(), "faults_in_silence": in_silence, "slow": there(SLOW).len(),

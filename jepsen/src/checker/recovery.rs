@@ -172,7 +172,7 @@ fn verdict(found: Vec<(u64, Result<Duration, String>)>, bound: Duration) -> Verd
         let slowest = times.last().copied().unwrap_or_default();
         Verdict::valid(
             NAME,
-            format!("all {groups} groups wrote and read again within {slowest} ms"),
+            format!("all {groups} data groups wrote and read again within {slowest} ms"),
         )
     };
     verdict.with_figures(figures)

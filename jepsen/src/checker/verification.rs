@@ -53,7 +53,7 @@ pub async fn check(api: &Api, within: Duration) -> Verdict {
     };
     let passes = background_passes(api).await;
     let fine = format!(
-        "the cluster finds no divergence in {groups} groups; its nodes have completed {passes} \
+        "the cluster finds no divergence in {groups} groups, including the system group; its nodes have completed {passes} \
          background checks since their last start"
     );
     findings.verdict(NAME, groups, fine, json!({ "background_passes": passes }))

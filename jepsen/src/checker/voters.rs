@@ -164,7 +164,10 @@ impl Voters {
         let missing = anomalies.iter().filter(|found| found.kind == "missing-voter").count();
         anomalies.truncate(SHOWN);
         let verdict = if anomalies.is_empty() {
-            Verdict::valid(NAME, format!("all {groups} groups have all their voters"))
+            Verdict::valid(
+                NAME,
+                format!("all {groups} groups, including the system group, have all their voters"),
+            )
         } else if missing > 0 {
             let words =
                 format!("{missing} of {groups} groups have not the voters that they should");

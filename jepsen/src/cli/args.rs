@@ -35,8 +35,8 @@ impl Concurrency {
 /// The arguments of a run, except workload and nemesis.
 #[derive(Clone, Debug, Args)]
 pub(super) struct RunArgs {
-    /// The server's binary
-    #[arg(long, env = "TETRARCH_BINARY", default_value = "target/release/tetrarch")]
+    /// The server's binary; by default target/release/tetrarch, else the one beside this program or in PATH
+    #[arg(long, env = "TETRARCH_BINARY", default_value_os_t = default_binary())]
     binary: PathBuf,
     /// The binary of an older release, which half of the nodes run, as during an upgrade
     #[arg(long, env = "TETRARCH_OLDER_BINARY", conflicts_with = "attach")]
@@ -193,8 +193,7 @@ impl RunArgs {
     pub(super) fn check(&self) -> Result<(), String> {
         if !self.is_attached() && !self.binary.is_file() {
             return Err(format!(
-                "there is no server binary at {}: give --binary, or build one with cargo build \
-                 --release",
+                "there is no server binary at {}: give --binary, or build one with cargo build",
                 self.binary.display()
             ));
         }
@@ -205,6 +204,16 @@ impl RunArgs {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the first server that exists in the usual places.
+fn default_binary() -> PathBuf {
+    let optimized = PathBuf::from("target/release/tetrarch");
+    let beside = std::env::current_exe().ok().map(|program| program.with_file_name("tetrarch"));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let installed = std::env::split_paths(&path).map(|directory| directory.join("tetrarch"));
+    let mut places = [optimized.clone()].into_iter().chain(beside).chain(installed);
+    places.find(|place| place.is_file()).unwrap_or(optimized)
 }
 
 /// Returns the absolute path of a file that should exist.

@@ -54,6 +54,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(if is_help { 0 } else { FAILED });
         }
     };
+    tetrarch_testkit::process::raise_open_files();
     let done = match cli.command {
         Command::Test(args) => on_a_runtime(test::test(args)),
         Command::TestAll(args) => on_a_runtime(test_all::test_all(args)),

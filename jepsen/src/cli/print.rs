@@ -62,10 +62,8 @@ pub(super) fn finished(run: &Finished) {
         })
         .collect();
     line(format!("  operations in {:.0} s: {}", summary.seconds, operations.join("; ")));
-    let faults: Vec<String> =
-        summary.faults.iter().map(|fault| format!("{} {}", fault.installed, fault.name)).collect();
-    if !faults.is_empty() {
-        line(format!("  faults: {}", faults.join(", ")));
+    if summary.installed_count() > 0 {
+        line(format!("  faults: {}", summary.installed_kinds()));
     }
     if let Some(figures) = run.verdicts.iter().find_map(Figures::of) {
         let mut table = comfy_table::Table::new();

@@ -150,7 +150,9 @@ impl Cluster {
         // If the node had not finished replacing another one, that one is still the node to
         // replace.
         test_node.replaces = Some(test_node.replaces.unwrap_or(test_node.server));
-        test_node.server = u64::from(growth.next.fetch_add(1, Ordering::Relaxed));
+        let id = growth.next.fetch_add(1, Ordering::Relaxed);
+        self.links.reassign(node, id);
+        test_node.server = u64::from(id);
         test_node.leaves = false;
         test_node.damage = None;
         test_node.entry = ClusterEntry::Join(members.join(","));

@@ -267,7 +267,7 @@ mod tests {
         };
         let address = NodeAddress {
             listen: "127.0.1.2:7000".parse().unwrap(),
-            advertise: "127.0.2.2:7000".into(),
+            advertise: "127.0.1.2:7002".into(),
             source: "127.0.1.2".parse().unwrap(),
             inside: Vec::new(),
             data: "data".into(),

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tetrarch_testkit::disk::Disk;
 use tetrarch_testkit::ports::PortBlock;
 use tetrarch_testkit::tools::compiled;
+use tokio::net::TcpListener;
 
 use crate::node_urls::NodeUrls;
 
@@ -48,6 +49,14 @@ pub(super) async fn bootstrap(options: ClusterOptions) -> Result<Cluster, Cluste
     if !(1..=NODES_MAX).contains(&options.nodes) {
         let nodes = options.nodes;
         return Err(ClusterError::Broken(format!("{nodes} nodes: give 1 to {NODES_MAX}")));
+    }
+    let hides_sources = options.secure || options.older_binary.is_some();
+    if options.backend == Backend::Proxy && hides_sources && !proxy::has_own_addresses() {
+        return Err(ClusterError::Unavailable(
+            "--secure and --older-binary need a loopback address for each node. On macOS, run: \
+             for n in $(seq 120); do sudo ifconfig lo0 alias 127.0.1.$n; done"
+                .to_owned(),
+        ));
     }
     let logs = options.dir.join("nodes");
     fs::create_dir_all(&logs)
@@ -168,7 +177,11 @@ pub(super) async fn add_disk_and_shim(
         let dir =
             test_node.disk.as_ref().map_or_else(|| options.dir.join("data"), |d| d.at.clone());
         let control = options.dir.join(format!("shim-{}", test_node.number));
-        let made = match compiled(FAULT, &options.dir).await {
+        let library = match cfg!(target_os = "linux") {
+            true => compiled(FAULT, &options.dir).await,
+            false => Err("it needs Linux".to_owned()),
+        };
+        let made = match library {
             Ok(library) => fs::create_dir_all(&dir)
                 .and_then(|()| Shim::make(&library, &control, &dir))
                 .map_err(|error| error.to_string()),
@@ -197,17 +210,13 @@ pub(super) async fn node_address(
     namespace: Option<(Ipv4Addr, Vec<String>)>,
     number: u32,
 ) -> Result<NodeAddress, ClusterError> {
-    let (own, advertised, port, inside) = match namespace {
-        Some((own, inside)) => (own, own, NODE_PORT, inside),
-        None => {
-            let own = proxy::own_address(number);
-            let port = behind_proxy(tasks, links, number).await?;
-            (own, proxy::proxy_address(number), port, Vec::new())
-        }
+    let (own, (port, advertised), inside) = match namespace {
+        Some((own, inside)) => (own, (NODE_PORT, NODE_PORT), inside),
+        None => (proxy::own_address(number), behind_proxy(tasks, links, number).await?, Vec::new()),
     };
     Ok(NodeAddress {
         listen: (own, port).into(),
-        advertise: format!("{advertised}:{port}"),
+        advertise: format!("{own}:{advertised}"),
         source: own.into(),
         inside,
         data: options.dir.join(format!("data/{number}")),
@@ -220,18 +229,24 @@ pub fn log_file(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("nodes/{number}.log"))
 }
 
-/// Starts the proxy of a node and returns the port of both.
-async fn behind_proxy(tasks: &TaskSet, links: &Links, number: u32) -> Result<u16, ClusterError> {
-    let what = "no proxy can listen on loopback (127.0.0.0/8 must be local, as on Linux)";
-    // The block also has the next port, which is for etcd's API.
-    let block = PortBlock::reserve(proxy::own_address(number)).map_err(ClusterError::io(what))?;
-    let port = block.first();
-    proxy::start(tasks, links, number, port).await.map_err(ClusterError::io(what))?;
+/// Starts the proxy of a node; returns the port of the node and that of the proxy.
+async fn behind_proxy(
+    tasks: &TaskSet,
+    links: &Links,
+    number: u32,
+) -> Result<(u16, u16), ClusterError> {
+    let own = proxy::own_address(number);
+    let what = format!("no proxy can listen on {own}");
+    let block = PortBlock::reserve(own).map_err(ClusterError::io(&what))?;
+    // The port between these is for etcd's API.
+    let (port, proxy_port) = (block.first(), block.first() + 2);
+    let listener = TcpListener::bind((own, proxy_port)).await.map_err(ClusterError::io(what))?;
+    proxy::start(tasks, links, number, listener, (own, port).into());
     tasks.spawn("port reservation", async move {
         let _until_the_cluster_stops = block;
         std::future::pending::<()>().await;
     });
-    Ok(port)
+    Ok((port, proxy_port))
 }
 
 /// Starts all nodes and waits until they are ready; returns a node whose port was taken.

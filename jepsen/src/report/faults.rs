@@ -10,6 +10,15 @@
 
 use crate::history::{Event, History, Kind, Value};
 
+/// The event during which clients start no operations, so that groups become quiesced.
+pub const CLIENT_PAUSE: &str = "silence";
+
+/// Returns whether an event of the nemesis is a fault. It also records the end of all faults, the constant delay of the
+/// links, and the pauses of the clients.
+pub fn is_fault(name: &str) -> bool {
+    !["heal", "link-delay", CLIENT_PAUSE].contains(&name)
+}
+
 /// Whether a fault was in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {

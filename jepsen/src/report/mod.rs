@@ -1,9 +1,8 @@
 //! Writes the report of a run: one page with the result, the reason, and the course of the run.
 //!
 //! Why it exists: readers trust a verdict if they can see its evidence. The page begins with the
-//! verdict and its reason; then follow the checkers' texts, the smallest history around each
-//! anomaly, latencies and rates with the faults that were in force, tables, and the command that
-//! repeats the run.
+//! verdict; then follow the smallest history around each anomaly, latencies and rates with the faults
+//! that were in force, the checkers' texts, tables, and the command that repeats the run.
 //!
 //! Promises: the page is one file that needs no other file and no network, in light and dark mode;
 //! the same run gives the same bytes; the content of a history is escaped; a million operations
@@ -24,7 +23,7 @@ mod timeline;
 use std::io;
 use std::path::Path;
 
-pub use faults::{Outcome, Window, windows};
+pub use faults::{CLIENT_PAUSE, Outcome, Window, is_fault, windows};
 pub use latency::Quantiles;
 pub use summary::{Ended, FaultSummary, LogFinding, OperationSummary, RunSummary};
 

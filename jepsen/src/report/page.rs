@@ -6,7 +6,7 @@ use std::io;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::faults::{self, ImpactMeter};
+use super::faults::{self, ImpactMeter, Window};
 use super::plots::{self, Series};
 use super::{availability, format, sections};
 use crate::availability::Figures;
@@ -26,19 +26,21 @@ pub(super) fn page(
     history: &History,
     verdicts: &[Verdict],
 ) -> io::Result<String> {
-    let windows = faults::windows(history);
+    let events = faults::windows(history);
+    let meter = ImpactMeter::new(history, &events);
+    let (windows, notes): (Vec<_>, Vec<_>) =
+        events.iter().cloned().partition(|window| faults::is_fault(&window.name));
     let operations = history.operations();
     let series = Series::of(history);
-    let meter = ImpactMeter::new(history, &windows);
     let title = format!("{} · {}", format::verdict_name(summary.validity), summary.name());
     let body = html! {
         (sections::banner(summary))
-        (sections::why(verdicts))
         (sections::anomalies(verdicts, &operations, &windows))
         @if let Some(figures) = verdicts.iter().find_map(Figures::of) {
             (availability::section(&figures, &series, &windows)?)
         }
-        @if !series.is_empty() { (over_time(&series, &windows)?) }
+        @if !series.is_empty() { (timeline(&series, &windows, notes)?) }
+        (sections::checkers(verdicts))
         (sections::operations(summary, &operations))
         (sections::faults(&windows, &meter))
         (sections::findings(summary))
@@ -64,15 +66,23 @@ pub(super) fn document(title: &str, body: &Markup) -> String {
     markup.into_string()
 }
 
-fn over_time(series: &Series, windows: &[faults::Window]) -> io::Result<Markup> {
-    let has_effect = windows.iter().any(faults::Window::has_effect);
+fn timeline(series: &Series, windows: &[Window], notes: Vec<Window>) -> io::Result<Markup> {
+    let has_effect = windows.iter().any(Window::has_effect);
     let per = format::duration(series.bucket());
+    let pauses = notes.into_iter().filter(|note| note.name == faults::CLIENT_PAUSE);
+    let pauses = pauses.map(|pause| Window { name: "clients idle".to_owned(), ..pause });
+    let rows: Vec<Window> = windows.iter().cloned().chain(pauses).collect();
     Ok(html! {
-        h2 { "Over time" }
-        @if !windows.is_empty() {
+        h2 { "Timeline" }
+        @if !rows.is_empty() {
             div.card {
-                p.small.soft { "Faults and their times. Hover for details; dashed outlines had no effect." }
-                (plots::fault_rows(series, windows))
+                p.small.soft {
+                    "When each fault was in force. Hover for details; dashed outlines had no effect."
+                    @if rows.len() > windows.len() {
+                        " “Clients idle” is no outage: the clients pause on purpose, so that a fault meets an idle cluster."
+                    }
+                }
+                (plots::fault_rows(series, &rows))
             }
         }
         div.card {

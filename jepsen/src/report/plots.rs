@@ -59,8 +59,8 @@ pub(super) const OUTCOMES: [PlotStyle; 3] = [OK, FAIL, INFO];
 /// The lines of the latency plot.
 pub(super) const QUANTILES: [PlotStyle; 4] = [
     PlotStyle { name: "median", class: "q50", color: RGBColor(3, 0, 1) },
-    PlotStyle { name: "95 of 100", class: "q95", color: RGBColor(3, 0, 2) },
-    PlotStyle { name: "99 of 100", class: "q99", color: RGBColor(3, 0, 3) },
+    PlotStyle { name: "p95", class: "q95", color: RGBColor(3, 0, 2) },
+    PlotStyle { name: "p99", class: "q99", color: RGBColor(3, 0, 3) },
     PlotStyle { name: "longest", class: "q100", color: RGBColor(3, 0, 4) },
 ];
 

@@ -14,7 +14,7 @@ use super::timeline::{self, TimelineView};
 use crate::availability::Figures;
 use crate::checker::verdict::{Anomaly, Validity, Verdict};
 use crate::history::{Event, Kind, Operation};
-use crate::report::{Ended, RunSummary};
+use crate::report::{Ended, OperationSummary, RunSummary};
 
 /// The maximum number of anomalies with a picture; further ones have only their text.
 const PICTURES_MAX: usize = 6;
@@ -24,21 +24,33 @@ const FAULTS_MAX: usize = 200;
 const FINDINGS_MAX: usize = 50;
 const FIGURES_MAX: usize = 40;
 
-/// Returns the verdict and its reason.
+/// Returns the verdict, what it means, and what happened in the run.
 pub(super) fn banner(summary: &RunSummary) -> Markup {
-    let minutes = format::duration(nanos(summary.seconds));
+    let meaning = match summary.validity {
+        Validity::Valid => "The cluster kept every guarantee that was checked",
+        Validity::Invalid => "The cluster violated a guarantee",
+        Validity::Unknown => "This run neither confirms nor refutes the guarantees",
+    };
+    let sum =
+        |of: fn(&OperationSummary) -> u64| format::count(summary.operations.iter().map(of).sum());
     html! {
         header class={ "banner " (verdict_name(summary.validity)) } {
             h1 { (mark(summary.validity)) (capital(verdict_name(summary.validity))) }
-            p.reason { (summary.reason) }
+            p.reason { (meaning) ": " (summary.reason) "." }
             p.facts {
-                b { (summary.name()) }
-                @if summary.nodes > 0 { " · " (format::counted(u64::from(summary.nodes), "node", "nodes")) }
-                " · " (format::counted(summary.operation_count(), "operation", "operations"))
-                @if summary.events > 0 { " · " (minutes) }
-                " · " (format::counted(summary.installed_count(), "fault", "faults")) " in force"
-                @if !summary.started.is_empty() { " · " (summary.started) }
+                "Clients sent " (format::counted(summary.operation_count(), "operation", "operations"))
+                @if summary.nodes > 0 { " to " (format::counted(u64::from(summary.nodes), "node", "nodes")) }
+                @if summary.events > 0 { " in " (format::duration(nanos(summary.seconds))) }
+                ", which met " (format::counted(summary.installed_count(), "fault", "faults"))
+                @if summary.installed_count() > 0 { " (" (summary.installed_kinds()) ")" }
+                ". " (sum(|it| it.ok.count)) " took effect (" b { "ok" } "), "
+                (sum(|it| it.fail.count)) " certainly did not (" b { "fail" } "), and "
+                (sum(|it| it.info.count)) " may have (" b { "info" } "). A failed operation is no violation; a wrong answer or a lost write is."
             }
+            @if summary.unoptimized {
+                p.facts { "The server was built without optimization. The verdict holds, but latencies and rates are not representative." }
+            }
+            p.facts { b { (summary.name()) } @if !summary.started.is_empty() { " · " (summary.started) } }
         }
     }
 }
@@ -70,35 +82,40 @@ fn nanos(seconds: f64) -> u64 {
 }
 
 /// Returns each checker's verdict, the worst first.
-pub(super) fn why(verdicts: &[Verdict]) -> Markup {
+pub(super) fn checkers(verdicts: &[Verdict]) -> Markup {
     let mut ordered: Vec<&Verdict> = verdicts.iter().collect();
     ordered.sort_by_key(|verdict| std::cmp::Reverse(verdict.validity));
     html! {
-        h2 { "Why" }
+        h2 { "Checkers" }
         @if ordered.is_empty() {
             p.soft { "No checker has judged this history." }
-        }
-        @for verdict in ordered {
-            div.card {
+        } @else { div.card {
+            @for verdict in &ordered {
                 div.checker {
                     span class={ "chip " (verdict_name(verdict.validity)) } { (verdict_name(verdict.validity)) }
                     b { (verdict.checker) }
                     span { (verdict.reason) }
                 }
-                // Those of availability have their own section.
-                @if Figures::of(verdict).is_none() { (figures(&verdict.figures)) }
             }
-        }
+            details {
+                summary.small.soft { "Their counters, as named in results.json" }
+                // Those of availability have their own section.
+                @for verdict in ordered.iter().filter(|verdict| Figures::of(verdict).is_none()) {
+                    (figures(&verdict.checker, &verdict.figures))
+                }
+            }
+        } }
     }
 }
 
-fn figures(figures: &Json) -> Markup {
+fn figures(checker: &str, figures: &Json) -> Markup {
     let mut flat: Vec<(String, String)> = Vec::new();
     flatten("", figures, &mut flat);
     let left_out = flat.len().saturating_sub(FIGURES_MAX);
     html! {
         @if !flat.is_empty() {
             dl.figures {
+                div { dt { b { (checker) } } }
                 @for (name, figure) in flat.iter().take(FIGURES_MAX) {
                     div { dt { (name) } dd { (figure) } }
                 }
@@ -112,12 +129,12 @@ fn flatten(path: &str, json: &Json, flat: &mut Vec<(String, String)>) {
     match json {
         Json::Object(fields) => {
             for (name, field) in fields {
-                let name = name.replace(['_', '-'], " ");
-                let path = if path.is_empty() { name } else { format!("{path} · {name}") };
+                let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
                 flatten(&path, field, flat);
             }
         }
         Json::Null => {}
+        Json::Array(items) if items.is_empty() => {}
         other => {
             let text = match (other, other.as_u64(), other.as_f64()) {
                 (_, Some(number), _) => format::count(number),
@@ -226,7 +243,7 @@ fn size(number: usize) -> u64 {
 fn event_table(anomaly_number: usize, view: &TimelineView<'_>) -> Markup {
     html! {
         div.wide { table {
-            tr { th { "events" } th { "process" } th { "operation" } th { "ending" } th { "node" } th { "group, index" } th.n { "asked at" } th.n { "took" } }
+            tr { th { "events" } th { "process" } th { "operation" } th { "outcome" } th { "node" } th { "group, index" } th.n { "asked at" } th.n { "took" } }
             @for operation in &view.near {
                 @let complete = operation.complete;
                 @let took = complete.map(|event| event.time.saturating_sub(operation.invoke.time));
@@ -264,7 +281,7 @@ pub(super) fn operations(summary: &RunSummary, operations: &[Operation<'_>]) -> 
         h2 { "Operations" }
         @if summary.operations.is_empty() { p.soft { "None was begun." } }
         @else { div.card.wide { table {
-            tr { th { "operation" } th { "ending" } th.n { "count" } th.n { "share" } th.n { "median" } th.n { "95 of 100" } th.n { "99 of 100" } th.n { "999 of 1,000" } th.n { "longest" } }
+            tr { th { "operation" } th { "outcome" } th.n { "count" } th.n { "share" } th.n { "median" } th.n { "p95" } th.n { "p99" } th.n { "p99.9" } th.n { "longest" } }
             @for operation in &summary.operations {
                 @let outcomes: Vec<(&str, &Ended)> = [("ok", &operation.ok), ("fail", &operation.fail), ("info", &operation.info)].into_iter().filter(|(_, ended)| ended.count > 0).collect();
                 @for (row, (outcome, ended)) in outcomes.iter().enumerate() {
@@ -281,7 +298,7 @@ pub(super) fn operations(summary: &RunSummary, operations: &[Operation<'_>]) -> 
         @if !errors.is_empty() {
             h3 { "Errors" }
             div.card.wide { table {
-                tr { th { "ending" } th { "error" } th { "of" } th.n { "count" } }
+                tr { th { "outcome" } th { "error" } th { "of" } th.n { "count" } }
                 @for ((kind, error, f), count) in errors.iter().take(ERRORS_MAX) {
                     tr {
                         td { b class={ "ending-" (kind) } { (kind) } }
@@ -340,10 +357,10 @@ pub(super) fn faults(windows: &[Window], meter: &ImpactMeter) -> Markup {
         } @else {
             p.small.soft {
                 "In a usual second without faults " (format::counted(nanos(meter.baseline() / 1e9), "operation", "operations"))
-                " took effect. Silence: the longest time in which none did, from the beginning of the fault to the recovery. Recovery: from the end of the fault until half the usual rate was reached for a second."
+                " took effect. Longest gap: the longest time in which none did, from the beginning of the fault to the recovery; it includes planned pauses of the clients. Recovery: from the end of the fault until half the usual rate was reached for a second."
             }
             div.card.wide { table {
-                tr { th { "fault" } th.n { "at" } th.n { "lasted" } th { "what" } th { "effect" } th.n { "ok/s" } th.n { "silence" } th.n { "recovery" } }
+                tr { th { "fault" } th.n { "at" } th.n { "lasted" } th { "what" } th { "effect" } th.n { "ok/s" } th.n { "longest gap" } th.n { "recovery" } }
                 @for window in windows.iter().take(FAULTS_MAX) { (fault(window, meter)) }
             } }
             @if windows.len() > FAULTS_MAX { p.small.soft { "and " (windows.len() - FAULTS_MAX) " more in the history" } }

@@ -28,6 +28,8 @@ pub struct RunSummary {
     pub revision: String,
     /// The version that the server's binary reports.
     pub version: String,
+    /// Whether that binary is from Cargo's unoptimized build.
+    pub unoptimized: bool,
     /// The number of nodes.
     pub nodes: u32,
     /// How link faults were injected: `proxy`, `namespaces`, `attached`.
@@ -119,6 +121,7 @@ impl Default for RunSummary {
             seed: 0,
             revision: String::new(),
             version: String::new(),
+            unoptimized: false,
             nodes: 0,
             backend: String::new(),
             started: String::new(),
@@ -195,7 +198,17 @@ impl RunSummary {
 
     /// Returns the number of faults that were in force.
     pub fn installed_count(&self) -> u64 {
-        self.faults.iter().map(|fault| fault.installed).sum()
+        self.installed().map(|fault| fault.installed).sum()
+    }
+
+    /// Returns the kinds of those faults: `1 kill, 2 partition`.
+    pub fn installed_kinds(&self) -> String {
+        let kinds = self.installed().map(|fault| format!("{} {}", fault.installed, fault.name));
+        kinds.collect::<Vec<_>>().join(", ")
+    }
+
+    fn installed(&self) -> impl Iterator<Item = &FaultSummary> {
+        self.faults.iter().filter(|fault| fault.installed > 0 && faults::is_fault(&fault.name))
     }
 }
 

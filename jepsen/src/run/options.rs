@@ -247,6 +247,11 @@ impl TestOptions {
         words.join(" ")
     }
 
+    /// Returns whether the server is in the directory of Cargo's unoptimized build.
+    pub(super) fn is_unoptimized(&self) -> bool {
+        matches!(&self.target, Target::Start { binary, .. } if binary.ends_with("debug/tetrarch"))
+    }
+
     /// Returns the version that the server's binary reports, and that of the older release.
     pub(super) async fn version(&self) -> String {
         let Target::Start { binary, older_binary, .. } = &self.target else { return String::new() };

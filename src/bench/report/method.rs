@@ -21,6 +21,9 @@ const EMBEDDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The last second that can be formatted as a date.
 const LAST_SECOND: u64 = 253_402_300_799;
 
+const UNOPTIMIZED: &str = "This build is not optimized. That adds a few milliseconds to each latency, and figures of \
+    CPU and throughput are not representative. Round trips, availability and losses hardly depend on it.";
+
 /// Rules that hold for every report.
 const FIXED_REMARKS: &[&str] = &[
     "Latency is measured from an operation's scheduled start, which avoids coordinated omission.",
@@ -78,6 +81,7 @@ pub(super) fn banner(report: &Report) -> Markup {
                 ul { @for run in bad { li { (run.name) ": " (problem(run)) } } }
             }
             @for sentence in conclusion(report) { p { (sentence) } }
+            @if report.build.profile == "debug" { p { (UNOPTIMIZED) } }
             p.facts {
                 (report.build)
                 " · " (date(report.started_ms)) " · " (measured) " of " (report.planned) " runs"
@@ -118,7 +122,7 @@ pub(super) fn section(report: &Report) -> Markup {
             table.facts {
                 tr { td.soft { "command" } td { code { (report.command) } } }
                 tr { td.soft { "build" } td { (report.build.version) ", " (report.build.profile) ", commit " (report.build.commit.as_deref().unwrap_or("unknown")) } }
-                tr { td.soft { "machine" } td { (machine.cores) " cores, " (machine.cpu) ", " (bytes(count(machine.memory))) " of memory, Linux " (machine.kernel) } }
+                tr { td.soft { "machine" } td { (machine.cores) " cores, " (machine.cpu) ", " (bytes(count(machine.memory))) " of memory, kernel " (machine.kernel) } }
                 tr { td.soft { "disk" } td { (machine.disk) } }
                 tr { td.soft { "seed" } td { (report.seed) } }
                 @if let Some(cost) = &report.generator {

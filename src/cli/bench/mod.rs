@@ -87,8 +87,8 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
 fn note_debug_build() {
     if cfg!(debug_assertions) {
         print::note(
-            "This binary was built without optimization, so its results are not representative. Build \
-             it with `cargo build --release --workspace`.",
+            "This binary was built without optimization, which adds milliseconds to each request and lowers \
+             the throughput. For representative figures, use `cargo build --release`.",
         );
     }
 }

@@ -243,7 +243,7 @@ impl Drop for Job {
 /// Creates a process group whose leader has ended. `setsid` forks when its process leads a group,
 /// and does not wait for the fork: such a command would seem to have ended at once.
 fn new_group() -> io::Result<Pid> {
-    let mut leader = Command::new("/proc/self/exe");
+    let mut leader = super::this_program();
     leader.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let leader = pid(&leader.process_group(0).spawn()?)?;
     // The group exists until the exit status of its leader is read.

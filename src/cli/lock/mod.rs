@@ -140,8 +140,14 @@ async fn acquire(
 
 /// The default name of a holder.
 fn this_process() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("process {} on {}", std::process::id(), host.trim())
+    let host = tetrarch_runtime::machine::host_name().unwrap_or_default();
+    format!("process {} on {host}", std::process::id())
+}
+
+/// Returns a command that runs this program. Linux finds it even after an upgrade has replaced its file.
+fn this_program() -> Command {
+    let path = if cfg!(target_os = "linux") { None } else { std::env::current_exe().ok() };
+    Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()))
 }
 
 /// Whether the program exists, checked first so that a typing error makes no client wait for the

@@ -9,7 +9,6 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, getpgrp};
@@ -47,7 +46,7 @@ impl Terminal {
             && groups.contains(&holder)
         {
             let to = getpgrp().as_raw_pid().to_string();
-            let mut helper = Command::new("/proc/self/exe");
+            let mut helper = super::this_program();
             helper.args([HELPER, &to]).process_group(holder.as_raw_pid());
             // If this fails, the shell that started this process takes the terminal itself.
             drop(helper.status());

@@ -164,6 +164,7 @@ impl Wanted<'_> {
             .method(Method::GET)
             .uri(PEER_PATH)
             .header(header::HOST, host)
+            .header(header::USER_AGENT, format!("tetrarch-node/{}", self.from))
             .header(header::CONNECTION, "upgrade")
             .header(header::UPGRADE, UPGRADE)
             .header(PURPOSE, self.kind.name())

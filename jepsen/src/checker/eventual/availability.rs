@@ -27,8 +27,6 @@ const LINKS: &[&str] = &["partition", "packet"];
 const OWN: &[&str] = &["kill", "pause", "restarts", "transfer", "gray"];
 /// Changes of the cluster that no node has a reason to notice. A node that leaves is [`leaving`].
 const HARMLESS: &[&str] = &["join", "move"];
-/// Events of the nemesis that are no faults.
-const NOTES: &[&str] = &["heal", "link-delay", "silence"];
 /// How long a node may need after it was down or paused until it answers as before, in nanoseconds.
 const AFTERMATH: u64 = 10_000_000_000;
 /// A fault is recorded when it is in force: it may have affected requests for so long before. The nodes
@@ -108,7 +106,7 @@ fn is_fault(window: &Window) -> bool {
     // The cluster may have accepted a removal of which the nemesis saw no effect.
     let began =
         window.has_effect() || window.outcome == Outcome::Failed && leaving(window).is_some();
-    began && !NOTES.contains(&name) && !HARMLESS.contains(&name)
+    began && crate::report::is_fault(name) && !HARMLESS.contains(&name)
 }
 
 /// Returns the node that was asked to leave, or is replaced while it runs. It never comes back.

@@ -235,6 +235,8 @@ pub(crate) struct PacketTreatment {
 #[derive(Clone, Debug)]
 pub(crate) struct Links {
     all: Arc<BTreeMap<(u32, u32), Link>>,
+    /// The numbers of the nodes that have replaced others, by their ids. Any other id is the node's number.
+    replacements: Arc<Mutex<BTreeMap<u32, u32>>>,
 }
 
 impl Links {
@@ -252,7 +254,17 @@ impl Links {
             let ends = [outgoing.entry(from).or_default(), incoming.entry(to).or_default()];
             ((from, to), Link::new(length, ends.map(|end| Arc::clone(end))))
         });
-        Self { all: Arc::new(links.collect()) }
+        Self { all: Arc::new(links.collect()), replacements: Arc::default() }
+    }
+
+    /// Gives the links of a number to a node with a new id.
+    pub(crate) fn reassign(&self, number: u32, id: u32) {
+        self.replacements.lock().insert(id, number);
+    }
+
+    /// Returns the number of the node with this id.
+    pub(crate) fn number_of(&self, id: u32) -> u32 {
+        self.replacements.lock().get(&id).copied().unwrap_or(id)
     }
 
     /// Sets the bytes per second that a node can send, and those that it can receive.

@@ -1,13 +1,16 @@
 //! A TCP proxy in front of each node: the network that needs no privileges.
 //!
-//! Node i listens on 127.0.1.i, which clients use directly, and advertises 127.0.2.i to the other
-//! nodes, where its proxy listens. Nodes connect from their own address, so that the proxy knows
-//! the directed links of a connection from its source address:
+//! Node i listens on 127.0.1.i, which clients use directly, and advertises another port of that address to the other
+//! nodes, where its proxy listens. Nodes connect from their own address, so that the proxy knows the directed links of
+//! a connection from its source address:
 //!
 //! ```text
-//!   node 1 (127.0.1.1) ----> proxy of node 2 (127.0.2.2) ----> node 2 (127.0.1.2)
-//!                    link 1->2 carries the bytes to the right, link 2->1 those to the left
+//!   node 1 (127.0.1.1) ----> proxy of node 2 ----> node 2 (127.0.1.2)
+//!           link 1->2 carries the bytes to the right, link 2->1 those to the left
 //! ```
+//!
+//! macOS has only 127.0.0.1. There the proxy reads the source from the `User-Agent` of the connection's first request,
+//! which needs plain HTTP and nodes that send one.
 //!
 //! Promises: what a stalled link holds back is delivered, in order, when it opens, as TCP would
 //! retransmit it; a connection is established only when both directions are open. It does not
@@ -18,8 +21,8 @@ mod forward;
 #[cfg(test)]
 mod tests;
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
@@ -33,26 +36,33 @@ use forward::{ProxyRoute, pump};
 const PRELUDE_MAX: usize = 64 * 1024;
 /// The pause after a failed accept, whose only expected cause is a lack of file descriptors.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+/// The `User-Agent` of a node, before its id.
+const NODE_AGENT: &str = "tetrarch-node/";
+/// More bytes than the head of a node's request has.
+const REQUEST_HEAD_MAX: usize = 2048;
 
-/// Returns the address at which a node listens and from which it connects.
+/// Returns whether this machine has a loopback address for each node.
+pub(crate) fn has_own_addresses() -> bool {
+    static HAS: OnceLock<bool> = OnceLock::new();
+    *HAS.get_or_init(|| std::net::UdpSocket::bind((Ipv4Addr::new(127, 0, 1, 1), 0)).is_ok())
+}
+
+/// Returns the address at which a node and its proxy listen, and from which the node connects.
 pub(crate) fn own_address(number: u32) -> Ipv4Addr {
-    Ipv4Addr::new(127, 0, 1, u8::try_from(number).expect("there are few nodes"))
+    match has_own_addresses() {
+        true => Ipv4Addr::new(127, 0, 1, u8::try_from(number).expect("there are few nodes")),
+        false => Ipv4Addr::LOCALHOST,
+    }
 }
 
-/// Returns the address at which other nodes reach it.
-pub(crate) fn proxy_address(number: u32) -> Ipv4Addr {
-    Ipv4Addr::new(127, 0, 2, u8::try_from(number).expect("there are few nodes"))
-}
-
-/// Starts the proxy of a node, which listens on the same port as the node itself.
-pub(crate) async fn start(
+/// Starts the proxy of the node that listens at `node`.
+pub(crate) fn start(
     tasks: &TaskSet,
     links: &Links,
     number: u32,
-    port: u16,
-) -> io::Result<()> {
-    let listener = TcpListener::bind((proxy_address(number), port)).await?;
-    let node = SocketAddr::from((own_address(number), port));
+    listener: TcpListener,
+    node: SocketAddr,
+) {
     let (workers, links) = (tasks.clone(), links.clone());
     tasks.spawn("proxy", async move {
         loop {
@@ -60,11 +70,16 @@ pub(crate) async fn start(
                 tokio::time::sleep(ACCEPT_AGAIN).await;
                 continue;
             };
-            let route = ProxyRoute { links: links.clone(), from: number_of(from.ip()), to: number };
-            workers.spawn("connection", async move { carry(stream, node, &route).await });
+            let links = links.clone();
+            workers.spawn("connection", async move {
+                let from = match node.ip() == Ipv4Addr::LOCALHOST {
+                    true => named_id(&stream).await.map(|id| links.number_of(id)),
+                    false => number_of(from.ip()),
+                };
+                carry(stream, node, &ProxyRoute { links, from, to: number }).await;
+            });
         }
     });
-    Ok(())
 }
 
 /// Returns the node with this address; connections from other addresses are forwarded without
@@ -77,6 +92,14 @@ fn number_of(ip: IpAddr) -> Option<u32> {
         },
         IpAddr::V6(_) => None,
     }
+}
+
+/// Returns the id of the node that the first request names. A node writes the head of that request in one piece.
+async fn named_id(stream: &TcpStream) -> Option<u32> {
+    let mut head = vec![0; REQUEST_HEAD_MAX];
+    let length = stream.peek(&mut head).await.ok()?;
+    let head = String::from_utf8_lossy(head.get(..length)?);
+    head.split_once(NODE_AGENT)?.1.split_once('\r')?.0.parse().ok()
 }
 
 /// Forwards one connection until both ends have closed it or a link is cut.

@@ -90,7 +90,7 @@ fn descriptions_link_to_their_own_events() {
 fn page_is_reproducible_with_verdict_first() {
     let page = hostile_page();
     let at = |text: &str| page.find(text).unwrap_or_else(|| panic!("{text} is missing"));
-    let order = ["<h1>", "Why</h2>", "The anomaly</h2>", "Over time</h2>", "Operations</h2>"];
+    let order = ["<h1>", "The anomaly</h2>", "Timeline</h2>", "Checkers</h2>", "Operations</h2>"];
     assert!(order.map(at).is_sorted());
     assert!(page.contains("Invalid</h1>"));
     assert_eq!(page, hostile_page());
@@ -103,7 +103,7 @@ fn empty_history_has_a_page() {
     let page = page(&summary, &history, &[]).unwrap();
     assert!(page.contains("Unknown</h1>"));
     assert!(page.contains("No checker has judged this history."));
-    assert!(!page.contains("Over time"));
+    assert!(!page.contains("Timeline"));
 }
 
 #[test]
@@ -141,4 +141,24 @@ fn availability_has_a_bar_for_each_term() {
     assert!(page.contains("system group") && page.contains("Requests to the healthy nodes"));
     assert!(page.contains("node 3 leads in term 1") && page.contains("node 1 leads in term 2"));
     assert!(!hostile_page().contains("Requests to the healthy nodes"));
+}
+
+#[test]
+fn pauses_of_the_clients_are_explained_and_count_as_no_fault() {
+    let mut history = hostile();
+    let fault = history.events[3].clone();
+    for (index, f) in (4..).zip(["start-silence", "stop-silence", "heal"]) {
+        history.events.push(Event {
+            index,
+            time: index * 5_000_000,
+            f: f.to_owned(),
+            ..fault.clone()
+        });
+    }
+    let summary = RunSummary { unoptimized: true, ..RunSummary::default() }.counted(&history);
+    let verdicts = [crate::checker::coverage::coverage(&history, &Default::default())];
+    let page = page(&summary, &history, &verdicts).unwrap();
+    for text in ["met 2 faults", "2 faults were in force", "clients idle", "without optimization"] {
+        assert!(page.contains(text), "{text} is missing");
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests that every setting of a link has an effect on the connections over it.
 
+use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,24 +16,29 @@ const SOON: Duration = Duration::from_secs(20);
 /// Node 1 and node 2, whose parts the test plays, and the proxy of node 2 between them.
 struct Pair {
     links: Links,
-    port: u16,
+    proxy: SocketAddr,
     node: TcpListener,
     _tasks: TaskSet,
 }
 
 impl Pair {
     async fn new() -> Self {
-        let node = TcpListener::bind((own_address(2), 0)).await.unwrap();
-        let port = node.local_addr().unwrap().port();
-        let (tasks, links) = (TaskSet::default(), Links::new(2));
-        start(&tasks, &links, 2, port).await.unwrap();
-        Self { links, port, node, _tasks: tasks }
+        Self::at(own_address(2)).await
+    }
+
+    async fn at(address: Ipv4Addr) -> Self {
+        let node = TcpListener::bind((address, 0)).await.unwrap();
+        let listener = TcpListener::bind((address, 0)).await.unwrap();
+        let (tasks, links, proxy) =
+            (TaskSet::default(), Links::new(2), listener.local_addr().unwrap());
+        start(&tasks, &links, 2, listener, node.local_addr().unwrap());
+        Self { links, proxy, node, _tasks: tasks }
     }
 
     async fn dial(&self) -> TcpStream {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((own_address(1), 0).into()).unwrap();
-        socket.connect((proxy_address(2), self.port).into()).await.unwrap()
+        socket.connect(self.proxy).await.unwrap()
     }
 
     /// Returns a connection from node 1 to node 2, with both of its ends.
@@ -195,7 +201,7 @@ async fn clients_bypass_link_faults() {
     let pair = Pair::new().await;
     pair.block(1, 2, LinkBlock::Cut);
     pair.block(2, 1, LinkBlock::Stall);
-    let mut client = TcpStream::connect((proxy_address(2), pair.port)).await.unwrap();
+    let mut client = TcpStream::connect(pair.proxy).await.unwrap();
     let (mut two, _) = timeout(SOON, pair.node.accept()).await.unwrap().unwrap();
     passes(&mut client, &mut two, "from nowhere").await;
 }
@@ -225,4 +231,24 @@ async fn connections_are_dropped_by_who_opened_them() {
     expect_text(&mut one, "back").await;
     let (mut accepted, _) = timeout(SOON, pair.node.accept()).await.unwrap().unwrap();
     expect_text(&mut accepted, "new").await;
+}
+
+#[tokio::test]
+async fn on_one_address_the_request_names_the_link() {
+    let pair = Pair::at(Ipv4Addr::LOCALHOST).await;
+    pair.links.reassign(1, 7);
+    for (id, withheld) in [(1, 1), (7, 2)] {
+        let head = format!("GET /internal/peer HTTP/1.1\r\nuser-agent: tetrarch-node/{id}\r\n\r\n");
+        for block in [LinkBlock::Open, LinkBlock::Cut] {
+            pair.block(1, 2, block);
+            let mut one = TcpStream::connect(pair.proxy).await.unwrap();
+            one.write_all(head.as_bytes()).await.unwrap();
+            if block == LinkBlock::Cut {
+                assert!(timeout(SOON, one.read(&mut [0])).await.unwrap().is_err());
+                assert_eq!(pair.counts(1, 2).withheld, withheld);
+            } else {
+                expect_text(&mut pair.node.accept().await.unwrap().0, &head).await;
+            }
+        }
+    }
 }
