@@ -7,6 +7,7 @@ mod health;
 mod last_backup;
 mod problems;
 mod resharding;
+mod scale_check;
 mod settings;
 mod tolerance;
 mod verify;
@@ -121,6 +122,18 @@ pub(super) enum ClusterCommand {
         #[arg(value_name = "NODE")]
         node: u64,
     },
+    /// Checks that scaling a StatefulSet of Kubernetes down would stop no member. Exit codes: 0 it would not; 1 it
+    /// would, or no node responds.
+    CheckScale {
+        #[command(flatten)]
+        cluster: super::namespaces::ClusterArgs,
+        /// The name of the StatefulSet, with which the addresses of its pods begin.
+        #[arg(value_name = "STATEFULSET")]
+        name: String,
+        /// The number of pods that stay.
+        #[arg(value_name = "PODS")]
+        pods: u32,
+    },
     /// Moves one replica of a group to another node.
     Move {
         #[command(flatten)]
@@ -193,6 +206,9 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
         }
         ClusterCommand::Undrain { cluster, node } => {
             drain::undrain(&cluster.connection.client(env)?, node, cluster.json).await
+        }
+        ClusterCommand::CheckScale { cluster, name, pods } => {
+            scale_check::run(&cluster.connection.client(env)?, &name, pods, cluster.json).await
         }
         ClusterCommand::Move { connection, group, from, to, json } => {
             let reply =

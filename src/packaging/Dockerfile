@@ -1,8 +1,18 @@
+# Builds the image of Tetrarch from the sources, in the root of the repository:
+#
+#   docker build -f src/packaging/Dockerfile -t tetrarch:0.5.0 .
+#
+# build.sh keeps only the last stage for an image of a binary that it has built already.
+FROM docker.io/library/rust:1.95-bookworm AS build
+WORKDIR /sources
+COPY . .
+RUN --mount=type=cache,target=/sources/target --mount=type=cache,target=/usr/local/cargo/registry \
+    src/packaging/build.sh --quick --out /packages && mkdir /image && tar -C /image -xpf /packages/image/root.tar
+
 # The image has the program, the certificates of public authorities, and nothing else: no shell, no packages.
-# `src/packaging/build.sh` makes the directory that it is built from.
 FROM scratch
 # The tree has /data, which belongs to the user below, and /tmp.
-ADD root.tar /
+COPY --from=build /image /
 USER 7101:7101
 VOLUME /data
 EXPOSE 7101

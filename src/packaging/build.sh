@@ -98,7 +98,7 @@ copy_manual() {
 }
 
 # Files for other programs.
-shared=("$here"/{prometheus-rules.yaml,grafana-dashboard.json,kubernetes.yaml})
+shared=("$here"/chart/files/{prometheus-rules.yaml,grafana-dashboard.json} "$here/kubernetes.yaml")
 
 # --- the tarball ------------------------------------------------------------------------------------
 
@@ -181,7 +181,8 @@ fi
 install -d -m 0700 "$files/data"
 # `kv import` and `backup restore` need temporary files.
 install -d -m 1777 "$files/tmp"
-install -Dm 0644 "$here/Dockerfile" "$image/Dockerfile"
+mkdir "$image"
+sed -n 's|^COPY --from=build .*|ADD root.tar /|; /^# The image has/,$p' "$here/Dockerfile" >"$image/Dockerfile"
 pack "$files" etc tmp usr >"$image/root.tar"
 tar --mtime="@$SOURCE_DATE_EPOCH" --owner=7101 --group=7101 --numeric-owner -C "$files" -rf "$image/root.tar" data
 echo "$image"

@@ -1,9 +1,18 @@
-# A cluster of three or more nodes. Read docs/guides/kubernetes.md first.
+# A cluster of three or more nodes. Read docs/guides/kubernetes.md first. manifest.sh generates it from the Helm chart.
 #
 # A new cluster: apply this file, then run `kubectl scale statefulset tetrarch --replicas=3`.
 # A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,
 # BEFORE you apply this file. Otherwise Kubernetes stops all pods but one.
 #   kubectl annotate statefulset tetrarch kubectl.kubernetes.io/last-applied-configuration-
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: tetrarch
+  labels: {app: tetrarch}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: tetrarch}}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -36,20 +45,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: tetrarch-etcd # for clients of etcd. Nothing listens until tetrarch-settings has TETRARCH_ETCD_LISTEN
+  name: tetrarch-etcd # for clients of etcd. Nothing listens until the pods have TETRARCH_ETCD_LISTEN
   labels: {app: tetrarch}
 spec:
   selector: {app: tetrarch}
   ports: [{name: etcd, port: 2379}]
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: tetrarch
-  labels: {app: tetrarch}
-spec:
-  maxUnavailable: 1
-  selector: {matchLabels: {app: tetrarch}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -68,7 +68,6 @@ spec:
     spec:
       enableServiceLinks: false # its environment variables would begin with TETRARCH_, as the settings do
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 7101
@@ -76,6 +75,12 @@ spec:
         fsGroup: 7101
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        # Tokens, keys and the cluster secret. A node refuses the default mode, 0644.
+        - name: secrets
+          secret: {secretName: tetrarch, optional: true, defaultMode: 288} # 0440
+      terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -132,7 +137,9 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
+            requests:
+              cpu: 500m
+              memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -141,11 +148,6 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
-      volumes:
-        - {name: tmp, emptyDir: {}}
-        # Tokens, keys and the cluster secret. A node refuses the default mode, 0644.
-        - name: secrets
-          secret: {secretName: tetrarch, optional: true, defaultMode: 288} # 0440
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -29,8 +29,8 @@ use scrape::Scrape;
 /// The labels of each metric.
 type Metrics = BTreeMap<String, BTreeSet<String>>;
 
-const RULES: &str = "src/packaging/prometheus-rules.yaml";
-const DASHBOARD: &str = "src/packaging/grafana-dashboard.json";
+const RULES: &str = "src/packaging/chart/files/prometheus-rules.yaml";
+const DASHBOARD: &str = "src/packaging/chart/files/grafana-dashboard.json";
 
 /// What Prometheus adds to every metric.
 const TARGET: [&str; 2] = ["job", "instance"];

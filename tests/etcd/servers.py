@@ -37,6 +37,10 @@ SOURCES = {
     "kube-apiserver": "`micromamba create -p DIR -c conda-forge kubernetes-server=1.34` puts it into DIR/bin",
     "kube-controller-manager": "it comes with kube-apiserver",
     "kubectl": "`micromamba create -p DIR -c conda-forge kubernetes-client=1.34` puts it into DIR/bin",
+    "helm": "`micromamba create -p DIR -c conda-forge kubernetes-helm` puts it into DIR/bin",
+    "docker-compose": "`micromamba create -p DIR -c conda-forge docker-compose` puts it into DIR/bin",
+    "bwrap": "`apt-get install bubblewrap`",
+    "ip": "`apt-get install iproute2`",
     "openssl": "`apt-get install openssl`",
     "patroni": "`pip install 'patroni[etcd3]==4.1.5' psycopg2-binary`",
     **dict.fromkeys(

@@ -4,17 +4,20 @@
 The cluster is created, loses a disk, grows, is updated, shrinks and enables etcd's API. Meanwhile it keeps its size and
 its keys, and the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
 
-A stand-in for scheduler and kubelet runs each pod as a process with its own host name. It exchanges the addresses of
-the pods for ports of 127.0.0.1, and their volumes for directories. Needs root, and `kube-apiserver` (1.34),
+A stand-in for scheduler and kubelet runs each pod as a process with its own host name. The names of the pods
+lead to ports of 127.0.0.1, and their volumes are directories. Needs root, and `kube-apiserver` (1.34),
 `kube-controller-manager`, `kubectl`, `jq` and `openssl` in PATH.
 """
 
 import argparse
+import base64
 import http.client
 import json
 import os
 import re
+import shlex
 import shutil
+import ssl
 import subprocess
 import time
 from collections.abc import Callable
@@ -48,19 +51,23 @@ FIRST_ETCD_PORT = BASE_PORT + 20
 KEYS = [f"key-{number}" for number in range(20)]
 COMMANDS_SECONDS = 400
 # `kubectl exec POD -- PROGRAM ...` needs a real kubelet.
-SHELL = f"""
-kubectl() {{
+SHELL = """
+kubectl() {
   if [ "$1" = exec ]; then
-    "$PROGRAM" "${{@:5}}" --endpoint=127.0.0.1:$(({FIRST_POD_PORT} + ${{2#tetrarch-}}))
+    (. "$HOME/$2.env" && "$PROGRAM" "${@:5}")
   else
     command kubectl "$@"
   fi
-}}
+}
 """
 
 
+def port(pod: str) -> int:
+    return FIRST_POD_PORT + int(pod.removeprefix("tetrarch-"))
+
+
 def address(pod: str) -> str:
-    return f"127.0.0.1:{FIRST_POD_PORT + int(pod.removeprefix('tetrarch-'))}"
+    return f"127.0.0.1:{port(pod)}"
 
 
 def etcd_address(pod: str) -> str:
@@ -77,10 +84,23 @@ def printed(heading: str, guide: str = "kubernetes.md") -> str:
     return section.split("```sh\n")[1].split("```")[0]
 
 
+def is_job(pod: Json) -> bool:
+    return bool(pod["spec"]["restartPolicy"] == "Never")
+
+
+def connect(host: str, scheme: str, timeout: float) -> http.client.HTTPConnection:
+    """As the probes of a kubelet, it verifies no certificate."""
+    if scheme == "HTTP":
+        return http.client.HTTPConnection(host, timeout=timeout)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return http.client.HTTPSConnection(host, timeout=timeout, context=context)
+
+
 @dataclass
 class Container:
     pod: str
-    volume: Path
+    volume: Path | None
     process: subprocess.Popen[bytes]
     is_stopping: bool = False
 
@@ -95,44 +115,82 @@ class Kubelet:
         # By the uid of the pod.
         self.containers: dict[str, Container] = {}
         self.started: list[str] = []
+        self.hosts = servers.directory / "hosts"
+        self.hosts.write_text("".join(f"127.0.0.1 tetrarch-{number}.tetrarch-nodes\n" for number in range(5)))
 
-    def environment(self, pod: Json, volume: Path) -> dict[str, str]:
-        """Returns the variables of a pod by the rules of Kubernetes, with addresses of this machine."""
+    def as_host(self, name: str, *command: str) -> list[str]:
+        """Returns a command that runs with this host name, and resolves the names of the pods."""
+        script = 'hostname "$0" && mount --bind "$1" /etc/hosts && shift && exec "$@"'
+        return ["unshare", "--uts", "--mount", "sh", "-c", script, name, str(self.hosts), *command]
+
+    def secret(self, name: str) -> dict[str, bytes]:
+        status, text = self.api.send("GET", f"{OBJECTS}/secrets/{name}")
+        data = {} if status == 404 else json.loads(text)["data"]
+        return {key: base64.b64decode(value) for key, value in data.items()}
+
+    def mount_secret(self, pod: Json) -> Path:
+        """Returns the directory that stands for /etc/tetrarch."""
+        directory: Path = self.servers.directory / f"{pod['metadata']['uid']}-secret"
+        directory.mkdir(exist_ok=True)
+        source = next(volume["secret"] for volume in pod["spec"]["volumes"] if "secret" in volume)
+        for name, content in self.secret(source["secretName"]).items():
+            (directory / name).write_bytes(content)
+            (directory / name).chmod(source["defaultMode"])
+        return directory
+
+    def environment(self, pod: Json) -> dict[str, str]:
+        """Returns the variables of a pod by the rules of Kubernetes, with addresses and files of this machine."""
         name, container = pod["metadata"]["name"], pod["spec"]["containers"][0]
         variables: dict[str, str] = {}
-        for source in (source["configMapRef"] for source in container.get("envFrom", [])):
-            path = f"{OBJECTS}/configmaps/{source['name']}"
-            if not source.get("optional") or self.api.send("GET", path)[0] != 404:
+        for source in container.get("envFrom", []):
+            if "secretRef" in source:
+                variables |= {key: value.decode() for key, value in self.secret(source["secretRef"]["name"]).items()}
+                continue
+            path = f"{OBJECTS}/configmaps/{source['configMapRef']['name']}"
+            if not source["configMapRef"].get("optional") or self.api.send("GET", path)[0] != 404:
                 variables |= self.api.must("GET", path)["data"]
-        variables = {key: value.replace("[::]:2379", etcd_address(name)) for key, value in variables.items()}
         fields = {"metadata.name": name, "metadata.labels['topology.kubernetes.io/zone']": "machine"}
         for entry in container["env"]:
             value = entry["value"] if "value" in entry else fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
-            value = expand(value, variables)
-            variables[entry["name"]] = re.sub(r"(tetrarch-\d+)\.tetrarch-nodes:7101", lambda f: address(f[1]), value)
-        return variables | {"TETRARCH_LISTEN": address(name), "TETRARCH_DATA_DIR": str(volume)}
+            variables[entry["name"]] = expand(value, variables)
+        secret = str(self.mount_secret(pod))
+        for key, value in variables.items():
+            value = re.sub(r"(tetrarch-\d+)(\.tetrarch-nodes):7101", lambda f: f"{f[1]}{f[2]}:{port(f[1])}", value)
+            value = re.sub(r"\[::\]:2379", lambda _: etcd_address(name), value)
+            variables[key] = value.replace("/etc/tetrarch", secret)
+        return variables
 
     def start(self, pod: Json) -> None:
-        name = pod["metadata"]["name"]
-        status, text = self.api.send("GET", f"{OBJECTS}/persistentvolumeclaims/data-{name}")
-        claim = json.loads(text)["metadata"]
-        if status != 200 or "deletionTimestamp" in claim:
-            return
+        name, variables, volume = pod["metadata"]["name"], self.environment(pod), None
+        if not is_job(pod):
+            status, text = self.api.send("GET", f"{OBJECTS}/persistentvolumeclaims/data-{name}")
+            claim = json.loads(text)["metadata"]
+            if status != 200 or "deletionTimestamp" in claim:
+                return
+            volume = self.servers.directory / claim["uid"]
+            volume.mkdir(exist_ok=True)
+            variables |= {"TETRARCH_LISTEN": address(name), "TETRARCH_DATA_DIR": str(volume)}
+            exported = ({"TETRARCH_ENDPOINTS": address(name)} | variables).items()
+            lines = [f"export {key}={shlex.quote(value)}\n" for key, value in exported]
+            (self.servers.directory / f"{name}.env").write_text("".join(lines))
+            self.started.append(name)
         binding = {"metadata": {"name": name}, "target": {"name": "machine"}}
         self.api.must("POST", f"{OBJECTS}/pods/{name}/binding", binding)
-        volume = self.servers.directory / claim["uid"]
-        volume.mkdir(exist_ok=True)
-        variables = self.environment(pod, volume)
-        command = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', name, self.binary]
+        command = self.as_host(name, self.binary)
         command += [expand(argument, variables) for argument in pod["spec"]["containers"][0]["args"]]
         process = self.servers.start(name, command, env=variables | {"PATH": os.environ["PATH"]})
         self.containers[pod["metadata"]["uid"]] = Container(name, volume, process)
-        self.started.append(name)
 
     def report(self, pod: Json, container: Container) -> None:
+        if is_job(pod):
+            if container.process.poll() is not None and pod["status"]["phase"] == "Pending":
+                pod["status"]["phase"] = "Failed" if container.process.returncode else "Succeeded"
+                self.api.send("PUT", f"{OBJECTS}/pods/{container.pod}/status", pod)
+            return
+        probe = pod["spec"]["containers"][0]["readinessProbe"]["httpGet"]
         try:
-            with closing(http.client.HTTPConnection(address(container.pod), timeout=2)) as connection:
-                connection.request("GET", "/readyz")
+            with closing(connect(address(container.pod), probe["scheme"], 2)) as connection:
+                connection.request("GET", probe["path"])
                 response = connection.getresponse()
                 is_ready, answer = response.status == 200, response.read().decode().strip()
         except NETWORK_ERRORS as error:
@@ -155,8 +213,8 @@ class Kubelet:
                 self.report(pod, container)
             elif container.process.poll() is not None:
                 options = {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}
-                self.api.must("DELETE", f"{OBJECTS}/pods/{container.pod}", options)
-                del self.containers[uid]
+                # The API server deletes a finished pod by itself.
+                self.api.send("DELETE", f"{OBJECTS}/pods/{container.pod}", options)
             elif not container.is_stopping:
                 container.is_stopping = True
                 container.process.terminate()
@@ -172,7 +230,8 @@ class Kubelet:
         return sorted(c.pod for c in self.containers.values() if c.process.poll() is None)
 
     def lose_disk(self, pod: str) -> None:
-        container = next(c for c in self.containers.values() if c.pod == pod)
+        container = next(c for c in self.containers.values() if c.pod == pod and c.process.poll() is None)
+        assert container.volume
         kill(container.process)
         shutil.rmtree(container.volume)
 
@@ -180,11 +239,12 @@ class Kubelet:
 class Operator:
     """Types commands, while the kubelet works."""
 
-    def __init__(self, servers: Servers, kubelet: Kubelet, kubeconfig: Path) -> None:
+    def __init__(self, servers: Servers, kubelet: Kubelet, kubeconfig: Path, guide: str = "kubernetes.md") -> None:
+        self.guide = guide
         self.servers = servers
         self.kubelet = kubelet
         self.variables = {
-            "PATH": os.environ["PATH"],
+            "PATH": f"{Path(kubelet.binary).parent}:{os.environ['PATH']}",
             "HOME": str(servers.directory),
             "KUBECONFIG": str(kubeconfig),
             "PROGRAM": kubelet.binary,
@@ -195,7 +255,7 @@ class Operator:
         """Returns the output of commands that must succeed."""
         log = self.servers.directory / "commands.log"
         log.write_text("")
-        command = ["bash", "-e", "-o", "pipefail", "-c", SHELL + commands]
+        command = self.kubelet.as_host("operator", "bash", "-e", "-o", "pipefail", "-c", SHELL + commands)
         process = self.servers.start("commands", command, cwd=self.servers.directory, env=self.variables)
         self.kubelet.wait_for(commands, lambda: process.poll() is not None)
         if process.returncode != 0:
@@ -204,7 +264,7 @@ class Operator:
 
     def follow(self, heading: str) -> None:
         self.kubelet.started.clear()
-        print(f"== {heading}\n{self.run(printed(heading))}", flush=True)
+        print(f"== {heading}\n{self.run(printed(heading, self.guide))}", flush=True)
 
     def status(self) -> Json:
         return dict(json.loads(self.run("kubectl exec tetrarch-0 -- tetrarch cluster status --json")))
@@ -220,7 +280,8 @@ class Operator:
         """Waits until exactly these nodes are members, and reads all keys."""
         wanted = dict.fromkeys(active, "active")
         wait_for(f"the nodes {active}", lambda: self.states() == wanted)
-        expect("running pods", self.kubelet.running(), [f"tetrarch-{number}" for number in range(pods)])
+        names = [f"tetrarch-{number}" for number in range(pods)]
+        self.kubelet.wait_for(f"the pods {names}", lambda: self.kubelet.running() == names)
         read = self.run(f"for key in {' '.join(KEYS)}; do kubectl exec tetrarch-1 -- tetrarch kv get $key; done")
         expect("values", read, "".join(KEYS))
 
@@ -242,7 +303,9 @@ def start_control_plane(servers: Servers, binary: str) -> tuple[ApiServer, Path]
     }
     kubeconfig = servers.directory / "kubeconfig"
     kubeconfig.write_text(json.dumps(config))
-    flags = ["--controllers=statefulset,serviceaccount,pvc-protection", "--leader-elect=false", "--secure-port=0"]
+    kubeconfig.chmod(0o600)
+    controllers = "statefulset,job,garbagecollector,serviceaccount,pvc-protection"
+    flags = [f"--controllers={controllers}", "--leader-elect=false", "--secure-port=0"]
     servers.start("controllers", ["kube-controller-manager", f"--kubeconfig={kubeconfig}", *flags])
     wait_for("the controllers", lambda: api.send("GET", f"{OBJECTS}/serviceaccounts/default")[0] == 200)
     return api, kubeconfig

@@ -1,0 +1,47 @@
+{{- /*
+Kubernetes stops all surplus pods at once. This hook refuses that while their nodes are members.
+
+An upgrade runs it only if it shrinks the StatefulSet, so that a cluster which is down can be repaired by an upgrade. A
+rollback renders nothing, and so always runs it.
+*/}}
+{{- $name := .Release.Name }}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $pods := dig "spec" "replicas" 0 $present | int }}
+{{- if and .Release.IsInstall (gt $pods (int .Values.nodes)) .Values.nodes }}
+{{- fail (printf "the StatefulSet %s has %d pods: set nodes=%d" $name $pods $pods) }}
+{{- end }}
+{{- /* Helm would reset the size to 1 between revisions with and without `replicas`. Only `helm template` finds no objects. */}}
+{{- if and (not .Values.nodes) (or .Release.IsUpgrade (lookup "v1" "ServiceAccount" .Release.Namespace "default")) }}
+{{- fail "nodes=0 is only for `helm template`: set it to the number of pods" }}
+{{- end }}
+{{- if .Values.nodes -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-check-scale
+  annotations:
+    helm.sh/hook: pre-rollback{{ if gt $pods (int .Values.nodes) }},pre-upgrade{{ end }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {app: {{ $name }}-check-scale}
+    spec:
+      {{- include "tetrarch.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: check-scale
+          image: {{ include "tetrarch.image" . }}
+          args: [cluster, check-scale, {{ $name }}, {{ int .Values.nodes | quote }}, --timeout=30s]
+          env:
+            - {name: TETRARCH_ENDPOINTS, value: {{ include "tetrarch.founderUrls" . | quote }}}
+            {{- with include "tetrarch.clientEnv" . }}{{ trim . | nindent 12 }}{{ end }}
+          resources:
+            requests: {cpu: 50m, memory: 64Mi}
+            limits: {memory: 256Mi}
+          {{- include "tetrarch.containerSecurity" . | nindent 10 }}
+          volumeMounts:
+            - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+{{- end }}

@@ -1,0 +1,183 @@
+{{- $name := .Release.Name }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,45}$" $name) }}
+{{- fail "the name of the release must begin with a letter, and have at most 46 letters, digits and hyphens" }}
+{{- end }}
+{{- if and (or .Values.tokens.enabled .Values.etcd.clientCertAuth) (not .Values.tls.enabled) }}
+{{- fail "tokens.enabled and etcd.clientCertAuth need tls.enabled" }}
+{{- end }}
+{{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-defaults
+  labels: {app: {{ $name }}}
+data:
+  NODE_ID_OFFSET: {{ int .Values.nodeIdOffset | quote }} # the optional ConfigMap {{ $name }}-ids overrides it
+  TETRARCH_ZONE: {{ quote .Values.zones.name }} # the optional ConfigMap {{ $name }}-settings overrides it
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-nodes
+  labels: {app: {{ $name }}}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # nodes must find each other before any is ready
+  selector: {app: {{ $name }}}
+  ports: [{name: http, port: 7101}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }} # for clients: only nodes that are ready
+  labels: {app: {{ $name }}}
+spec:
+  selector: {app: {{ $name }}}
+  ports: [{name: http, port: 7101}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-etcd # for clients of etcd. Nothing listens until the pods have TETRARCH_ETCD_LISTEN
+  labels: {app: {{ $name }}}
+spec:
+  selector: {app: {{ $name }}}
+  ports: [{name: etcd, port: 2379}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {app: {{ $name }}}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: {{ $name }}}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {app: {{ $name }}}
+spec:
+  serviceName: {{ $name }}-nodes
+  {{- if .Values.nodes }}
+  replicas: {{ .Values.nodes }}
+  {{- else }}
+  # No `replicas`: each `kubectl apply` would set it again, and stop the pods that `kubectl scale` has added.
+  {{- end }}
+  # Necessary: the founding members wait for each other. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: {{ $name }}}}
+  template:
+    metadata:
+      labels: {app: {{ $name }}}
+    spec:
+      {{- include "tetrarch.pod" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          {{- if .Values.zones.required }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector: {matchLabels: {app: {{ $name }}}}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector: {matchLabels: {app: {{ $name }}}}
+          {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.zones.required }}
+          labelSelector: {matchLabels: {app: {{ $name }}}}
+      containers:
+        - name: tetrarch
+          image: {{ include "tetrarch.image" . }}
+          # A zone from a ConfigMap takes precedence over that of the machine. An empty flag counts as absent.
+          args: [serve, "--zone=$(CONFIGURED_ZONE)"]
+          # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
+          envFrom:
+            - configMapRef: {name: {{ $name }}-defaults}
+            - configMapRef: {name: {{ $name }}-settings, optional: true}
+            - configMapRef: {name: {{ $name }}-ids, optional: true}
+            {{- with .Values.backups.credentialsSecret }}
+            - secretRef: {name: {{ quote . }}}
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: CONFIGURED_ZONE, value: "$(TETRARCH_ZONE)"} # must precede the next entry, which replaces the variable
+            # From 1.35 on, Kubernetes copies this label from the pod's machine.
+            - name: TETRARCH_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            # Node 1 is the pod {{ $name }}-0, and so on. A volume that belongs to a node keeps its id.
+            - {name: TETRARCH_NODE, value: "from-hostname+$(NODE_ID_OFFSET)"}
+            - {name: TETRARCH_DATA_DIR, value: /data}
+            - {name: TETRARCH_LISTEN, value: "[::]:7101"} # IPv4 and IPv6
+            - {name: TETRARCH_ADVERTISE, value: "$(POD_NAME).{{ $name }}-nodes:7101"}
+            # A quarter of the memory that is requested below. With a limit on memory, that is the default.
+            - {name: TETRARCH_MEMORY_BUDGET_MIB, value: {{ int .Values.memoryBudgetMib | quote }}}
+            # These three create the cluster. Keep the list when you scale: all other pods join.
+            - name: TETRARCH_FOUNDERS
+              value: "{{ range until 3 }}{{ if . }},{{ end }}{{ add1 . }}={{ $name }}-{{ . }}.{{ $name }}-nodes:7101{{ end }}"
+            - name: TETRARCH_JOIN
+              value: {{ include "tetrarch.founderUrls" . | quote }}
+            {{- $settings := dict }}
+            {{- if ne (int .Values.replicationFactor) 3 }}
+            {{- $_ := set $settings "replicas" .Values.replicationFactor }}
+            {{- end }}
+            {{- if .Values.tls.enabled }}
+            - {name: TETRARCH_ENDPOINTS, value: "https://$(POD_NAME).{{ $name }}-nodes:7101"} # for `kubectl exec`
+            {{- $_ := merge $settings (dict "tls-ca" "/etc/tetrarch/ca.pem" "tls-cert" "/etc/tetrarch/$(POD_NAME).pem" "tls-key" "/etc/tetrarch/$(POD_NAME)-key.pem") }}
+            {{- end }}
+            {{- if .Values.tokens.enabled }}
+            {{- $_ := set $settings "admin-token-file" "/etc/tetrarch/admin.token" }}
+            {{- end }}
+            {{- if .Values.backups.to }}
+            {{- $_ := merge $settings (dict "backup-to" .Values.backups.to "backup-every" .Values.backups.every "backup-keep" .Values.backups.keep) }}
+            {{- end }}
+            {{- with .Values.etcd.namespace }}
+            {{- $_ := set $settings "etcd-listen" (printf "%s=[::]:2379" .) }}
+            {{- end }}
+            {{- if .Values.etcd.clientCertAuth }}
+            {{- $_ := set $settings "etcd-client-cert-auth" true }}
+            {{- end }}
+            {{- range $setting, $value := mergeOverwrite $settings .Values.settings }}
+            {{- /* As text, a large number would get an exponent. */}}
+            - {name: TETRARCH_{{ $setting | upper | replace "-" "_" }}, value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}}
+            {{- end }}
+            {{- with include "tetrarch.clientEnv" . }}{{ trim . | nindent 12 }}{{ end }}
+          ports: [{name: http, containerPort: 7101}, {name: etcd, containerPort: 2379}]
+          # A node answers /livez from its start on, also while it reads its files and waits for others.
+          startupProbe:
+            httpGet: {path: /livez, port: http{{ $scheme }}}
+            periodSeconds: 2
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /livez, port: http{{ $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http{{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          {{- include "tetrarch.containerSecurity" . | nindent 10 }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce] # a block device or a local disk, not NFS
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources: {requests: {storage: {{ .Values.storage.size }}}}

@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# Prints kubernetes.yaml, the manifest for those who do not use Helm. It needs helm.
+#
+#   src/packaging/manifest.sh >src/packaging/kubernetes.yaml
+set -euo pipefail
+cat <<'HEADER'
+# A cluster of three or more nodes. Read docs/guides/kubernetes.md first. manifest.sh generates it from the Helm chart.
+#
+# A new cluster: apply this file, then run `kubectl scale statefulset tetrarch --replicas=3`.
+# A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,
+# BEFORE you apply this file. Otherwise Kubernetes stops all pods but one.
+#   kubectl annotate statefulset tetrarch kubectl.kubernetes.io/last-applied-configuration-
+HEADER
+helm template tetrarch "$(dirname "$0")/chart" --set image.repository=YOUR-REGISTRY/tetrarch,nodes=0 |
+  sed '1d; /^# Source: /d; /^$/d; /YOUR-REGISTRY/s/$/ # upgrading from 0.2.0? See the top of this file/'

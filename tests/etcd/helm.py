@@ -1,0 +1,116 @@
+#!/usr/bin/env python3
+"""Runs the commands of docs/guides/helm.md against a real API server and controller manager, with real nodes.
+
+The cluster has TLS and tokens. It gets the other features, grows, loses a disk and shrinks, and keeps its keys. An
+upgrade or a rollback that would stop members is refused. Needs `helm`, and what statefulset.py needs, whose stand-in
+for the kubelet runs the pods.
+"""
+
+import argparse
+import json
+import os
+import threading
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from servers import OTHER_PORT, Failure, Servers, argument_parser, expect, require, run_test, wait_for
+from statefulset import KEYS, ROOT, Kubelet, Operator, address, connect, etcd_address, start_control_plane
+
+BUCKET_PORT = OTHER_PORT + 1
+UPGRADE = "helm upgrade tetrarch chart --reuse-values"
+
+
+def define_kind(operator: Operator, kind: str) -> None:
+    """Defines a kind of the Prometheus Operator, without its schema."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    plural = f"{kind.lower()}s"
+    spec = {"group": "monitoring.coreos.com", "scope": "Namespaced", "names": {"kind": kind, "plural": plural}}
+    versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+    definition = {"metadata": {"name": f"{plural}.monitoring.coreos.com"}, "spec": spec | {"versions": versions}}
+    operator.kubelet.api.must("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+
+
+def start_bucket(servers: Servers) -> list[str]:
+    """Starts an object store that refuses everything. Returns the list of the requests that it gets."""
+    requests: list[str] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            requests.append(f"{self.path} {self.headers['Authorization']}")
+            self.send_response_only(403)
+            self.end_headers()
+
+        do_HEAD = do_PUT = do_GET
+
+    server = servers.cleanup.enter_context(ThreadingHTTPServer(("127.0.0.1", BUCKET_PORT), Handler))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    servers.cleanup.callback(server.shutdown)
+    return requests
+
+
+def expect_refusal(operator: Operator, command: str, reason: str) -> None:
+    """Runs a command that must fail without stopping a pod. Helm or its hook must give the reason."""
+    running = operator.kubelet.running()
+    operator.run("rm -f tetrarch-check-scale-*.log")
+    output = operator.run(f"if {command}; then exit 1; fi; cat tetrarch-check-scale-*.log || true")
+    expect(f"{command} says {reason!r} in {output}", reason in output, True)
+    size = operator.run("kubectl get statefulset tetrarch -o jsonpath='{.spec.replicas}'")
+    expect("the pods after a refusal", (int(size), operator.kubelet.running()), (len(running), running))
+
+
+def enable_features(operator: Operator) -> None:
+    requests = start_bucket(operator.servers)
+    for kind in ("PodMonitor", "PrometheusRule"):
+        define_kind(operator, kind)
+    operator.variables |= {"AWS_ACCESS_KEY_ID": "the-id", "AWS_SECRET_ACCESS_KEY": "the-key"}
+    operator.variables["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{BUCKET_PORT}"
+    for heading in ("Backups", "etcd's API", "Monitoring"):
+        operator.follow(heading)
+    wait_for("a backup", lambda: any("/my-bucket" in it and "Credential=the-id/" in it for it in requests))
+    token = (operator.servers.directory / "secret/admin.token").read_text().strip()
+    for headers, status in ({}, 400), ({"Authorization": token}, 200):
+        with closing(connect(etcd_address("tetrarch-1"), "HTTPS", 30)) as connection:
+            connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}', headers)
+            expect("a put through etcd's API", connection.getresponse().status, status)
+    monitor = json.loads(operator.run("kubectl get podmonitor tetrarch -o json"))["spec"]["podMetricsEndpoints"][0]
+    credentials, name = monitor["authorization"]["credentials"], monitor["tlsConfig"]["serverName"]
+    token = operator.kubelet.secret(credentials["name"])[credentials["key"]].decode().strip()
+    scrape = f"curl -fsS --noproxy '*' --cacert secret/ca.pem --connect-to ::{address('tetrarch-0')} https://{name}"
+    expect("a scrape", "tetrarch_ready 1" in operator.run(f"{scrape}/metrics --oauth2-bearer {token}"), True)
+
+
+def test(servers: Servers, arguments: argparse.Namespace) -> None:
+    require("kube-apiserver", "kube-controller-manager", "kubectl", "helm", "openssl")
+    if os.geteuid() != 0:
+        raise Failure("the host names of the pods need root")
+    api, kubeconfig = start_control_plane(servers, arguments.binary)
+    operator = Operator(servers, Kubelet(servers, api, arguments.binary), kubeconfig, "helm.md")
+    operator.run(f"cp -r '{ROOT}/src/packaging/chart' .")
+    operator.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
+
+    operator.follow("With TLS and tokens")
+    operator.run(f"for key in {' '.join(KEYS)}; do kubectl exec tetrarch-0 -- tetrarch kv put $key $key; done")
+    operator.check(3, [1, 2, 3])
+    enable_features(operator)
+    three_nodes = json.loads(operator.run("helm status tetrarch -o json"))["version"]
+
+    operator.follow("Scale up")
+    operator.check(5, [1, 2, 3, 4, 5])
+    expect("pods started to scale up", sorted(operator.kubelet.started), ["tetrarch-3", "tetrarch-4"])
+    expect_refusal(operator, f"{UPGRADE} --set nodes=3", "node 4 (")
+    expect_refusal(operator, f"helm rollback tetrarch {three_nodes}", "node 5 (")
+    operator.follow("After a refused rollback")
+    expect_refusal(operator, f"{UPGRADE} --set nodes=0", "only for `helm template`")
+    expect_refusal(operator, f"{UPGRADE} --set node=3", "'node' not allowed")
+
+    operator.follow("Scale down")
+    operator.check(4, [1, 2, 3, 4])
+
+    operator.kubelet.lose_disk("tetrarch-1")
+    operator.follow("Replace a lost disk")
+    operator.check(4, [1, 3, 4, 102])
+    expect("pods started for the lost disk", operator.kubelet.started, ["tetrarch-1"])
+
+
+if __name__ == "__main__":
+    run_test(test, argument_parser(__doc__).parse_args())
