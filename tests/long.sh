@@ -18,7 +18,7 @@
 #   scripts     anomalies, an import with a crash, and fuzzing of the API
 #   simulation  the long tests of the simulation and of the model, and sweeps over seeds
 #   unit        the long unit tests
-#   release     rustdoc, crates built alone, the packages, generated clients, and measurements
+#   release     rustdoc, crates built alone, the packages, other systems, generated clients, and measurements
 # shellcheck disable=SC2317 # `step` and `spawn` call the functions.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
@@ -106,6 +106,7 @@ check_prerequisites() {
   wants etcd && programs+=(vault traefik protoc)
   wants scripts && programs+=(apt-cache)
   wants release && programs+=(dpkg adduser systemd-analyze kube-{apiserver,controller-manager} kubectl npm ip jq /usr/bin/time)
+  wants release && programs+=(helm docker-compose bwrap zig qemu-aarch64 aarch64-linux-gnu-gcc)
   for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
   wants harness sites planted processes release && [ "$EUID" != 0 ] && missing+=(root)
   wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
@@ -330,6 +331,10 @@ last_steps() {
   once "tutorial with the Debian package" tests/packages/tutorial.sh deb
   once "tutorial with cargo install" tests/packages/tutorial.sh cargo
   once "manifest for Kubernetes" tests/etcd/statefulset.py "$TETRARCH_BINARY"
+  once "Helm chart" tests/etcd/helm.py "$TETRARCH_BINARY"
+  once "Compose file" tests/etcd/compose.py target/static/*/release/tetrarch
+  local system
+  for system in macos arm64 loopback; do once "other systems: $system" tests/cross.sh "$system"; done
   once "generated clients" tests/clients/run.sh "$TETRARCH_BINARY"
   once "a million keys" tests/million.sh
   once "backup and restore of a million keys" tests/backup_figures.sh

@@ -38,3 +38,28 @@ jobs:
         with:
           persist-credentials: false
       - run: cargo check --workspace --all-targets --locked --features planted-bugs
+
+  # The three parts of the README, from one unoptimized build.
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: tests/readme.sh
+
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker compose -f src/packaging/compose.yaml up --wait
+      - run: curl --fail-with-body -X PUT -d hello http://127.0.0.1:7101/v1/ns/default/keys/greeting
+      - run: docker compose -f src/packaging/compose.yaml exec -T node2 tetrarch kv get greeting
