@@ -4,7 +4,7 @@
 #   tests/cross.sh macos      `cargo check` of the workspace for Apple silicon. Needs zig, for the C code
 #   tests/cross.sh arm64      builds for arm64 Linux, and runs the tutorial under emulation. Needs Linux 6.7, and
 #                             Debian's gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and qemu-user
-#   tests/cross.sh loopback   runs the harness as on macOS: with 127.0.0.1 alone, and 256 open files. Needs `ip`
+#   tests/cross.sh loopback   runs harness and comparison as on macOS: with 127.0.0.1 alone, and 256 open files. Needs `ip`
 #
 # The first two need the target's standard library: `rustup target add TARGET`, or the directory of another toolchain
 # that has it in CROSS_TOOLCHAIN.
@@ -30,7 +30,10 @@ END
     cross_cargo check --workspace --target aarch64-apple-darwin
   ;;
 arm64)
+  # Static, as in the packages and the image.
+  aarch64-linux-gnu-gcc -O2 -c src/packaging/lookup.c -o "$OUT/lookup.o"
   CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS="-Ctarget-feature=+crt-static -Clink-arg=$OUT/lookup.o" \
     cross_cargo build --target aarch64-unknown-linux-gnu
   export TETRARCH_MANUAL_BIN=$OUT/aarch64-unknown-linux-gnu/debug/tetrarch
   cargo test --workspace --locked --test cluster --no-run
@@ -52,7 +55,8 @@ loopback)
   unshare --map-root-user --net bash -ec '
     ip link set lo up && ip address del 127.0.0.1/8 dev lo && ip address add 127.0.0.1/32 dev lo && ulimit -Sn 256
     target/debug/tetrarch-jepsen test -w register -n partition,kill,pause,replace --rate 100 --until-ok 300 --seed 1 \
-      --time-limit 5m --binary target/debug/tetrarch --store "$0"' "$OUT/store"
+      --time-limit 5m --binary target/debug/tetrarch --store "$0/store"
+    target/debug/tetrarch bench compare --overview --duration 4s --out "$(mktemp -d "$0/report.XXX")"' "$OUT"
   ;;
 *) sed -n '2,10s/^# \{0,1\}//p' tests/cross.sh >&2 && exit 2 ;;
 esac

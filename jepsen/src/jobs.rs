@@ -10,6 +10,7 @@ use std::path::Path;
 use futures_util::{Stream, StreamExt as _, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::progress::Progress;
 
@@ -60,8 +61,10 @@ impl Pool {
 /// everything that it has started.
 pub(crate) fn on_a_runtime<T>(work: impl Future<Output = T>) -> Result<T, JobError> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(async {
+        let mut terminate = signal(SignalKind::terminate())?;
         tokio::select! {
             done = work => Ok(done),
+            _ = terminate.recv() => Err(JobError::Interrupted),
             _ = tokio::signal::ctrl_c() => Err(JobError::Interrupted),
         }
     })

@@ -106,6 +106,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("cluster undrain", Purpose::Change),
     ("cluster move", Purpose::Change),
     ("cluster explain", Purpose::Read),
+    ("cluster check-scale", Purpose::Read),
     ("cluster set", Purpose::Change),
     ("cluster finalize", Purpose::Change),
     ("bench kv", Purpose::Read),

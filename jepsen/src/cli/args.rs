@@ -35,7 +35,7 @@ impl Concurrency {
 /// The arguments of a run, except workload and nemesis.
 #[derive(Clone, Debug, Args)]
 pub(super) struct RunArgs {
-    /// The server's binary; by default target/release/tetrarch, else the one beside this program or in PATH
+    /// The server's binary; by default the newer of target/release/tetrarch and the one beside this program, else that in PATH
     #[arg(long, env = "TETRARCH_BINARY", default_value_os_t = default_binary())]
     binary: PathBuf,
     /// The binary of an older release, which half of the nodes run, as during an upgrade
@@ -212,7 +212,11 @@ fn default_binary() -> PathBuf {
     let beside = std::env::current_exe().ok().map(|program| program.with_file_name("tetrarch"));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let installed = std::env::split_paths(&path).map(|directory| directory.join("tetrarch"));
-    let mut places = [optimized.clone()].into_iter().chain(beside).chain(installed);
+    // An optimized server that is older than the one beside this program may be of other source code.
+    let modified = |program: &PathBuf| program.metadata().and_then(|it| it.modified()).ok();
+    let is_current = modified(&optimized) >= beside.as_ref().and_then(modified);
+    let mut places =
+        is_current.then(|| optimized.clone()).into_iter().chain(beside).chain(installed);
     places.find(|place| place.is_file()).unwrap_or(optimized)
 }
 

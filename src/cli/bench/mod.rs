@@ -28,6 +28,7 @@ use super::stopped;
 use super::{CommandError, duration, print};
 use tetrarch_bench::results::Run;
 use tetrarch_runtime::Env;
+use tetrarch_runtime::descriptors::Descriptors;
 
 /// The kinds of measurement.
 #[derive(Debug, Subcommand)]
@@ -66,6 +67,7 @@ pub(super) enum BenchCommand {
 
 /// Runs the chosen measurement.
 pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandError> {
+    Descriptors::raise();
     match command {
         BenchCommand::Kv(args) => kv::run(args, env).await,
         BenchCommand::Load(args) => load::run(args, env).await,

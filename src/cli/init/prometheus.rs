@@ -12,8 +12,14 @@ const DIR: &str = "prometheus";
 pub(super) fn write(cluster: &Path, ca: &str) -> Result<(), CommandError> {
     let contents = [
         ("prometheus.yml", include_str!("../../packaging/prometheus.yml")),
-        ("prometheus-rules.yaml", include_str!("../../packaging/chart/files/prometheus-rules.yaml")),
-        ("grafana-dashboard.json", include_str!("../../packaging/chart/files/grafana-dashboard.json")),
+        (
+            "prometheus-rules.yaml",
+            include_str!("../../packaging/chart/files/prometheus-rules.yaml"),
+        ),
+        (
+            "grafana-dashboard.json",
+            include_str!("../../packaging/chart/files/grafana-dashboard.json"),
+        ),
         ("tetrarch-ca.pem", ca),
     ];
     files::write_all(&cluster.join(DIR), &contents)

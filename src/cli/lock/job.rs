@@ -16,7 +16,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{self, SignalKind};
 
-use super::processes::{Membership, Process, Processes};
+use super::processes::{Membership, Process, Processes, group_runs};
 use super::terminal::Terminal;
 use crate::limits;
 
@@ -124,7 +124,10 @@ impl Job {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.running().map_or_else(|| self.has_ended(), |running| running.is_empty())
+        match self.running() {
+            Some(running) => running.is_empty(),
+            None => self.has_ended() && !group_runs(self.group),
+        }
     }
 
     /// Waits until no process of the command runs.

@@ -189,9 +189,29 @@ impl Processes {
     }
 }
 
+/// Whether a process of a group still runs, according to `ps`. For systems without `/proc`.
+pub(super) fn group_runs(group: Pid) -> bool {
+    let listed =
+        std::process::Command::new("ps").args(["-A", "-o", "pgid=", "-o", "stat="]).output();
+    listed.is_ok_and(|listed| lists_running(&String::from_utf8_lossy(&listed.stdout), group))
+}
+
+fn lists_running(listing: &str, group: Pid) -> bool {
+    let group = group.as_raw_pid().to_string();
+    let mut processes = listing.lines().filter_map(|line| line.trim_start().split_once(' '));
+    processes.any(|(of, state)| of == group && !state.trim_start().starts_with('Z'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn group_of_zombies_does_not_run() {
+        let runs =
+            |group| lists_running("   70 Z\n  700 Z+\n  700  S+\n", Pid::from_raw(group).unwrap());
+        assert_eq!([7, 70, 700].map(runs), [false, false, true]);
+    }
 
     /// Greater than every process id of Linux, so that it collides with no process of the tests.
     const MAX: i32 = 1 << 22;

@@ -235,10 +235,11 @@ async fn accept(
     let (stream, mut from) = listener.accept().await?;
     // A listener on `[::]` reports a client of IPv4 as `::ffff:10.0.0.1`.
     from.set_ip(from.ip().to_canonical());
-    stream.set_nodelay(true)?;
+    // On macOS the options fail for a connection that was reset already. Its first read ends it.
+    stream.set_nodelay(true).ok();
     let keepalive =
         TcpKeepalive::new().with_time(TCP_KEEPALIVE_AFTER).with_interval(TCP_KEEPALIVE_EVERY);
-    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    SockRef::from(&stream).set_tcp_keepalive(&keepalive).ok();
     loop {
         let permit = Arc::clone(permits).acquire_owned();
         match tokio::time::timeout(Duration::ZERO, permit).await {

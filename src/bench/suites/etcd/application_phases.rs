@@ -19,7 +19,6 @@ use crate::fast_load::transfers::patient;
 use crate::limits::{BENCH_CHECK_CONCURRENCY, BENCH_SETTLE_MAX};
 use crate::stats::OperationStats;
 use tetrarch_runtime::Rng;
-use tetrarch_runtime::descriptors::Descriptors;
 
 /// The keys that scans read, and the value of each key in these phases.
 const SCANNED_KEYS: u64 = 20_000;
@@ -188,7 +187,6 @@ impl LoadPhases<'_> {
     }
 
     async fn watch_phase(&self, measured: &mut Measured) -> Result<(), String> {
-        Descriptors::raise();
         let idle = self.watches(|number| format!("idle/{number}"));
         let idle = self.step("idle watchers", idle).await?;
         // Messages without events are read too.
