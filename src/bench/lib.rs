@@ -18,6 +18,7 @@ pub mod load;
 pub mod mode;
 mod node_address;
 pub mod oracle;
+mod peer_proxy;
 pub mod progress;
 pub mod report;
 pub mod resource_usage;

@@ -28,6 +28,8 @@ pub enum Mode {
     Set,
     /// Eventual documents, merged field by field.
     Map,
+    /// Linearizable, with a compare-and-swap loop where one atomic request would do.
+    LinearizableCas,
 }
 
 /// There is no mode with this name.
@@ -39,9 +41,10 @@ pub struct UnknownMode {
 
 impl Mode {
     /// All modes, the strongest first.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Linearizable,
         Self::LinearizableSession,
+        Self::LinearizableCas,
         Self::Lww,
         Self::LwwAck2,
         Self::Mv,
@@ -55,6 +58,7 @@ impl Mode {
         match self {
             Self::Linearizable => "linearizable",
             Self::LinearizableSession => "linearizable-session",
+            Self::LinearizableCas => "linearizable-cas",
             Self::Lww => "lww",
             Self::LwwAck2 => "lww-ack2",
             Self::Mv => "mv",
@@ -66,7 +70,22 @@ impl Mode {
 
     /// Returns whether it is linearizable.
     pub const fn is_strong(self) -> bool {
-        matches!(self, Self::Linearizable | Self::LinearizableSession)
+        matches!(self, Self::Linearizable | Self::LinearizableSession | Self::LinearizableCas)
+    }
+
+    /// Returns whether every read must return the newest acknowledged write.
+    pub const fn has_fresh_reads(self) -> bool {
+        matches!(self, Self::Linearizable | Self::LinearizableCas)
+    }
+
+    /// Returns whether it is a counter, set or map.
+    pub const fn is_crdt(self) -> bool {
+        matches!(self, Self::Counter | Self::Set | Self::Map)
+    }
+
+    /// Returns whether the server computes updates, so that clients need not read and write the value.
+    pub const fn has_atomic_updates(self) -> bool {
+        self.is_crdt() || matches!(self, Self::Linearizable | Self::LinearizableSession)
     }
 
     /// Returns whether reads return one of several concurrent writes, and the others are lost.
@@ -85,7 +104,7 @@ impl Mode {
     /// Returns the settings of a namespace for this mode.
     pub fn namespace(self, name: &str) -> NamespaceCreate {
         let data_type = match self {
-            Self::Linearizable | Self::LinearizableSession => None,
+            Self::Linearizable | Self::LinearizableSession | Self::LinearizableCas => None,
             Self::Lww | Self::LwwAck2 => Some("lww"),
             Self::Mv | Self::Counter | Self::Set | Self::Map => Some(self.name()),
         };

@@ -6,10 +6,18 @@
 //! the name says otherwise, shares are from 0 to 1. New fields have a default, so that older files
 //! can be read; [`VERSION`] increases only when a field changes its meaning.
 
+mod derived;
+
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
 use serde::{Deserialize, Serialize};
+
+pub use derived::{AGREES_SHARE, AGREES_SPREADS, Totals};
+
+/// The method of a run. With 0, linearizable updates were compare-and-swap loops, and blind writes counted as lost
+/// in the modes `lww` and `lww-ack2` only.
+pub const METHOD: u32 = 1;
 
 /// The version of the format.
 pub const VERSION: u32 = 1;
@@ -42,6 +50,22 @@ pub struct Report {
     pub planned: u64,
     /// The runs, in order.
     pub runs: Vec<Run>,
+    /// The table that compares the modes; computed from the runs.
+    pub overview: Option<Overview>,
+    /// The recommendation for a replayed trace, one sentence each.
+    pub advice: Vec<String>,
+}
+
+/// A table with one row for each mode, as text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// The workload and the conditions.
+    pub caption: String,
+    /// The names of the columns.
+    pub columns: Vec<String>,
+    /// The cells of each row.
+    pub rows: Vec<Vec<String>>,
 }
 
 /// The machine.
@@ -100,9 +124,11 @@ pub struct Run {
     pub name: String,
     /// `tetrarch`, or the system that it is compared with.
     pub system: String,
-    /// The mode of the namespace: `linearizable`, `linearizable-session`, `lww`, `lww-ack2`, `mv`,
-    /// `counter`, `set`, `map`.
+    /// The mode of the namespace: `linearizable`, `linearizable-session`, `linearizable-cas`, `lww`, `lww-ack2`,
+    /// `mv`, `counter`, `set`, `map`.
     pub mode: String,
+    /// The [`METHOD`] with which it was measured.
+    pub method: u32,
     /// The workload: `ycsb-a`, `counter`, ….
     pub workload: String,
     /// The round trip time between sites.
@@ -270,6 +296,10 @@ pub struct SecondAtSite {
     pub in_time: u64,
     /// Operations that failed or have an unknown outcome.
     pub failed: u64,
+    /// The reads among `wanted`.
+    pub reads: u64,
+    /// The reads among `in_time`.
+    pub reads_in_time: u64,
 }
 
 /// The share of operations that were answered in time.
@@ -416,75 +446,6 @@ pub struct Verified {
     pub blurred: u64,
     /// Descriptions of the first few wrong results.
     pub examples: Vec<String>,
-}
-
-/// The number of standard deviations within which a measured loss agrees with the model.
-pub const AGREES_SPREADS: f64 = 3.0;
-
-/// An additional allowed difference: the requests that sample the lags also take time.
-pub const AGREES_SHARE: f64 = 0.003;
-
-impl Loss {
-    /// Returns whether the measured losses agree with the model, within random deviations.
-    pub fn agrees(&self) -> Option<bool> {
-        let (direct, effective) = self.predicted_spread?;
-        let near = |measured: f64, predicted: Option<f64>, spread: f64| {
-            let by = (measured - predicted?).abs();
-            Some(by <= AGREES_SHARE + AGREES_SPREADS * spread)
-        };
-        let direct = near(self.direct, self.predicted_direct, direct)?;
-        Some(direct && near(self.effective, self.predicted_effective, effective)?)
-    }
-}
-
-impl Visibility {
-    /// Returns when this share of the samples was visible, in milliseconds.
-    pub fn at(&self, share: f64) -> Option<f64> {
-        self.cdf.iter().find(|(_, visible)| *visible >= share).map(|(ms, _)| *ms)
-    }
-}
-
-/// A run is disturbed if other programs use more than this share of the processors.
-const FOREIGN_CPU_MAX: f64 = 0.2;
-
-/// The operations of a run, by outcome.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Totals {
-    /// All that were due.
-    pub intended: u64,
-    /// Those that succeeded.
-    pub ok: u64,
-    /// Those that failed without effect.
-    pub not_applied: u64,
-    /// Those whose outcome is unknown.
-    pub unknown: u64,
-}
-
-impl Run {
-    /// Returns whether other programs have disturbed the run, so that its figures are too bad.
-    pub fn is_disturbed(&self) -> bool {
-        self.foreign_cpu.is_some_and(|share| share > FOREIGN_CPU_MAX)
-    }
-
-    /// Returns the number of all operations by outcome.
-    pub fn totals(&self) -> Totals {
-        let sum = |count: fn(&OpFigures) -> u64| self.ops.values().map(count).sum();
-        Totals {
-            intended: sum(|op| op.count),
-            ok: sum(|op| op.ok),
-            not_applied: sum(|op| op.not_applied),
-            unknown: sum(|op| op.unknown),
-        }
-    }
-
-    /// Returns the figures of the operation that changes keys, by which modes are compared.
-    pub fn writes(&self) -> Option<&OpFigures> {
-        self.ops
-            .iter()
-            .filter(|(kind, _)| kind.as_str() != "read")
-            .map(|(_, op)| op)
-            .max_by_key(|op| op.count)
-    }
 }
 
 #[cfg(test)]

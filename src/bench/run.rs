@@ -27,7 +27,7 @@ use super::oracle::loss_model::{ModelInput, predict};
 use super::oracle::verify::verify;
 use super::progress::{Progress, ProgressEvent};
 use super::resource_usage::ResourceCounters;
-use super::results::{Load, Run, Totals};
+use super::results::{Load, METHOD, Run, Totals};
 use super::run_spec::{RunSpec, Topology};
 use super::run_stats::{Completed, RunStats};
 use super::targets::tetrarch::TetrarchTarget;
@@ -102,6 +102,7 @@ fn empty_run(spec: &RunSpec, context: &RunContext<'_>, nodes: u64) -> Run {
     Run {
         name: spec.name(),
         system: "tetrarch".to_owned(),
+        method: METHOD,
         mode: spec.mode.name().to_owned(),
         workload: spec.workload_name().to_owned(),
         rtt_ms: u64::try_from(spec.rtt.as_millis()).unwrap_or(u64::MAX),
@@ -135,7 +136,7 @@ async fn measure(
     // Gives the pacing thread and the tasks time to start.
     let begin = env.clock.now() + Duration::from_millis(20);
     let (from, until) = (begin + spec.warmup, begin + spec.warmup + spec.duration);
-    let strict = spec.mode == Mode::Linearizable;
+    let strict = spec.mode.has_fresh_reads();
     let stats = RunStats::new(runner.target.sites(), from, until, strict);
     let max = runner.oracle.values.len().max(spec.keys);
     let picker =
@@ -355,8 +356,7 @@ fn costs(run: &mut Run, before: &ResourceCounters, after: &ResourceCounters) {
 /// Adds the model's prediction of the losses, from the measured lags of the writes.
 #[allow(clippy::cast_precision_loss, reason = "counts of writes are far below 2^53")]
 fn add_model_loss(spec: &RunSpec, lags: Vec<Duration>, run: &mut Run) {
-    let reads_first = matches!(spec.workload, Workload::YcsbF | Workload::Counter);
-    let has_model = reads_first || matches!(spec.workload, Workload::YcsbA | Workload::YcsbB);
+    let has_model = matches!(spec.workload, Workload::YcsbF | Workload::Counter);
     let is_modelled = has_model && spec.mode.is_lww() && spec.fault == Fault::None;
     let is_modelled = is_modelled && spec.trace.is_none() && spec.topology == Topology::Mesh;
     // A write that waits for other nodes is visible there before it is acknowledged, so that its
@@ -370,8 +370,7 @@ fn add_model_loss(spec: &RunSpec, lags: Vec<Duration>, run: &mut Run) {
         sites,
         rate: writes as f64 / spec.duration.as_secs_f64() / sites as f64,
         keys: Zipf::new(spec.keys, ZIPF),
-        // A write without a preceding read replaces what its own node has.
-        own: if reads_first { Duration::from_secs_f64(latency / 1_000.0) } else { Duration::ZERO },
+        own: Duration::from_secs_f64(latency / 1_000.0),
         lags,
         duration: spec.warmup + spec.duration,
     };

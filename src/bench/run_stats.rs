@@ -112,6 +112,9 @@ impl RunStats {
             second.ok += u64::from(ok);
             second.in_time += u64::from(ok && latency <= BENCH_IN_TIME);
             second.failed += u64::from(!ok);
+            second.reads += u64::from(result.kind == "read");
+            second.reads_in_time +=
+                u64::from(result.kind == "read" && ok && latency <= BENCH_IN_TIME);
         }
         if ok {
             let last = site_stats.last_ok.unwrap_or(self.from);
@@ -204,7 +207,7 @@ impl SiteStats {
         match age {
             ReadAge::Behind(behind, age) => {
                 *self.behind.entry(behind).or_default() += 1;
-                if behind > 0 {
+                if behind > 0 && !age.is_zero() {
                     self.age.record(age);
                 }
                 if behind > 0 && strict {

@@ -20,6 +20,7 @@ use tokio::sync::Mutex;
 
 use super::fault::{CLOCK_AHEAD_MS, Fault, FaultInjector};
 use super::limits::BENCH_DISTANCE_SETTLE;
+use super::peer_proxy::PeerProxies;
 use super::targets::tetrarch;
 use tetrarch_client::Client;
 use tetrarch_local_cluster::{
@@ -68,23 +69,26 @@ impl TestCluster {
     /// When they do not become ready.
     #[boxed]
     pub async fn start(options: TestClusterOptions, env: &Env) -> Result<Self, LocalClusterError> {
-        Self::start_with_flags(options, &[], env).await
+        Self::start_with(options, &[], None, env).await
     }
 
-    /// Starts nodes like [`Self::start`], each with one further flag.
-    pub(crate) async fn start_with_flags(
+    /// Starts nodes like [`Self::start`], each with one further flag. With proxies, they reach each other through those.
+    pub(crate) async fn start_with(
         options: TestClusterOptions,
         flags: &[String],
+        proxies: Option<&PeerProxies>,
         env: &Env,
     ) -> Result<Self, LocalClusterError> {
         let root = options.root.clone();
         let file_error = |source| LocalClusterError::File { path: root.clone(), source };
         std::fs::create_dir_all(&options.root).map_err(file_error)?;
         let addresses = free_addresses(options.nodes).map_err(LocalClusterError::Port)?;
+        let advertised = advertised(&addresses, proxies).map_err(LocalClusterError::Port)?;
         let files = options.root.join("secure");
         let files = SecureFiles::prepare(files, options.protection, options.nodes, &*env.clock)?;
-        let mut commands: Vec<_> = (1..=options.nodes)
-            .map(|node| node_command(&options, node, &addresses, &files))
+        let mut commands: Vec<_> = (1..)
+            .zip(&addresses)
+            .map(|(node, own)| node_command(&options, node, own, &advertised, &files))
             .collect();
         commands.iter_mut().zip(flags).for_each(|(command, flag)| command.args.push(flag.clone()));
         for command in &commands {
@@ -234,18 +238,18 @@ fn uses_fault_injection(options: &TestClusterOptions) -> bool {
 fn node_command(
     options: &TestClusterOptions,
     node: u64,
+    own: &str,
     addresses: &[String],
     files: &SecureFiles,
 ) -> NodeCommand {
     let dir = options.root.join(format!("node-{node}"));
     let founders: Vec<_> =
         (1..).zip(addresses).map(|(node, address)| format!("{node}={address}")).collect();
-    let own = usize::try_from(node - 1).ok().and_then(|at| addresses.get(at));
     let mut args = vec!["serve".to_owned()];
     let mut add = |flag: &str, value: String| args.extend([format!("--{flag}"), value]);
     add("node", node.to_string());
     add("data-dir", dir.display().to_string());
-    add("listen", own.cloned().unwrap_or_default());
+    add("listen", own.to_owned());
     add("founders", founders.join(","));
     add("log-level", "warn".to_owned());
     if let Some(groups) = options.groups {
@@ -277,6 +281,17 @@ fn clear(dir: &Path) -> std::io::Result<()> {
 
 fn log_file(root: &Path, node: u64) -> PathBuf {
     root.join(format!("node-{node}.log"))
+}
+
+/// Returns the addresses at which nodes reach each other: their own, or those of new proxies.
+pub(crate) fn advertised(
+    addresses: &[String],
+    proxies: Option<&PeerProxies>,
+) -> std::io::Result<Vec<String>> {
+    let Some(proxies) = proxies else { return Ok(addresses.to_vec()) };
+    // While these are held, no proxy gets the port of a node.
+    let nodes: Vec<_> = addresses.iter().map(TcpListener::bind).collect::<Result<_, _>>()?;
+    nodes.iter().map(|node| Ok(proxies.add(node.local_addr()?)?.to_string())).collect()
 }
 
 /// Returns free addresses of this machine.
@@ -349,8 +364,11 @@ mod tests {
         let addresses = ["a:1", "b:2", "c:3"].map(str::to_owned);
         let files =
             SecureFiles::prepare("x".into(), Protection::default(), 3, &*Env::tokio().clock);
-        let args =
-            |options| node_command(&options, 2, &addresses, files.as_ref().unwrap()).args.join(" ");
+        let args = |options| {
+            node_command(&options, 2, &addresses[1], &addresses, files.as_ref().unwrap())
+                .args
+                .join(" ")
+        };
         let plain = args(options(0, false));
         assert!(plain.contains("--listen b:2 --founders 1=a:1,2=b:2,3=c:3"), "{plain}");
         assert!(!plain.contains("lab") && !plain.contains("tls"), "{plain}");

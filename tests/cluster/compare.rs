@@ -133,3 +133,34 @@ fn bench_sites_measures_both_binaries() {
         .filter(|row| row["unit"] != "requests" && row["ratio"]["median"].as_f64() > Some(0.0));
     assert_eq!(compared.count(), 16, "{rows:?}");
 }
+
+#[test]
+fn linearizable_updates_are_atomic_and_never_retried() {
+    let dir = tempfile::tempdir().unwrap();
+    let choice = "--modes linearizable --workloads counter,cart,profile,inventory --faults none --rtt-ms 0 \
+                  --duration 500ms --rate 60";
+    let report = compare(dir.path(), choice);
+    assert_eq!(report.runs.len(), 4);
+    for run in &report.runs {
+        let writes = run.writes().unwrap();
+        assert!(writes.ok > 0 && writes.retries == 0, "{}: {writes:?}", run.name);
+        assert_eq!(run.lost_updates(), Some(0.0), "{}", run.name);
+    }
+}
+
+#[test]
+#[ignore = "long: ten benchmark runs, five with a partition"]
+fn overview_shows_what_a_cut_off_site_serves() {
+    let dir = tempfile::tempdir().unwrap();
+    let rows = compare(dir.path(), "--overview --duration 4s").overview.unwrap().rows;
+    let modes: Vec<_> = rows.iter().map(|row| row[0].as_str()).collect();
+    assert_eq!(
+        modes,
+        ["linearizable", "linearizable-session", "linearizable-cas", "lww", "counter"]
+    );
+    assert_eq!(rows[0][3], "no reads, no writes");
+    assert!(
+        rows[3][4].contains("updates lost") && !rows[4][4].contains("updates lost"),
+        "{rows:?}"
+    );
+}

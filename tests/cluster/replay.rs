@@ -155,6 +155,10 @@ fn replayed(trace: &Path, all: u64) {
         assert_eq!((run.workload.as_str(), run.totals().intended, run.keys), ("trace", all, 5));
     }
     assert!(report.remarks[0].contains("namespace \"default\""), "{:?}", report.remarks);
+    assert!(
+        report.advice[0].contains("too short") && report.advice[1].contains("conditional writes"),
+        "{report:?}"
+    );
     let page = std::fs::read_to_string(dir.path().join("report.html")).unwrap();
     assert!(page.contains("Modes side by side"), "the page has its table");
 }

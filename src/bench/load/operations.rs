@@ -1,15 +1,17 @@
-//! Executes the operations of a workload in each mode, as the code of a careful client does.
+//! Executes the operations of a workload in each mode, with the request that the manual advises.
 //!
 //! ```text
-//!   operation     one order (linearizable)        lww                       own type
-//!   write         PUT                             PUT                       mv: GET, PUT with context
-//!   rmw           GET, PUT If-Match, again        GET, PUT with context     mv: the same
-//!   add           GET, PUT If-Match, again        GET, PUT with context     counter: add
-//!   put in, out   GET, PUT If-Match, again        GET, PUT with context     mv: union, PUT; set: edit
-//!   set field     GET, PUT If-Match, again        GET, PUT with context     map: merge patch
-//!   sell          GET, PUT If-Match, again        GET, PUT with context     counter: GET, add -1
-//!   transfer      one transaction                 add, for each account     counter: the same
+//!   operation     linearizable                 lww                       own type
+//!   write         PUT                          PUT                       mv: GET, PUT with context
+//!   rmw           GET, PUT If-Match, again     GET, PUT with context     mv: the same
+//!   add           PATCH add                    GET, PUT with context     counter: PATCH add
+//!   put in, out   merge patch                  GET, PUT with context     mv: union, PUT; set: edit
+//!   set field     merge patch                  GET, PUT with context     map: merge patch
+//!   sell          transaction with a condition GET, PUT with context     counter: GET, add -1
+//!   transfer      one transaction              add, for each account     counter: the same
 //! ```
+//!
+//! The mode `linearizable-cas` executes the updates as `rmw`.
 //!
 //! Promises: the oracle records every change before it is sent; an operation ends within
 //! `BENCH_OP_MAX` and has a limited number of tries. Relies on: [`Target`] for which requests may
@@ -18,13 +20,14 @@
 mod sums;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use super::visibility::VisibilityProbe;
 use super::workload::{Op, PROFILE_FIELDS, Workload};
-use crate::limits::{BENCH_OP_MAX, BENCH_TRIES_MAX};
+use crate::limits::{BENCH_OP_MAX, BENCH_STALE_MAX, BENCH_TRIES_MAX};
 use crate::mode::Mode;
 use crate::oracle::WriteOracle;
 use crate::oracle::values::ReadAge;
@@ -155,8 +158,15 @@ impl WorkloadRunner {
     }
 
     async fn read(&self, site: u64, key: u64) -> ConditionalResult {
-        let began = self.env.clock.now();
+        let (began, (added, _)) = (self.env.clock.now(), self.oracle.sums.of(key));
         match self.target.read(site, &self.key(key)).await {
+            Ok(view) if self.workload == Workload::Counter => {
+                // Additions that are still in flight can hide one that is missing.
+                let missing = u64::try_from(added - integer_of(&view)).unwrap_or(0);
+                let age = ReadAge::Behind(missing.min(BENCH_STALE_MAX), Duration::ZERO);
+                let read = Some(ReadCheck { age, values: 1 });
+                ConditionalResult { result: Ok(None), retries: 0, read }
+            }
             Ok(view) => {
                 let read = self.check_read(key, &view, began);
                 ConditionalResult { result: Ok(None), retries: 0, read }
@@ -230,7 +240,7 @@ impl WorkloadRunner {
     async fn put_in(&self, site: u64, cart: u64) -> ConditionalResult {
         let item = self.oracle.number();
         self.oracle.carts.begin(cart, item);
-        let attempts = if self.mode == Mode::Set {
+        let attempts = if self.mode.has_atomic_updates() {
             let edit = Change::Edit { add: vec![item.to_string()], remove: Vec::new() };
             direct_result(self.target.change(site, &self.key(cart), &edit).await)
         } else {
@@ -257,7 +267,7 @@ impl WorkloadRunner {
             let count = u64::try_from(items.len()).unwrap_or(u64::MAX).max(1);
             items.get(usize::try_from(pick % count).unwrap_or(0)).copied()
         };
-        if self.mode != Mode::Set {
+        if !self.mode.has_atomic_updates() {
             let modify = |view: &ReadView| {
                 let mut items = items_of(view);
                 let item = choose(&items)?;
@@ -292,7 +302,7 @@ impl WorkloadRunner {
             values.begin(&self.oracle, cell, site, began, None)
         };
         let name = field_name(field);
-        if self.mode == Mode::Map {
+        if self.mode.has_atomic_updates() {
             let number = begin_entry();
             let change = Change::Field { name, value: json!(number) };
             let result = self.target.change(site, &self.key(key), &change).await;
@@ -339,7 +349,7 @@ impl WorkloadRunner {
                     // A random pause: clients that all retry at once would conflict again.
                     let longest = 4 << retries.min(4);
                     let pause = self.env.rng.below(longest);
-                    tokio::time::sleep(std::time::Duration::from_millis(pause)).await;
+                    tokio::time::sleep(Duration::from_millis(pause)).await;
                 }
                 result => break result.map(Some),
             }
@@ -383,13 +393,15 @@ pub fn integer_of(view: &ReadView) -> i64 {
     text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
-/// Returns the items of a cart; of several siblings, all items that one of them contains.
+/// Returns the items of a cart: the elements of an array, or the fields of a cart that merge patches have built. Of
+/// several siblings, all items that one of them contains.
 pub fn items_of(view: &ReadView) -> Vec<u64> {
     let mut items: Vec<u64> = view
         .values
         .iter()
         .filter_map(|read_value| serde_json::from_slice::<Vec<String>>(&read_value.value).ok())
         .flatten()
+        .chain(fields_of(view).into_iter().map(|(item, _)| item))
         .filter_map(|item| item.parse().ok())
         .collect();
     items.sort_unstable();
@@ -434,6 +446,7 @@ mod tests {
         assert_eq!((integer_of(&view_of(&["-7"])), integer_of(&view_of(&[]))), (-7, 0));
         let carts = view_of(&[r#"["3","1"]"#, r#"["1","2"]"#]);
         assert_eq!(items_of(&carts), [1, 2, 3]);
+        assert_eq!(items_of(&view_of(&[r#"{"2":true,"10":true}"#])), [2, 10]);
         assert_eq!(cart_of(vec![1, 2]), Bytes::from_static(br#"["1","2"]"#));
         assert_eq!(fields_of(&view_of(&[r#"{"field1":5}"#])).get(&field_name(1)), Some(&json!(5)));
         assert!(items_of(&view_of(&["{}"])).is_empty() && fields_of(&view_of(&["[]"])).is_empty());

@@ -104,6 +104,7 @@ impl Workload {
     pub const fn fits(self, mode: Mode) -> bool {
         match mode {
             Mode::Linearizable | Mode::LinearizableSession | Mode::Lww | Mode::LwwAck2 => true,
+            Mode::LinearizableCas => !self.is_ycsb() && !matches!(self, Self::Transfer),
             Mode::Mv => {
                 !matches!(self, Self::Counter | Self::Profile | Self::Inventory | Self::Transfer)
             }

@@ -5,8 +5,9 @@
 //! agree, both are probably right.
 //!
 //! Promises: a write is lost *directly* when no later writer had read it and it is not current; it
-//! is lost *effectively* when it is not among the ancestors of a current one. Only cells count in
-//! which every write's client had read before and every outcome is known.
+//! is lost *effectively* when it is not among the ancestors of a current one. A blind write is meant to replace
+//! whatever began before its end, as it does in a linearizable namespace, so those writes are not lost. Only cells
+//! count in which every outcome is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,36 +27,41 @@ pub struct LostWriteCount {
 
 /// Computes the losses of a cell with these current writes; `None` when they cannot be exact.
 pub fn trace(writes: &[Write], current: &[&str]) -> Option<LostWriteCount> {
-    let mut parents: BTreeMap<&str, &[Box<str>]> = BTreeMap::new();
-    for write in writes {
-        if write.is_unknown() {
-            return None;
-        }
-        if write.is_acked() {
-            parents.insert(write.name.as_deref()?, write.replaces.as_deref()?);
-        }
+    if writes.iter().any(Write::is_unknown) {
+        return None;
     }
-    let read_by_writers: BTreeSet<&str> =
-        parents.values().flat_map(|replaces| replaces.iter().map(|n| &**n)).collect_btree();
+    let mut acked: BTreeMap<&str, &Write> = BTreeMap::new();
+    for write in writes.iter().filter(|write| write.is_acked()) {
+        acked.insert(write.name.as_deref()?, write);
+    }
+    let read_by_writers: BTreeSet<&str> = acked
+        .values()
+        .flat_map(|write| write.replaces.iter().flatten())
+        .map(|n| &**n)
+        .collect_btree();
     let mut reached: BTreeSet<&str> = BTreeSet::new();
+    let mut replaced_until = None;
     let mut open: Vec<&str> = current.to_vec();
     while let Some(name) = open.pop() {
         // A write that the oracle does not know.
-        let replaces = parents.get(name)?;
-        if reached.insert(name) {
-            open.extend(replaces.iter().map(|name| &**name));
+        let write = acked.get(name)?;
+        match &write.replaces {
+            _ if !reached.insert(name) => {}
+            Some(parents) => open.extend(parents.iter().map(|name| &**name)),
+            None => replaced_until = replaced_until.max(write.acked_at()),
         }
     }
-    let lost = parents
-        .keys()
-        .filter(|name| !read_by_writers.contains(**name) && !current.contains(*name))
-        .map(|name| (*name).to_owned())
-        .collect_btree();
+    let is_missing =
+        |name: &str, write: &Write| !reached.contains(name) && Some(write.began) > replaced_until;
+    let missing =
+        || acked.iter().filter(|(name, write)| is_missing(name, write)).map(|(name, _)| *name);
+    let lost =
+        missing().filter(|name| !read_by_writers.contains(name)).map(str::to_owned).collect_btree();
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     Some(LostWriteCount {
-        writes: count(parents.len()),
+        writes: count(acked.len()),
         lost,
-        without_effect: count(parents.len() - reached.len()),
+        without_effect: count(missing().count()),
     })
 }
 
@@ -94,12 +100,28 @@ mod tests {
     }
 
     #[test]
+    fn blind_write_loses_only_writes_that_began_after_it() {
+        let blind = |name, began, ended| Write {
+            began: Instant(began),
+            end: Some((Instant(ended), WriteOutcome::Acked)),
+            replaces: None,
+            ..write(name, &[], WriteOutcome::Acked)
+        };
+        let writes = [
+            blind("first", 1, 2),
+            blind("overlaps", 4, 9),
+            blind("kept", 3, 5),
+            blind("later", 6, 7),
+        ];
+        assert_eq!(trace(&writes, &["kept"]).unwrap().lost, ["later".to_owned()].into());
+        assert_eq!(trace(&writes, &["later"]).unwrap().without_effect, 0);
+    }
+
+    #[test]
     fn inexact_history_is_not_counted() {
         let root = || write("root", &[], WriteOutcome::Acked);
         assert_eq!(trace(&[root(), write("x", &["root"], WriteOutcome::Unknown)], &["root"]), None);
         assert_eq!(trace(&[root()], &["stranger"]), None);
-        let blind = Write { replaces: None, ..root() };
-        assert_eq!(trace(&[blind], &["root"]), None);
         assert_eq!(trace(&[root()], &["root"]).unwrap().without_effect, 0);
     }
 }

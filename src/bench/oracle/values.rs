@@ -47,7 +47,8 @@ impl Write {
         !matches!(self.end, Some((_, WriteOutcome::Acked | WriteOutcome::NotApplied)))
     }
 
-    fn acked_at(&self) -> Option<Instant> {
+    /// Returns when it was acknowledged.
+    pub fn acked_at(&self) -> Option<Instant> {
         self.end.filter(|(_, end)| *end == WriteOutcome::Acked).map(|(at, _)| at)
     }
 }

@@ -244,14 +244,17 @@ async fn fates(
     findings
         .check(right, || format!("{name}: {current:?} are current, but reads return {returned:?}"));
     if let Some(traced) = trace(&writes, &returned) {
-        let hidden = traced.lost.iter().filter(|receipt| !lost.contains(receipt));
-        let hidden: Vec<_> = hidden.collect();
-        findings.check(hidden.is_empty(), || {
-            format!("{name}: lost by lineage, and no receipt says so: {hidden:?}")
-        });
-        let lost_though_seen =
-            lost.iter().filter(|receipt| !traced.lost.contains(*receipt)).count();
-        findings.loss.lost_though_seen += count(lost_though_seen);
+        // A receipt cannot tell whether a blind write was meant to replace another.
+        if writes.iter().all(|write| write.replaces.is_some()) {
+            let hidden: Vec<_> =
+                traced.lost.iter().filter(|receipt| !lost.contains(receipt)).collect();
+            findings.check(hidden.is_empty(), || {
+                format!("{name}: lost by lineage, and no receipt says so: {hidden:?}")
+            });
+            let lost_though_seen =
+                lost.iter().filter(|receipt| !traced.lost.contains(*receipt)).count();
+            findings.loss.lost_though_seen += count(lost_though_seen);
+        }
         findings.traced.writes += load;
         findings.traced.lost += count(traced.lost.len());
         findings.traced.without_effect += traced.without_effect;
@@ -370,10 +373,7 @@ async fn finish(runner: &WorkloadRunner, findings: &mut Findings, run: &mut Run)
         Workload::Cart => run.cart = Some(findings.cart.clone()),
         Workload::Profile => run.profile_fields_lost = Some(findings.fields_lost),
         _ => {
-            let lost = findings.loss.fates.get(Fate::Lost.name()).copied().unwrap_or(0);
-            let exact = findings.traced.writes == findings.loss.writes;
-            let lost = if exact { findings.traced.lost } else { lost };
-            findings.loss.direct = ratio(lost, findings.loss.writes);
+            findings.loss.direct = ratio(findings.traced.lost, findings.traced.writes);
             findings.loss.effective = ratio(findings.traced.without_effect, findings.traced.writes);
         }
     }
@@ -389,14 +389,11 @@ async fn finish(runner: &WorkloadRunner, findings: &mut Findings, run: &mut Run)
             [store_count.direct, store_count.effective].map(|lost| ratio(lost, writes + unknown));
         (findings.loss.metered_direct, findings.loss.metered_effective) =
             (Some(direct), Some(effective));
-        let blind = runner.workload.is_ycsb() && runner.workload != Workload::YcsbF;
-        let blind = blind || findings.traced.writes.saturating_mul(2) < findings.loss.writes;
-        if runner.workload.is_ycsb() && blind && findings.traced.writes < findings.loss.writes {
-            // For writes without a preceding read the losses cannot be computed from outside: here
-            // the store's own count is exact, since each write replaces what its node had. For
-            // writes after a read it is not exact: there the writes that can be followed stand for
-            // all.
-            findings.loss.effective = effective;
+        // The writes that can be followed stand for all, unless they are few. The store's count is the last resort:
+        // it includes blind writes, which a linearizable namespace overwrites too.
+        let are_few = findings.traced.writes.saturating_mul(2) < findings.loss.writes;
+        if runner.workload == Workload::YcsbF && are_few {
+            (findings.loss.direct, findings.loss.effective) = (direct, effective);
         } else if !runner.workload.is_ycsb() {
             findings.loss.direct = direct;
             findings.loss.writes = writes;

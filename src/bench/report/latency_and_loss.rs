@@ -10,6 +10,7 @@ use super::PageError;
 use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_ms, axis_rate, axis_share, count};
 use super::selection::{baseline_runs, distinct, lines, usual_load, workloads};
+use crate::mode::Mode;
 use crate::results::{Load, Loss, Report, Run};
 
 const HALF: (u32, u32) = (540, 300);
@@ -82,10 +83,6 @@ fn p99(run: &Run) -> Option<f64> {
     run.writes().filter(|op| op.latency.count > 0).map(|op| op.latency.p99)
 }
 
-fn p50(run: &Run) -> Option<f64> {
-    run.writes().filter(|op| op.latency.count > 0).map(|op| op.latency.p50)
-}
-
 /// Returns latency and losses by distance, one row for each workload.
 ///
 /// # Errors
@@ -102,7 +99,8 @@ pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
     let all = workloads(baseline_runs(report));
     let max = all.iter().map(distances).max().unwrap_or(0);
     // A workload with a single distance has no line; the tables below contain it.
-    for workload in all.into_iter().filter(|workload| max == 1 || distances(workload) > 1) {
+    let has_nothing_else = max == 1 && report.overview.is_none();
+    for workload in all.into_iter().filter(|workload| has_nothing_else || distances(workload) > 1) {
         if let Some(row) = row(report, workload)? {
             rows.push(row);
         }
@@ -111,12 +109,12 @@ pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
         return Ok(html! {});
     }
     Ok(html! {
-        h2 { "Write latency and lost writes" }
+        h2 { "Latency and lost writes by distance" }
         p.soft {
-            "p50 and p99 write latency and the share of acknowledged writes that were lost, by the round-trip time \
-             between sites. " b { "Direct loss" } " counts writes that were overwritten by a client that had not seen \
-             them. " b { "Effective loss" } " counts all writes that had no effect on the final value. Dashed lines \
-             are the model's predictions."
+            b { "Effective loss" } " counts the acknowledged writes that the final value lacks, and " b { "direct loss" }
+            " those of them on which no other write was based. A value that a blind write has replaced is lost in no \
+             mode, unless it was written after that write had ended. Dashed lines are the predictions of a simulation \
+             of last-writer-wins, the model."
         }
         @for row in rows { (row) }
     })
@@ -132,9 +130,11 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
     }
     let kind = LossKind::of(runs());
     let loss = kind.lines(runs(), rtt);
-    let medians = lines(runs(), rtt, p50);
+    let medians = lines(runs(), rtt, Run::write_p50);
     let first = Chart { lines: &medians, x: BY_MS, y: LONG_MS, shade: None, size: HALF }.draw()?;
     let left = Chart { lines: &latency, x: BY_MS, y: LONG_MS, shade: None, size: HALF }.draw()?;
+    let reads = lines(runs(), rtt, Run::read_p50);
+    let of_reads = Chart { lines: &reads, x: BY_MS, y: LONG_MS, shade: None, size: HALF }.draw()?;
     let right = Chart { lines: &loss, x: BY_MS, y: SHARE, shade: None, size: HALF }.draw()?;
     let load = load.map(super::method::load).unwrap_or_default();
     Ok(Some(html! {
@@ -144,6 +144,7 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
             div.pair {
                 div { p.small { "Write latency, p50, log scale" } (first) }
                 div { p.small { "Write latency, p99, log scale" } (left) }
+                @if !reads.is_empty() { div { p.small { "Read latency, p50, log scale" } (of_reads) } }
                 @if !loss.is_empty() {
                     div { p.small { (kind.title()) ", share of acknowledged writes" } (right) }
                 }
@@ -160,7 +161,10 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
 /// When plotters could not draw.
 pub(super) fn visibility(report: &Report) -> Result<Markup, PageError> {
     let with_visibility = || {
-        baseline_runs(report).filter(|run| run.visibility.as_ref().is_some_and(|v| v.cdf.len() > 1))
+        // A linearizable read waits for the write, so no client sees the lag.
+        let lagging =
+            baseline_runs(report).filter(|run| !run.mode.parse().is_ok_and(Mode::has_fresh_reads));
+        lagging.filter(|run| run.visibility.as_ref().is_some_and(|v| v.cdf.len() > 1))
     };
     let workload = workloads(with_visibility()).first().copied().map(str::to_owned);
     let runs = || with_visibility().filter(|run| Some(&run.workload) == workload.as_ref());
@@ -182,7 +186,7 @@ pub(super) fn visibility(report: &Report) -> Result<Markup, PageError> {
                 p {
                     b { (workload.unwrap_or_default()) }
                     span.soft {
-                        " · share of writes that are visible at another site, by the time since they were acknowledged"
+                        " · share of writes that a local read at another site returns, by the time since they were acknowledged. Linearizable reads have no lag"
                     }
                 }
                 (legend(pictures.iter().flat_map(|(_, lines, _)| lines)))

@@ -11,7 +11,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 
-use super::conclusion::conclusion;
 use super::format::{bytes, count, digits};
 use crate::results::{FILE, Load, Report, Run};
 
@@ -80,7 +79,7 @@ pub(super) fn banner(report: &Report) -> Markup {
             @if !bad.is_empty() {
                 ul { @for run in bad { li { (run.name) ": " (problem(run)) } } }
             }
-            @for sentence in conclusion(report) { p { (sentence) } }
+            @if let Some(sentence) = disturbance(report) { p { (sentence) } }
             @if report.build.profile == "debug" { p { (UNOPTIMIZED) } }
             p.facts {
                 (report.build)
@@ -89,6 +88,21 @@ pub(super) fn banner(report: &Report) -> Markup {
             }
         }
     }
+}
+
+/// Names the runs that other processes have disturbed.
+pub fn disturbance(report: &Report) -> Option<String> {
+    let mut runs = report.runs.iter().filter(|run| run.is_disturbed());
+    let first = runs.next()?;
+    let others = match runs.count() {
+        0 => String::new(),
+        count => format!(" and {count} others"),
+    };
+    Some(format!(
+        "Other processes competed for the CPU during {}{others}, so these results are unreliable. Run \
+         the benchmark again on an idle machine, with a different --out.",
+        first.name
+    ))
 }
 
 fn problem(run: &Run) -> String {

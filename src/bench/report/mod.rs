@@ -1,8 +1,7 @@
 //! Writes the page of a comparison: latency, losses, and the evidence.
 //!
-//! The page begins with the main chart, latency and losses of each mode by distance; then follow
-//! faults, visibility, rates, counters and carts, traffic, one workload in every mode, all runs,
-//! and the method.
+//! The page begins with the table of the modes; then follow latency and losses by distance, faults,
+//! replication lag, rates, counters and carts, traffic, one workload in every mode, all runs, and the method.
 //!
 //! Promises: the page is one file that needs no other file, no script and no network, in light and
 //! dark mode. The same report gives the same bytes. A section without figures is left out.
@@ -10,14 +9,15 @@
 //!
 //! Relies on: [`super::results`] for the data, plotters for axes, maud for markup.
 
+mod advice;
 mod anomalies;
 mod chart;
-mod conclusion;
 mod costs;
 mod faults;
 mod format;
 mod latency_and_loss;
 mod method;
+mod overview;
 mod scale;
 mod selection;
 
@@ -26,7 +26,9 @@ use std::path::{Path, PathBuf};
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-pub use self::conclusion::conclusion;
+pub use self::advice::advice;
+pub use self::method::disturbance;
+pub use self::overview::overview;
 pub use self::scale::scale_page;
 pub use self::selection::row_label;
 use super::results::Report;
@@ -60,6 +62,7 @@ pub enum PageError {
 pub fn page(report: &Report) -> Result<String, PageError> {
     let body = html! {
         (method::banner(report))
+        (overview::section(report))
         (latency_and_loss::section(report)?)
         (costs::peaks(report))
         (faults::availability(report)?)

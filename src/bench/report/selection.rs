@@ -66,10 +66,12 @@ pub(super) fn workloads<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<&'a str>
 
 /// Returns the name of what was measured: the mode, preceded by the system if it is not Tetrarch.
 pub(super) fn label(run: &Run) -> String {
-    if run.system.is_empty() || run.system == "tetrarch" {
-        run.mode.clone()
-    } else {
+    if !run.system.is_empty() && run.system != "tetrarch" {
         format!("{} {}", run.system, run.mode)
+    } else if run.is_outdated() {
+        format!("{} (earlier method)", run.mode)
+    } else {
+        run.mode.clone()
     }
 }
 

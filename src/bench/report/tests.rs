@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::oracle::counters::MoneyFigures;
 use crate::results::{
-    Availability, Build, CartFigures, Generator, Latency, Load, Loss, Machine, OpFigures, Run,
-    Second, SecondAtSite, Siblings, Staleness, SumFigures, VERSION, Verified, Visibility,
+    Availability, Build, CartFigures, Generator, Latency, Load, Loss, METHOD, Machine, OpFigures,
+    Run, Second, SecondAtSite, Siblings, Staleness, SumFigures, VERSION, Verified, Visibility,
 };
 
 fn latency(p50: f64) -> Latency {
@@ -31,7 +31,7 @@ fn write_latency(mode: &str, rtt: f64) -> f64 {
     }
 }
 
-fn run(mode: &str, workload: &str, rtt_ms: u64, rate: f64) -> Run {
+pub(super) fn run(mode: &str, workload: &str, rtt_ms: u64, rate: f64) -> Run {
     let rtt = format::count(rtt_ms);
     let p50 = write_latency(mode, rtt);
     let op = |p50| OpFigures {
@@ -52,6 +52,7 @@ fn run(mode: &str, workload: &str, rtt_ms: u64, rate: f64) -> Run {
         name: format!("{mode}/{workload}/rtt{rtt_ms}/none"),
         system: "tetrarch".into(),
         mode: mode.into(),
+        method: METHOD,
         workload: workload.into(),
         rtt_ms,
         fault: "none".into(),
@@ -93,7 +94,14 @@ fn through_a_partition(mode: &str, duration: u64) -> Run {
     let at = |t: u64, site: u64| {
         let cut = site == 3 && mode == "linearizable" && (begin..begin + duration).contains(&t);
         let in_time = if cut { 0 } else { 20 };
-        SecondAtSite { wanted: 20, ok: in_time, in_time, failed: 20 - in_time }
+        SecondAtSite {
+            wanted: 20,
+            ok: in_time,
+            in_time,
+            failed: 20 - in_time,
+            reads: 10,
+            reads_in_time: in_time / 2,
+        }
     };
     let second = |t| Second { t, sites: (1..=3).map(|site| (site, at(t, site))).collect() };
     let share_at_cut_site = if mode == "linearizable" { 0.02 } else { 1.0 };
@@ -166,6 +174,7 @@ fn full() -> Report {
         generator: Some(Generator { cpu_us_per_op: 4.2, ops_per_s: 240_000.0 }),
         planned: 56,
         runs,
+        ..Report::default()
     }
 }
 
@@ -186,7 +195,8 @@ fn structure(page: &str) -> Vec<String> {
 fn full_report_has_all_charts_and_tables() {
     let page = page(&full()).unwrap();
     let expected = [
-        "Write latency and lost writes: 9 charts, 0 rows",
+        "Which mode should I take?: 0 charts, 4 rows",
+        "Latency and lost writes by distance: 12 charts, 0 rows",
         "Availability during faults: 4 charts, 13 rows",
         "Replication lag: 4 charts, 0 rows",
         "Lost writes by request rate: 1 charts, 0 rows",
@@ -205,20 +215,39 @@ fn full_report_has_all_charts_and_tables() {
 }
 
 #[test]
-fn conclusion_names_figures_and_disturbed_runs() {
+fn overview_has_latency_availability_and_anomalies_of_each_mode() {
     let mut report = full();
-    let sentences = conclusion(&report);
-    let [price] = sentences.as_slice() else { panic!("{sentences:?}") };
-    assert!(price.starts_with("At a round-trip time of 200 ms, p50 write latency is 311 ms"));
-    assert!(price.ends_with("and 0.90 ms in lww mode."), "{price}");
-    let rewrites = run("lww", "ycsb-f", 200, 300.0);
-    report.runs.push(Run { foreign_cpu: Some(0.5), ..rewrites });
-    let sentences = conclusion(&report);
-    let [price, disturbed] = sentences.as_slice() else { panic!("{sentences:?}") };
-    assert!(price.contains("loses 24 % of read-modify-write updates"), "{price}");
-    assert!(disturbed.contains("during lww/ycsb-f/rtt200/none, so"), "{disturbed}");
-    assert!(page(&report).unwrap().contains(price.as_str()));
-    assert_eq!(conclusion(&Report::default()), Vec::<String>::new());
+    for mode in ["linearizable", "lww"] {
+        let run = through_a_partition(mode, 10);
+        report.runs.push(Run { workload: "counter".into(), fault_active_s: run.fault_s, ..run });
+    }
+    let table = overview(&report).unwrap();
+    assert!(
+        table.caption.starts_with("Workload counter, 3 sites with a round trip of 200 ms"),
+        "{table:?}"
+    );
+    let cells = |at: usize| table.rows[at][..4].join("|");
+    assert_eq!(cells(0), "linearizable|311 ms|156 ms|no reads, no writes");
+    assert_eq!(cells(1), "lww|0.90 ms|0.45 ms|all reads, all writes");
+    assert_eq!(cells(2), "counter|0.90 ms|0.45 ms|not measured");
+    assert_eq!(table.rows[0][4], "nothing");
+    assert!(
+        table.rows[1][4].starts_with("17.1 % of updates lost, 12 % of reads stale"),
+        "{table:?}"
+    );
+    assert_eq!(overview(&Report::default()), None);
+}
+
+#[test]
+fn runs_of_an_earlier_method_are_labelled() {
+    let earlier =
+        |mode, workload| selection::label(&Run { method: 0, ..run(mode, workload, 80, 1.0) });
+    assert_eq!(earlier("linearizable", "counter"), "linearizable (earlier method)");
+    assert_eq!(earlier("lww", "ycsb-a"), "lww (earlier method)");
+    assert_eq!(
+        [earlier("lww", "counter"), earlier("linearizable", "ycsb-a")],
+        ["lww", "linearizable"]
+    );
 }
 
 #[test]
@@ -234,7 +263,7 @@ fn page_is_self_contained_and_deterministic() {
 fn sections_without_figures_are_left_out() {
     let bare = Run {
         mode: "lww".into(),
-        workload: "ycsb-a".into(),
+        workload: "ycsb-f".into(),
         fault: "none".into(),
         ..Run::default()
     };
@@ -261,7 +290,8 @@ fn banner_is_green_only_for_a_complete_undisturbed_report() {
     let mut disturbed = full();
     disturbed.runs[3].foreign_cpu = Some(0.5);
     for (report, reason) in [
-        (disturbed, "1 of 56 runs were disturbed"),
+        (disturbed.clone(), "1 of 56 runs were disturbed"),
+        (disturbed, "during lww-ack2/ycsb-a/rtt0/none, so"),
         (Report { planned: 57, ..full() }, "Only 56 of 57 runs"),
         (Report::default(), "Nothing has been measured"),
     ] {

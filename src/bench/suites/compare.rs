@@ -24,6 +24,7 @@ use crate::load::workload::{OperationPicker, Workload};
 use crate::mode::Mode;
 use crate::oracle::WriteOracle;
 use crate::progress::{Progress, ProgressEvent};
+use crate::report::{advice, overview};
 use crate::resource_usage;
 use crate::results::{FILE, Generator, Load, Report, Run, VERSION};
 use crate::results_file::{ResultsFileError, near, read_report, write_report};
@@ -82,11 +83,8 @@ fn remarks(settings: &Settings) -> Vec<String> {
     if settings.runs.iter().any(|run| run.mode == Mode::LwwAck2) {
         remarks.push("lww-ack2 waits for a second node's disk, which costs a round trip.");
     }
-    if settings.runs.iter().any(|run| run.mode.is_strong() && run.workload == Workload::Counter) {
-        remarks.push(
-            "Linearizable counters use a read and a compare-and-swap, for comparison with lww. An \
-             atomic PATCH add would need no retries.",
-        );
+    if settings.runs.iter().any(|run| run.mode == Mode::LinearizableCas) {
+        remarks.push("linearizable-cas reads and retries a compare-and-swap. The other modes send the request that the manual advises.");
     }
     settings.remarks.iter().cloned().chain(remarks.into_iter().map(str::to_owned)).collect()
 }
@@ -104,7 +102,7 @@ pub async fn begin(settings: &Settings, env: &Env) -> Report {
         remarks: remarks(settings),
         generator: generator(env).await,
         planned: u64::try_from(settings.runs.len()).unwrap_or(u64::MAX),
-        runs: Vec::new(),
+        ..Report::default()
     }
 }
 
@@ -127,9 +125,10 @@ pub async fn compare(
     };
     report.planned = u64::try_from(settings.runs.len()).unwrap_or(u64::MAX);
     report.remarks = remarks(settings);
-    // Failed runs are repeated.
-    report.runs.retain(|run| run.trouble.is_none());
     let named = numbered(&settings.runs);
+    // Failed runs are repeated, and those of an earlier method.
+    let is_planned = |run: &Run| named.iter().any(|(name, _)| *name == run.name);
+    report.runs.retain(|run| run.trouble.is_none() && !(run.is_outdated() && is_planned(run)));
     comparable(&report, &named, settings)?;
     let remaining: Vec<_> = named
         .into_iter()
@@ -164,7 +163,7 @@ pub async fn compare(
                 seed,
             };
             cluster =
-                Some((TestCluster::start_with_flags(options, &shape.flags(), env).await?, shape));
+                Some((TestCluster::start_with(options, &shape.flags(), None, env).await?, shape));
         }
         let Some((running, _)) = &cluster else { continue };
         progress.on_event(ProgressEvent::Began { number, name });
@@ -187,6 +186,15 @@ pub async fn compare(
     if let Some((old, _)) = cluster {
         old.stop().await;
     }
+    conclude(report, settings)
+}
+
+/// Adds the overview or the advice, and stores the report.
+fn conclude(mut report: Report, settings: &Settings) -> Result<Report, CompareError> {
+    let trace = settings.runs.iter().find_map(|spec| spec.trace.as_ref());
+    report.advice = trace.map(|trace| advice(trace, &report)).unwrap_or_default();
+    report.overview = overview(&report);
+    write_report(&settings.out, &report)?;
     Ok(report)
 }
 

@@ -1,4 +1,4 @@
-//! The two lists of runs: the quick one and the full one.
+//! The lists of runs: the overview, the quick one, the full one, and that of a replay.
 //!
 //! Promises: the quick list takes less than five minutes and answers the main questions: the
 //! latency of each mode at short and long distances, the losses, and the effect of a partition on
@@ -95,6 +95,32 @@ pub fn quick(stored: &[Run], options: &RunListOptions) -> Vec<RunSpec> {
     apply_options(runs, options)
 }
 
+/// The rate of the overview, which an unoptimized build sustains on two cores.
+const OVERVIEW_RATE: f64 = 60.0;
+
+/// Returns one workload with half reads in the modes between which users choose, without a fault and with a partition.
+pub fn overview(options: &RunListOptions) -> Vec<RunSpec> {
+    use Mode::{Counter, Linearizable, LinearizableCas, LinearizableSession, Lww, Map, Mv, Set};
+    let workload = options.workloads.first().copied().unwrap_or(Workload::Counter);
+    let merging = [Counter, Set, Map, Mv].into_iter().find(|mode| workload.fits(*mode));
+    let modes = [Linearizable, LinearizableSession, LinearizableCas]
+        .into_iter()
+        .chain(merging)
+        .chain([Lww]);
+    let rtt = options.rtts.first().copied().unwrap_or(Duration::from_millis(80));
+    let duration = options.seconds.unwrap_or(Duration::from_secs(5));
+    let mut runs = Vec::new();
+    for (fault, duration) in [(Fault::None, duration), (Fault::Partition, duration * 3)] {
+        runs.extend(modes.clone().filter(|mode| workload.fits(*mode)).map(|mode| RunSpec {
+            rtt,
+            reads: 0.5,
+            load: open(OVERVIEW_RATE),
+            ..spec(mode, workload, 0, fault, duration)
+        }));
+    }
+    apply_options(runs, options)
+}
+
 /// Returns all runs, with each mode where it is possible.
 pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
     let duration = options.seconds.unwrap_or(Duration::from_secs(20));
@@ -144,13 +170,13 @@ pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
     runs.extend(topologies(duration));
     runs.extend(peaks(duration.min(Duration::from_secs(10))));
     // The position of a run gives its seed, which must stay the same for a report that is continued.
-    runs.sort_by_key(|run| run.topology == Topology::Zones);
+    runs.sort_by_key(|run| (run.mode == Mode::LinearizableCas, run.topology == Topology::Zones));
     apply_options(runs, options)
 }
 
 /// Returns a closed load for each mode, with the first workload that fits it.
 fn peaks(duration: Duration) -> impl Iterator<Item = RunSpec> {
-    Mode::ALL.into_iter().filter_map(move |mode| {
+    Mode::ALL.into_iter().filter(|mode| *mode != Mode::LinearizableCas).filter_map(move |mode| {
         let workload = Workload::ALL.into_iter().find(|workload| workload.fits(mode))?;
         let load = Load::Closed { connections: PEAK_CONNECTIONS };
         Some(RunSpec {
@@ -199,7 +225,8 @@ pub fn replay(trace: &Arc<Replay>, modes: &[Mode], rtts: &[Duration], seed: u64)
     let workload = trace.workload;
     let mut runs = Vec::new();
     for rtt in rtts {
-        let fits = |mode: &Mode| workload.fits(*mode) && (modes.is_empty() || modes.contains(mode));
+        let is_usual = |mode: Mode| modes.is_empty() && mode != Mode::LinearizableCas;
+        let fits = |mode: &Mode| workload.fits(*mode) && (is_usual(*mode) || modes.contains(mode));
         for mode in Mode::ALL.into_iter().filter(fits) {
             runs.push(RunSpec {
                 rtt: *rtt,
@@ -278,10 +305,15 @@ mod tests {
         for run in quick.iter().chain(&full) {
             assert_eq!(run.validation_error(), None, "{}", run.name());
         }
+        let overview = overview(&RunListOptions::default());
+        assert!(
+            overview.len() == 10 && overview.iter().all(|run| run.validation_error().is_none())
+        );
         assert!(estimate(quick.iter()) < 270.0, "{}", estimate(quick.iter()));
         assert!(full.len() > 100, "{}", full.len());
         let modes: std::collections::BTreeSet<_> = quick.iter().map(|run| run.mode).collect();
-        assert_eq!(modes.len(), Mode::ALL.len(), "each mode is in the quick list");
+        let missing: Vec<_> = Mode::ALL.into_iter().filter(|mode| !modes.contains(mode)).collect();
+        assert_eq!(missing, [Mode::LinearizableCas], "each advised mode is in the quick list");
         for fault in Fault::ALL {
             assert!(full.iter().any(|run| run.fault == fault));
         }

@@ -196,6 +196,11 @@ pub trait Target: Send + Sync + Debug {
         Err(OperationError::not_applied("this store cannot add in a transaction"))
     }
 
+    /// Subtracts one from a key if it is above zero, in one transaction; `None` if it is not.
+    async fn take_one(&self, _site: u64, _key: &str) -> Result<Option<WriteAck>, OperationError> {
+        Err(OperationError::not_applied("this store cannot add in a transaction"))
+    }
+
     /// Waits, for a limited time, until a site returns a write or a later one. Not called for a
     /// store whose writes have no [`WriteAck::proof`].
     async fn wait_until_visible(

@@ -63,7 +63,7 @@ impl TetrarchTarget {
 
     fn read_mode(&self) -> ReadMode {
         match self.mode {
-            Mode::Linearizable => ReadMode::Linearizable,
+            Mode::Linearizable | Mode::LinearizableCas => ReadMode::Linearizable,
             Mode::LinearizableSession => ReadMode::Session,
             // No other read mode is possible.
             _ => ReadMode::Stale,
@@ -150,6 +150,11 @@ impl Target for TetrarchTarget {
     ) -> Result<WriteAck, OperationError> {
         let patch = match change {
             Change::Add(amount) => Patch::Add(Value::from(*amount)),
+            Change::Edit { add, remove } if self.mode.is_strong() => {
+                let added = add.iter().map(|item| (item.clone(), Value::Bool(true)));
+                let removed = remove.iter().map(|item| (item.clone(), Value::Null));
+                Patch::Merge(added.chain(removed).collect())
+            }
             Change::Edit { add, remove } => {
                 Patch::SetEdit { add: add.clone(), remove: remove.clone() }
             }
@@ -164,6 +169,13 @@ impl Target for TetrarchTarget {
         let txn = Txn::new().then(ops::add(from.as_bytes(), -1)).then(ops::add(to.as_bytes(), 1));
         let done = self.client(site).txn(&self.namespace, &txn).await;
         done.map(|_| WriteAck::default()).map_err(|error| failed(&error))
+    }
+
+    async fn take_one(&self, site: u64, key: &str) -> Result<Option<WriteAck>, OperationError> {
+        let key = key.as_bytes();
+        let txn = Txn::new().when_number(key, ops::CompareOp::Gt, 0).then(ops::add(key, -1));
+        let done = self.client(site).txn(&self.namespace, &txn).await;
+        done.map(|done| done.succeeded.then(WriteAck::default)).map_err(|error| failed(&error))
     }
 
     async fn wait_until_visible(

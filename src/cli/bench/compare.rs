@@ -17,12 +17,12 @@ use crate::limits;
 use tetrarch_bench::fault::Fault;
 use tetrarch_bench::load::workload::Workload;
 use tetrarch_bench::mode::Mode;
-use tetrarch_bench::report::{PAGE, conclusion, write_page};
+use tetrarch_bench::report::{PAGE, disturbance, write_page};
 use tetrarch_bench::results::{AGREES_SHARE, AGREES_SPREADS, FILE, Report};
 use tetrarch_bench::results_file::read_report;
 use tetrarch_bench::run_spec::RunSpec;
 use tetrarch_bench::suites::compare::{Settings, compare};
-use tetrarch_bench::suites::run_lists::{RunListOptions, estimate, full, quick};
+use tetrarch_bench::suites::run_lists::{RunListOptions, estimate, full, overview, quick};
 use tetrarch_runtime::Env;
 
 /// The arguments of a comparison.
@@ -31,6 +31,10 @@ pub(crate) struct CompareArgs {
     /// Runs the short list, in less than five minutes.
     #[arg(long)]
     quick: bool,
+    /// Runs one workload with half reads in five modes, without a fault and with a partition, in three minutes.
+    /// --workloads and --rtt-ms choose one of each [default: counter, 80].
+    #[arg(long, conflicts_with_all = ["quick", "topologies"])]
+    overview: bool,
     /// The output directory; results that it already contains are kept and not measured again.
     #[arg(long, default_value = "./bench-report", value_name = "DIR")]
     out: PathBuf,
@@ -50,11 +54,12 @@ pub(crate) struct CompareArgs {
     /// them unless it is filtered.
     #[arg(long, conflicts_with = "quick")]
     topologies: bool,
-    /// Operations per second across all sites [default: 300; 150 for counter, inventory and transfer].
+    /// Operations per second across all sites [default: 300; 150 for counter, inventory and transfer; 60 with
+    /// --overview].
     #[arg(long)]
     rate: Option<f64>,
     /// The measured time of each run; three times as long for runs with a fault [default: 3s with
-    /// --quick, else 20s].
+    /// --quick, 5s with --overview, else 20s].
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
     /// How many times to repeat each run.
@@ -95,7 +100,12 @@ pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError
         times: args.times,
         seed: args.list_args.seed,
     };
-    let runs = if args.quick {
+    if args.overview && (options.workloads.len() > 1 || options.rtts.len() > 1) {
+        return Err(CommandError::usage("--overview compares one workload at one round-trip time"));
+    }
+    let runs = if args.overview {
+        overview(&options)
+    } else if args.quick {
         // An unreadable report is refused when the runs begin.
         let stored = read_report::<Report>(&args.out).ok().flatten().unwrap_or_default();
         quick(&stored.runs, &options)
@@ -168,7 +178,6 @@ async fn execute(settings: Settings, as_json: bool, env: &Env) -> Result<(), Com
     if as_json {
         print::json(&json!(report));
     } else {
-        conclusion(&report).iter().for_each(print::line);
         print::lines(table::draw(&report));
         report.remarks.iter().for_each(print::note);
         if let Some(cost) = &report.generator {
@@ -183,6 +192,8 @@ async fn execute(settings: Settings, as_json: bool, env: &Env) -> Result<(), Com
         print::note(format!("{} on {} cores.", report.build, report.machine.cores));
         print::note(format!("All results: {}", settings.out.join(FILE).display()));
         print::note(format!("Report with charts: {}", page.display()));
+        report.overview.iter().map(table::draw_overview).for_each(print::lines);
+        disturbance(&report).iter().chain(&report.advice).for_each(print::line);
     }
     fail_on_invalid_runs(&report.runs)
 }

@@ -31,8 +31,8 @@ pub(crate) struct LoadArgs {
     endpoints: Vec<String>,
     #[command(flatten)]
     credentials: CredentialArgs,
-    /// The mode of the namespace: linearizable, linearizable-session, lww, lww-ack2, mv, counter,
-    /// set or map.
+    /// The mode of the namespace: linearizable, linearizable-session, linearizable-cas, lww, lww-ack2, mv,
+    /// counter, set or map.
     #[arg(long, default_value = "linearizable")]
     mode: Mode,
     /// The workload: ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, counter, cart, profile, inventory or transfer.

@@ -98,7 +98,7 @@ pub(crate) struct EtcdArgs {
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
     http2: bool,
     /// Only these phases: idle, single, put, open, get, batch, transfer, scan, page, renew, lock, watch, fill, kill,
-    /// stop, no-replica, quiesced [default: all].
+    /// stop, no-replica, quiesced, sick, overload [default: all].
     #[arg(long, value_delimiter = ',', value_parser = phase)]
     phases: Vec<ComparisonPhase>,
     /// The output directory; pairs that it already contains are kept and not measured again.

@@ -2,11 +2,14 @@
 //!
 //! Promises: a missing measurement is a dash, never a zero; a column without any is left out.
 
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
 use tetrarch_bench::report::row_label;
-use tetrarch_bench::results::{Report, Run};
+use tetrarch_bench::results::{Overview, Report, Run};
 use tetrarch_bench::stats::per_second;
+
+/// The width of the table of the modes without a terminal.
+const OVERVIEW_WIDTH: u16 = 120;
 
 const HEADERS: &[&str] = &[
     "workload",
@@ -50,6 +53,20 @@ pub(super) fn draw(report: &Report) -> String {
         column.set_cell_alignment(CellAlignment::Right);
     }
     table.to_string()
+}
+
+/// Formats the table of the modes, with its caption.
+pub(super) fn draw_overview(overview: &Overview) -> String {
+    let mut table = Table::new();
+    table
+        .load_preset(presets::ASCII_HORIZONTAL_ONLY)
+        .set_content_arrangement(ContentArrangement::Dynamic);
+    table.set_width(table.width().unwrap_or(OVERVIEW_WIDTH));
+    format!(
+        "\n{}\n{}",
+        overview.caption,
+        table.set_header(&overview.columns).add_rows(&overview.rows)
+    )
 }
 
 fn row(report: &Report, run: &Run) -> Vec<String> {

@@ -27,7 +27,7 @@ impl WorkloadRunner {
     }
 
     async fn change_by(&self, site: u64, key: u64, amount: i64) -> ConditionalResult {
-        if self.mode == Mode::Counter {
+        if self.mode.has_atomic_updates() {
             return direct_result(
                 self.target.change(site, &self.key(key), &Change::Add(amount)).await,
             );
@@ -72,6 +72,9 @@ impl WorkloadRunner {
                 }
                 Err(error) => direct_result(Err(error)),
             }
+        } else if self.mode.has_atomic_updates() {
+            let result = self.target.take_one(site, &self.key(key)).await;
+            ConditionalResult { result, retries: 0, read: None }
         } else {
             let modify = |view: &ReadView| {
                 let remaining = integer_of(view);

@@ -59,6 +59,14 @@ struct Memory {
 }
 
 impl Memory {
+    fn view(&self, key: &str) -> ReadView {
+        let value = self.values.lock().get(key).map(|stored| stored.value.clone());
+        ReadView {
+            values: value.map(|value| ReadValue { value, name: None }).into_iter().collect(),
+            token: None,
+        }
+    }
+
     fn put(
         &self,
         key: &str,
@@ -131,10 +139,33 @@ impl Target for Memory {
     async fn change(
         &self,
         _site: u64,
-        _key: &str,
+        key: &str,
         change: &Change,
     ) -> Result<WriteAck, OperationError> {
-        Err(OperationError::NotApplied(format!("{change:?} is of no use here")))
+        let view = self.view(key);
+        let mut fields = fields_of(&view);
+        match change {
+            Change::Add(amount) => {
+                return self.put(
+                    key,
+                    (integer_of(&view) + amount).to_string().into(),
+                    Replaces::Anything,
+                );
+            }
+            Change::Edit { add, remove } => {
+                fields.extend(add.iter().map(|item| (item.clone(), true.into())));
+                fields.retain(|item, _| !remove.contains(item));
+            }
+            Change::Field { name, value } => drop(fields.insert(name.clone(), value.clone())),
+        }
+        self.put(key, serde_json::to_vec(&fields).unwrap().into(), Replaces::Anything)
+    }
+
+    async fn take_one(&self, site: u64, key: &str) -> Result<Option<WriteAck>, OperationError> {
+        match integer_of(&self.view(key)) {
+            0 => Ok(None),
+            _ => self.change(site, key, &Change::Add(-1)).await.map(Some),
+        }
     }
 
     async fn transfer(&self, _: u64, from: &str, to: &str) -> Result<WriteAck, OperationError> {
@@ -165,7 +196,11 @@ async fn verified_run(memory: Memory, workload: Workload, oracle_bug: Option<Ora
     let keys = workload.keys().min(50);
     let mut oracle = WriteOracle::new(keys, workload.fields());
     oracle.values.oracle_bug = oracle_bug;
-    let mode = if memory.lww { Mode::Lww } else { Mode::Linearizable };
+    let mode = match memory.bug {
+        _ if memory.lww => Mode::Lww,
+        StoreBug::IgnoresCondition(_) => Mode::LinearizableCas,
+        _ => Mode::Linearizable,
+    };
     let (target, value_bytes, probe) = (Arc::new(memory), 32, None);
     let runner =
         WorkloadRunner { env: env.clone(), target, oracle, mode, workload, value_bytes, probe };
@@ -180,7 +215,7 @@ async fn verified_run(memory: Memory, workload: Workload, oracle_bug: Option<Ora
     }
     let filled = runner.oracle.acked();
 
-    let stats = RunStats::new(3, env.clock.now(), Instant(u64::MAX), mode == Mode::Linearizable);
+    let stats = RunStats::new(3, env.clock.now(), Instant(u64::MAX), mode.has_fresh_reads());
     let picker = OperationPicker::new(workload, workload.reads(), Zipf::new(keys, ZIPF), keys);
     let load = WorkloadLoad::new(runner, stats, picker, 11);
     let site = |site: u64| {
@@ -270,7 +305,9 @@ async fn lww_losses_are_counted_and_allowed() {
     for workload in ALL {
         let run = verified_run(Memory { lww: true, ..Memory::default() }, workload, None).await;
         assert_eq!(run.verified.wrong, 0, "{workload}: {:?}", run.verified);
-        if workload == Workload::YcsbF {
+        if workload == Workload::YcsbA {
+            assert_eq!(run.lost_updates(), Some(0.0), "blind writes are overwritten in every mode");
+        } else if workload == Workload::YcsbF {
             let loss = run.loss.unwrap();
             assert!(loss.direct > 0.0 && loss.effective >= loss.direct, "{loss:?}");
         }

@@ -117,8 +117,17 @@ impl TetrarchCluster {
         behaviour: ClientBehaviour,
         env: &Env,
     ) -> Result<Self, String> {
-        let pinned = behaviour.pinned;
         let cluster = TestCluster::start(options, env).await.map_err(|error| error.to_string())?;
+        Self::of(cluster, behaviour, env)
+    }
+
+    /// Creates the clients of running nodes.
+    pub(super) fn of(
+        cluster: TestCluster,
+        behaviour: ClientBehaviour,
+        env: &Env,
+    ) -> Result<Self, String> {
+        let pinned = behaviour.pinned;
         let urls: Vec<String> =
             cluster.clients().iter().flat_map(|client| client.endpoints().to_vec()).collect();
         let client = |at: usize| {

@@ -17,9 +17,11 @@ use crate::etcd_callers::EtcdConnections;
 use crate::fast_load::LoadConnections;
 use crate::fast_load::target_adapter::TargetConnections;
 use crate::limits::BENCH_PEER_READY_MAX;
+use crate::peer_proxy::PeerProxies;
 use crate::targets::Target;
 use crate::targets::etcd::{Etcd, connect};
 use crate::targets::etcd_json::Gateway;
+use crate::test_cluster::{advertised, free_addresses};
 use tetrarch_local_cluster::processors_of_node;
 use tetrarch_runtime::Env;
 
@@ -46,17 +48,41 @@ impl EtcdCluster {
         api: EtcdApi,
         env: &Env,
     ) -> Result<Self, String> {
+        Self::start_with(program, members, root, api, None, env).await
+    }
+
+    /// Does the same. With proxies, the members reach each other through those.
+    pub(super) async fn start_with(
+        program: &Path,
+        members: u64,
+        root: PathBuf,
+        api: EtcdApi,
+        proxies: Option<&PeerProxies>,
+        env: &Env,
+    ) -> Result<Self, String> {
         std::fs::create_dir_all(&root).map_err(|error| format!("{}: {error}", root.display()))?;
-        let ports = free_ports(members).map_err(|error| format!("no port is free: {error}"))?;
-        let url = |port: &u16| format!("http://127.0.0.1:{port}");
-        let (clients, peers) = ports.split_at(ports.len() / 2);
+        let no_port = |error| format!("no port is free: {error}");
+        let addresses = free_addresses(members * 2).map_err(no_port)?;
+        let (clients, peers) = addresses.split_at(addresses.len() / 2);
+        let held: Vec<_> = clients.iter().map(TcpListener::bind).collect();
+        let advertised = advertised(peers, proxies).map_err(no_port)?;
+        drop(held);
+        let url = |address: &String| format!("http://{address}");
         let cluster: Vec<_> =
-            (1..).zip(peers).map(|(n, port): (u64, _)| format!("m{n}={}", url(port))).collect();
+            (1_u64..).zip(&advertised).map(|(n, at)| format!("m{n}={}", url(at))).collect();
         let cluster = cluster.join(",");
         let urls: Vec<String> = clients.iter().map(url).collect();
         let mut children = Vec::new();
-        for (number, (client, peer)) in (1_u64..).zip(urls.iter().zip(peers)) {
-            children.push(member(program, &root, number, client, &url(peer), &cluster)?);
+        for (number, ((client, peer), advertised)) in
+            (1..).zip(urls.iter().zip(peers).zip(&advertised))
+        {
+            children.push(member(
+                program,
+                &root,
+                number,
+                [client, &url(peer), &url(advertised)],
+                &cluster,
+            )?);
         }
         let deadline = env.clock.now() + BENCH_PEER_READY_MAX;
         let (etcd, version) = loop {
@@ -75,14 +101,6 @@ impl EtcdCluster {
     }
 }
 
-/// Returns free ports, one for clients and one for peers of each member.
-fn free_ports(members: u64) -> std::io::Result<Vec<u16>> {
-    // All are held until all are known: otherwise the system could return the same one again.
-    let listeners: Vec<TcpListener> =
-        (0..members * 2).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| listener.local_addr().map(|at| at.port())).collect()
-}
-
 /// Checks that the program exists, before Tetrarch is measured.
 pub(crate) async fn check_program(program: &Path) -> Result<(), String> {
     let output = Command::new(program).arg("--version").stdin(Stdio::null()).output().await;
@@ -98,8 +116,7 @@ fn member(
     program: &Path,
     root: &Path,
     number: u64,
-    client: &str,
-    peer: &str,
+    [client, peer, advertised]: [&str; 3],
     cluster: &str,
 ) -> Result<Child, String> {
     let log = root.join(format!("m{number}.log"));
@@ -130,7 +147,7 @@ fn member(
         .arg("--data-dir")
         .arg(dir)
         .args(["--listen-client-urls", client, "--advertise-client-urls", client])
-        .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
+        .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", advertised])
         .args(["--initial-cluster", cluster, "--initial-cluster-state", "new"])
         .args(["--logger", "zap", "--log-level", "warn"])
         // Enough for all that a measurement writes: the default of 2 GiB would end a long one.

@@ -4,7 +4,7 @@
 //!   pair 1: Tetrarch, etcd | pair 2: Tetrarch, etcd | ...
 //!   each: idle | 1 writer | 256 writers | open load | 256 readers | batches | transfers
 //!         | scans | renewals | locks | watches | fill | verify | kill -9
-//!   then new nodes for each further fault
+//!   then new nodes for each further fault, and for the overload
 //! ```
 //!
 //! Why it exists: a comparison of two stores holds only for one machine, one load and one
@@ -25,6 +25,7 @@ mod fault_phases;
 mod load_phases;
 pub(crate) mod members;
 pub mod settings;
+mod stress_phases;
 pub mod table;
 
 use std::path::PathBuf;
@@ -36,6 +37,7 @@ use self::clusters::{EtcdApi, StoreCluster, TetrarchCluster, options};
 use self::load_phases::LoadPhases;
 use self::members::EtcdCluster;
 use self::settings::{ComparisonPhase, ComparisonSettings};
+use self::stress_phases::Store;
 use self::table::{Measured, Pair, PeerReport, VERSION, table};
 use crate::fast_load::driver::{check, total_cpu_us};
 use crate::fast_load::expected_values::ExpectedValues;
@@ -185,6 +187,7 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
                 .to_owned(),
             "Scans, renewals, locks and watches use plain clients. CPU is that of all nodes together.".to_owned(),
             fault_phases::remark(),
+            stress_phases::remark(),
             "No PUT carries an idempotency key: etcd has none.".to_owned(),
             "A transfer adds to two numbers, which etcd cannot do. In the rows of real transfers its clients read, compare \
              and retry, and all balances are checked; in the other rows they send two blind puts.".to_owned(),
@@ -237,6 +240,7 @@ impl Bench<'_> {
             cluster.stop().await;
         }
         self.tetrarch_faults(&name, pair, &mut measured).await?;
+        Box::pin(self.stress(&name, Store::Tetrarch, &mut measured, report)).await?;
         Ok(measured)
     }
 
@@ -254,6 +258,7 @@ impl Bench<'_> {
         report.peer = format!("etcd {} ({api_name})", cluster.version);
         let mut measured = self.measure(&name, Box::new(cluster), report).await?;
         self.etcd_faults(&name, pair, &mut measured).await?;
+        Box::pin(self.stress(&name, Store::Etcd, &mut measured, report)).await?;
         Ok(measured)
     }
 

@@ -49,11 +49,15 @@ pub enum ComparisonPhase {
     NoReplica,
     /// Both faults, for quiesced groups; only Tetrarch.
     Quiesced,
+    /// A node that leads half works.
+    Sick,
+    /// Clients offer three times the capacity.
+    Overload,
 }
 
 impl ComparisonPhase {
     /// All phases, in their order.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::Idle,
         Self::Single,
         Self::Put,
@@ -71,6 +75,8 @@ impl ComparisonPhase {
         Self::Stop,
         Self::NoReplica,
         Self::Quiesced,
+        Self::Sick,
+        Self::Overload,
     ];
 
     /// Returns its name.
@@ -93,6 +99,8 @@ impl ComparisonPhase {
             Self::Stop => "stop",
             Self::NoReplica => "no-replica",
             Self::Quiesced => "quiesced",
+            Self::Sick => "sick",
+            Self::Overload => "overload",
         }
     }
 }

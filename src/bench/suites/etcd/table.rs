@@ -167,6 +167,20 @@ pub struct Measured {
     pub idle_watchers: Option<f64>,
     /// The CPU time, rate and latency of each load.
     pub costs: Vec<Cost>,
+    /// The figures beside a sick node and under overload.
+    pub stress: Vec<Figure>,
+}
+
+/// A figure that names its own row.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Figure {
+    /// The name of the row.
+    pub what: String,
+    /// The unit.
+    pub unit: String,
+    /// The value, if there is one.
+    pub value: Option<f64>,
 }
 
 /// The figures of transactions that change two keys.
@@ -319,7 +333,14 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
     rows.extend(plain_rows(pairs));
     rows.extend(checked_transfer_rows(pairs));
     rows.extend(cost_rows(pairs));
+    rows.extend(stress_rows(pairs));
     rows
+}
+
+fn stress_rows(pairs: &[Pair]) -> impl Iterator<Item = Row> {
+    pairs.iter().take(1).flat_map(|pair| &pair.ours.stress).map(|Figure { what, unit, .. }| {
+        unjudged_row(pairs, what, unit, |m| m.stress.iter().find(|it| it.what == *what)?.value)
+    })
 }
 
 /// Returns the rows of the transfers whose balances were checked.

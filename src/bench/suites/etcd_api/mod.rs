@@ -147,7 +147,7 @@ async fn measure_ours(settings: &Settings, layout: &str, env: &Env) -> Result<[f
         groups: None,
         ..options(settings.root.join("tetrarch"), GROUPS)
     };
-    let cluster = TestCluster::start_with_flags(options, &flags, env)
+    let cluster = TestCluster::start_with(options, &flags, None, env)
         .await
         .map_err(|error| error.to_string())?;
     let figures = async {

@@ -1,0 +1,358 @@
+//! The phases of the comparison with etcd in which a node half works, or clients offer three times the capacity.
+//!
+//! Promises: both stores get new nodes behind the same proxies, and the same open-loop load. Clients wait for the
+//! response and never retry. The sick node is one that leads, and no client uses it. Afterwards every acknowledged
+//! write is read back.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Bench;
+use super::clusters::{StoreCluster, TetrarchCluster, options, pause};
+use super::members::EtcdCluster;
+use super::settings::ComparisonPhase;
+use super::table::{Figure, Measured, PeerReport};
+use crate::fast_load::LoadConnections;
+use crate::fast_load::tetrarch::ClientBehaviour;
+use crate::limits::{BENCH_CHECK_CONCURRENCY, BENCH_GAP_WAIT_MAX, BENCH_IN_TIME, BENCH_OP_MAX};
+use crate::peer_proxy::{Link, PeerProxies};
+use crate::stats::{LatencyHistogram, per_second, ratio};
+use crate::targets::OperationError;
+use crate::test_cluster::{TestCluster, TestClusterOptions};
+use tetrarch_local_cluster::resume_process;
+
+/// How long a fault or an overload lasts. Both stores need seconds to react, so the second half shows the steady state.
+const STRESS: Duration = Duration::from_secs(16);
+
+/// The writes per second beside a sick node, and the length of their values.
+const SICK_RATE: f64 = 50.0;
+const SICK_VALUE_BYTES: usize = 128;
+
+/// A starved node runs for the first time, and is stopped for the second.
+const STARVED: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(475)];
+
+/// The bottleneck of the overload is the network, so that a load generator on the same machine can exceed it.
+const LINK_BYTES_PER_SECOND: u64 = 3_000_000 / 8;
+const OVERLOAD_VALUE_BYTES: usize = 30_000;
+
+/// The closed loop that measures the capacity.
+const CAPACITY_CALLERS: u64 = 12;
+const CAPACITY_TIME: Duration = Duration::from_secs(6);
+
+/// The offered loads during and after the peak, as multiples of the capacity.
+const PEAK: f64 = 3.0;
+const AFTER_PEAK: f64 = 0.3;
+
+/// One of the two stores.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Store {
+    Tetrarch,
+    Etcd,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stress {
+    /// The connections that other nodes open to the node deliver nothing. Its own work.
+    NoInbound,
+    Starved,
+    Overload,
+}
+
+impl Stress {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::NoInbound => "node accepts no peers",
+            Self::Starved => "node starved of CPU",
+            Self::Overload => "3 x capacity",
+        }
+    }
+}
+
+/// Returns the remark that explains the rows.
+pub(super) fn remark() -> String {
+    format!(
+        "A node that leads is sick for {} s, while the others get {SICK_RATE} PUTs a second. For the overload, proxies limit \
+         each peer port to 3 Mbit/s, and clients offer three times the store's own capacity in values of 30 kB.",
+        STRESS.as_secs()
+    )
+}
+
+/// A write of an open load.
+struct Sample {
+    key: String,
+    /// Its start, from the beginning of the load.
+    at: Duration,
+    took: Duration,
+    result: Result<(), OperationError>,
+}
+
+impl Sample {
+    fn is_ok_within(&self, limit: Duration) -> bool {
+        self.result.is_ok() && self.took <= limit
+    }
+}
+
+/// Sends a write at each of these times, to the sites in turn, and waits for all responses.
+async fn offer(
+    connections: &dyn LoadConnections,
+    sites: &[u64],
+    starts: Vec<Duration>,
+    value: &[u8],
+) -> Vec<Sample> {
+    let began = Instant::now();
+    let writes = starts.into_iter().zip(sites.iter().cycle()).zip(0..).map(
+        async |((at, site), number): (_, u64)| {
+            sleep_until(began + at).await;
+            let mut connection = connections.connection(number * connections.sites() + site - 1);
+            connection.set_time_limit(BENCH_GAP_WAIT_MAX);
+            let key = format!("stress/{number}");
+            let result = connection.put(&key, value).await;
+            Sample { key, at, took: (began + at).elapsed(), result }
+        },
+    );
+    join_all(writes).await
+}
+
+/// Returns evenly spaced starts within [`STRESS`] after `from`.
+fn starts(from: Duration, rate: f64) -> impl Iterator<Item = Duration> {
+    let times = (0_u32..).map(move |number| Duration::from_secs_f64(f64::from(number) / rate));
+    times.take_while(|at| *at < STRESS).map(move |at| from + at)
+}
+
+fn percent(samples: &[Sample], counts: impl Fn(&Sample) -> bool) -> f64 {
+    100.0
+        * ratio(samples.iter().filter(|sample| counts(sample)).count() as u64, samples.len() as u64)
+}
+
+/// Returns the seconds from `from` to the start of the last write that was late or failed.
+fn last_late(samples: &[Sample], from: Duration) -> f64 {
+    let late = samples.iter().rfind(|sample| !sample.is_ok_within(BENCH_IN_TIME));
+    late.map_or(0.0, |sample| sample.at.saturating_sub(from).as_secs_f64())
+}
+
+type Figures = Vec<(&'static str, &'static str, Option<f64>)>;
+
+fn sick_figures(samples: &[Sample]) -> Figures {
+    let mut steady = LatencyHistogram::default();
+    let acked = samples.iter().filter(|sample| sample.at >= STRESS / 2 && sample.result.is_ok());
+    acked.for_each(|sample| steady.record(sample.took));
+    vec![
+        (
+            "PUTs within 1 s",
+            "%",
+            Some(percent(samples, |sample| sample.is_ok_within(BENCH_IN_TIME))),
+        ),
+        ("last late PUT", "s", Some(last_late(samples, Duration::ZERO))),
+        ("p99 in the second half", "ms", (steady.count() > 0).then(|| steady.quantile_ms(0.99))),
+    ]
+}
+
+fn overload_figures(samples: &[Sample], capacity: f64) -> Figures {
+    let (peak, _) = samples.split_at(samples.partition_point(|sample| sample.at < STRESS));
+    let is_goodput = |it: &&Sample| {
+        it.is_ok_within(BENCH_OP_MAX) && (STRESS / 2..STRESS).contains(&(it.at + it.took))
+    };
+    let goodput =
+        per_second(peak.iter().filter(is_goodput).count() as u64, STRESS.as_secs_f64() / 2.0);
+    let is_unknown = |sample: &Sample| matches!(sample.result, Err(OperationError::Unknown(_)));
+    vec![
+        ("capacity", "/s", Some(capacity)),
+        ("goodput within 5 s", "% of capacity", Some(100.0 * goodput / capacity)),
+        ("unknown outcomes", "%", Some(percent(peak, is_unknown))),
+        ("last late PUT after the peak", "s", Some(last_late(samples, STRESS))),
+    ]
+}
+
+/// Returns the writes per second of a closed loop.
+async fn capacity(connections: &dyn LoadConnections, value: &[u8]) -> Result<f64, String> {
+    let began = Instant::now();
+    let callers = (0..CAPACITY_CALLERS).map(async |caller| {
+        let (mut connection, mut acked) = (connections.connection(caller), 0_u64);
+        while began.elapsed() < CAPACITY_TIME {
+            let result = connection.put(&format!("capacity/{caller}/{acked}"), value).await;
+            acked += u64::from(result.is_ok() && began.elapsed() < CAPACITY_TIME);
+        }
+        acked
+    });
+    match join_all(callers).await.into_iter().sum() {
+        0 => Err("no write passed the throttled links".to_owned()),
+        acked => Ok(per_second(acked, CAPACITY_TIME.as_secs_f64())),
+    }
+}
+
+/// Lets a process run for a twentieth of the time, until [`STRESS`] is over.
+async fn starve(pid: u32) -> Result<(), String> {
+    let ([runs, stands], began) = (STARVED, Instant::now());
+    while began.elapsed() < STRESS {
+        pause(Some(pid))?;
+        sleep(stands).await;
+        resume_process(pid).map_err(|error| format!("process {pid} cannot be resumed: {error}"))?;
+        sleep(runs).await;
+    }
+    Ok(())
+}
+
+/// Applies a stress to a cluster; returns the writes and the figures.
+async fn apply(
+    stress: Stress,
+    cluster: &dyn StoreCluster,
+    proxies: &PeerProxies,
+    value: &[u8],
+) -> Result<(Vec<Sample>, Figures), String> {
+    let (victim, connections) = (cluster.victim().await?, cluster.site_connections().await?);
+    let mut sites: Vec<u64> = (1..=connections.sites()).collect();
+    if matches!(stress, Stress::Overload) {
+        sites.iter().for_each(|site| proxies.set(*site, Link::Throttled(LINK_BYTES_PER_SECOND)));
+        let capacity = capacity(&*connections, value).await?;
+        let starts =
+            starts(Duration::ZERO, capacity * PEAK).chain(starts(STRESS, capacity * AFTER_PEAK));
+        let samples = offer(&*connections, &sites, starts.collect(), value).await;
+        sites.iter().for_each(|site| proxies.set(*site, Link::Open));
+        let figures = overload_figures(&samples, capacity);
+        return Ok((samples, figures));
+    }
+    let pid = (1..)
+        .zip(cluster.pids().await)
+        .find(|(site, _)| *site == victim)
+        .ok_or("the sick node has exited")?
+        .1;
+    sites.retain(|site| *site != victim);
+    let sickness = async {
+        if matches!(stress, Stress::Starved) {
+            return starve(pid).await;
+        }
+        proxies.set(victim, Link::Blocked);
+        sleep(STRESS).await;
+        proxies.set(victim, Link::Open);
+        Ok(())
+    };
+    let load = offer(&*connections, &sites, starts(Duration::ZERO, SICK_RATE).collect(), value);
+    let (injected, samples) = tokio::join!(sickness, load);
+    let figures = sick_figures(&samples);
+    injected.map(|()| (samples, figures))
+}
+
+/// Reads the acknowledged writes back. A read that fails is repeated while the cluster recovers.
+async fn read_back(
+    cluster: &dyn StoreCluster,
+    samples: &[Sample],
+    value: &[u8],
+    report: &mut PeerReport,
+) -> Result<(), String> {
+    let (target, began) = (cluster.target(), Instant::now());
+    let read = async |sample: &Sample| loop {
+        match target.read_back(1, &sample.key).await {
+            Ok(view) => return Ok(view.values.first().is_some_and(|found| found.value == value)),
+            Err(error) if began.elapsed() > 4 * BENCH_GAP_WAIT_MAX => {
+                return Err(format!("{} cannot be read back: {error}", sample.key));
+            }
+            Err(_) => sleep(super::clusters::POLL_PAUSE).await,
+        }
+    };
+    let acked = samples.iter().filter(|sample| sample.result.is_ok());
+    let mut reads = stream::iter(acked.map(&read)).buffer_unordered(BENCH_CHECK_CONCURRENCY);
+    while let Some(is_right) = reads.next().await {
+        report.checked += 1;
+        report.wrong += u64::from(!is_right?);
+    }
+    Ok(())
+}
+
+impl Bench<'_> {
+    /// Measures the selected ones of these phases for one store.
+    pub(super) async fn stress(
+        &self,
+        name: &str,
+        store: Store,
+        measured: &mut Measured,
+        report: &mut PeerReport,
+    ) -> Result<(), String> {
+        for (phase, stress, value_bytes) in [
+            (ComparisonPhase::Sick, Stress::NoInbound, SICK_VALUE_BYTES),
+            (ComparisonPhase::Sick, Stress::Starved, SICK_VALUE_BYTES),
+            (ComparisonPhase::Overload, Stress::Overload, OVERLOAD_VALUE_BYTES),
+        ] {
+            if !self.settings.conditions.includes(phase) {
+                continue;
+            }
+            self.report_step(format!("{name}: {}", stress.name()));
+            let proxies = PeerProxies::new(&self.env.tasks);
+            let cluster = self.start_behind(store, &proxies).await?;
+            let value: Vec<u8> =
+                (0..value_bytes).map(|_| self.env.rng.next().to_be_bytes()[0]).collect();
+            let (samples, figures) = apply(stress, &*cluster, &proxies, &value).await?;
+            read_back(&*cluster, &samples, &value, report).await?;
+            cluster.stop().await;
+            measured.stress.extend(figures.into_iter().map(|(what, unit, value)| Figure {
+                what: format!("{}: {what}", stress.name()),
+                unit: unit.to_owned(),
+                value,
+            }));
+        }
+        Ok(())
+    }
+
+    async fn start_behind(
+        &self,
+        store: Store,
+        proxies: &PeerProxies,
+    ) -> Result<Box<dyn StoreCluster>, String> {
+        let (settings, conditions, env) = (self.settings, &self.settings.conditions, self.env);
+        let (root, nodes) =
+            (settings.root.join(format!("{store:?}-stress").to_lowercase()), conditions.nodes());
+        Ok(match store {
+            Store::Etcd => Box::new(
+                EtcdCluster::start_with(
+                    &settings.program,
+                    nodes,
+                    root,
+                    conditions.api,
+                    Some(proxies),
+                    env,
+                )
+                .await?,
+            ),
+            Store::Tetrarch => {
+                let options = TestClusterOptions { nodes, ..options(root, conditions.groups) };
+                let cluster = TestCluster::start_with(options, &[], Some(proxies), env).await;
+                let behaviour = ClientBehaviour {
+                    pinned: true,
+                    idempotency_keys: false,
+                    http2: conditions.http2,
+                };
+                Box::new(TetrarchCluster::of(
+                    cluster.map_err(|error| error.to_string())?,
+                    behaviour,
+                    env,
+                )?)
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_timely_acknowledgements_are_goodput() {
+        let second = Duration::from_secs(1);
+        let sample = |at: Duration| {
+            let (took, result) = match at.as_secs() {
+                0..12 | 18.. => (second / 10, Ok(())),
+                12..14 => (second * 6, Ok(())),
+                14..18 => (second, Err(OperationError::unknown("timed out"))),
+            };
+            Sample { key: String::new(), at, took, result }
+        };
+        let samples: Vec<_> =
+            starts(Duration::ZERO, 4.0).chain(starts(STRESS, 1.0)).map(sample).collect();
+        let values =
+            |figures: Figures| figures.into_iter().filter_map(|it| it.2).collect::<Vec<_>>();
+        assert_eq!(values(overload_figures(&samples, 4.0)), [4.0, 50.0, 12.5, 1.0]);
+        assert_eq!(values(sick_figures(&samples[..64]))[..2], [75.0, 15.75]);
+    }
+}
