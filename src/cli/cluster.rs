@@ -208,7 +208,7 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
             drain::undrain(&cluster.connection.client(env)?, node, cluster.json).await
         }
         ClusterCommand::CheckScale { cluster, name, pods } => {
-            scale_check::run(&cluster.connection.client(env)?, &name, pods, cluster.json).await
+            scale_check::run(&cluster.connection, env, &name, pods, cluster.json).await
         }
         ClusterCommand::Move { connection, group, from, to, json } => {
             let reply =

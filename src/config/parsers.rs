@@ -210,8 +210,9 @@ pub(super) fn idle_time(text: &str) -> Parsed<Option<Duration>> {
     let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let has_unit = text.ends_with(char::is_alphabetic) && parse_duration(text).is_ok();
     match text {
-        "on" => Ok(Some(QUIESCE_AFTER)),
-        "off" => Ok(None),
+        // YAML reads `on` and `off` as booleans.
+        "on" | "true" => Ok(Some(QUIESCE_AFTER)),
+        "off" | "false" => Ok(None),
         _ if is_digits || has_unit => units::duration_in(MS, 50..=3_600_000)(text).map(Some),
         _ => Err(ValueError::new("it is not on, off or a number", "give on, off or milliseconds")),
     }

@@ -1,4 +1,5 @@
-//! `tetrarch cluster drain` keeps leadership off a node, across restarts, until it is undone.
+//! `tetrarch cluster drain` keeps leadership off a node, across restarts, until it is undone. `check-scale` also
+//! precedes the stop of nodes.
 
 use serde_json::{Value, json};
 
@@ -60,4 +61,17 @@ async fn drain_of_the_only_voter_names_its_groups_and_fails_no_write() {
     let left = json!({"group": 0, "blocked_by": "node 1 is the only voter"});
     assert_eq!(run_json(&cluster, 5, &["drain", "1"]).await["groups_left"][0], left);
     cluster.api.put_surely(&cluster.url(1), b"key", "value".into()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scale_check_needs_a_quorum_and_a_known_name() {
+    let mut cluster = Cluster::start(&Shape::default()).await;
+    assert!(run(&cluster, 1, &["check-scale", "kv", "3"]).await.stderr.contains("a pod of kv"));
+    cluster.kill(2);
+    cluster.kill(3);
+    let url = cluster.url(1);
+    let ran =
+        tetrarch(&["cluster", "check-scale", "kv", "3", "--endpoint", &url, "--timeout", "1s"])
+            .await;
+    assert!(ran.code != Some(0) && ran.stderr.contains("every pod from kv-3 on"), "{}", ran.stderr);
 }

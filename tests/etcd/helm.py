@@ -111,6 +111,10 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     operator.check(4, [1, 3, 4, 102])
     expect("pods started for the lost disk", operator.kubelet.started, ["tetrarch-1"])
 
+    operator.run("helm uninstall tetrarch")
+    refusal = operator.run("! helm install tetrarch chart --set image.repository=any 2>&1")
+    expect(f"a smaller installation is refused in {refusal}", "data-tetrarch-3 exists" in refusal, True)
+
 
 if __name__ == "__main__":
     run_test(test, argument_parser(__doc__).parse_args())

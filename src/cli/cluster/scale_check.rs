@@ -3,24 +3,55 @@
 //! Why it exists: Kubernetes stops all surplus pods at once, regardless of the disruption budget, and that can cost
 //! groups their quorum. The Helm chart runs this command first; its image has no shell for a script.
 //!
-//! Promises: it changes nothing, and succeeds only after a node has listed the members.
+//! Promises: it changes nothing, and succeeds only after a node with the newest catalog has listed the members.
 
+use futures_util::future::select_ok;
 use serde_json::json;
 
+use crate::connection::ConnectionArgs;
 use crate::{CommandError, print};
-use tetrarch_client::Client;
+use tetrarch_client::{Client, ReadMode};
+use tetrarch_runtime::Env;
+use tetrarch_wire::ClusterView;
+
+/// A node confirms its catalog with a quorum before it answers that a namespace does not exist.
+const MISSING_NAMESPACE: &str = "check-scale-has-no-namespace";
+
+/// Returns the view of the one node that this client uses. A node that was away may not know the newer members.
+async fn current_view(client: &Client) -> Result<ClusterView, CommandError> {
+    match client.get(MISSING_NAMESPACE, b"key", ReadMode::default()).await {
+        Err(error) if error.code() != Some("namespace_not_found") => {
+            Err(CommandError::read(&error))
+        }
+        _ => client.cluster().await.map_err(|error| CommandError::read(&error)),
+    }
+}
 
 pub(super) async fn run(
-    client: &Client,
+    connection: &ConnectionArgs,
+    env: &Env,
     name: &str,
     pods: u32,
     json: bool,
 ) -> Result<(), CommandError> {
-    let view = client.cluster().await.map_err(|error| {
-        let error = CommandError::read(&error);
-        let advice = "if no running pod would be stopped, skip this check with Helm's --no-hooks";
-        CommandError { text: format!("cannot list the members: {}; {advice}", error.text), ..error }
+    let endpoints = connection.client(env)?.endpoints().to_vec();
+    let clients = endpoints.iter().map(|endpoint| connection.client_at(env, endpoint));
+    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+    let views = select_ok(clients.iter().map(|client| Box::pin(current_view(client))));
+    let (view, _) = views.await.map_err(|error| CommandError {
+        text: format!(
+            "cannot list the members: {}. This change stops every pod from {name}-{pods} on, and resets the values \
+             that it does not set, such as TLS. If that is intended and none of these pods is a member, skip this \
+             check with Helm's --no-hooks",
+            error.text
+        ),
+        ..error
     })?;
+    if !view.nodes.iter().any(|node| is_surplus(&node.address, name, 0)) {
+        return Err(CommandError::failed(format!(
+            "no node has the address of a pod of {name}: check the name of the StatefulSet with `cluster status`"
+        )));
+    }
     let members = view.nodes.iter().filter(|node| node.state != "removed");
     let surplus: Vec<_> = members.filter(|node| is_surplus(&node.address, name, pods)).collect();
     if json {
@@ -34,10 +65,10 @@ pub(super) async fn run(
         return Ok(());
     }
     let nodes: Vec<_> =
-        surplus.iter().map(|it| format!("node {} ({})", it.id, it.address)).collect();
+        surplus.iter().map(|it| format!("node {} ({}, {})", it.id, it.address, it.state)).collect();
     Err(CommandError::failed(format!(
         "scaling {name} to {pods} pods would stop members, and could lose the quorum: {}. Keep the present size, \
-         or run `tetrarch cluster remove NODE` for each and wait until `cluster status` shows it as removed. \
+         or run `tetrarch cluster remove NODE` for each and wait until it is removed; `cluster status` shows what that waits for. \
          If Helm then reports another operation in progress, roll back to the deployed revision",
         nodes.join(", ")
     )))

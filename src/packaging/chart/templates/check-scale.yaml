@@ -10,6 +10,13 @@ rollback renders nothing, and so always runs it.
 {{- if and .Release.IsInstall (gt $pods (int .Values.nodes)) .Values.nodes }}
 {{- fail (printf "the StatefulSet %s has %d pods: set nodes=%d" $name $pods $pods) }}
 {{- end }}
+{{- /* After an uninstallation or a scaling to 0, only the volumes show the size. */}}
+{{- if and .Values.nodes (lt $pods 3) }}
+{{- $claim := printf "data-%s-%d" $name (int .Values.nodes) }}
+{{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim }}
+{{- fail (printf "the volume %s exists, so the cluster may have more than %d members: raise nodes, or delete that volume if its node was removed" $claim (int .Values.nodes)) }}
+{{- end }}
+{{- end }}
 {{- /* Helm would reset the size to 1 between revisions with and without `replicas`. Only `helm template` finds no objects. */}}
 {{- if and (not .Values.nodes) (or .Release.IsUpgrade (lookup "v1" "ServiceAccount" .Release.Namespace "default")) }}
 {{- fail "nodes=0 is only for `helm template`: set it to the number of pods" }}

@@ -5,6 +5,14 @@
 {{- if and (or .Values.tokens.enabled .Values.etcd.clientCertAuth) (not .Values.tls.enabled) }}
 {{- fail "tokens.enabled and etcd.clientCertAuth need tls.enabled" }}
 {{- end }}
+{{- if has $name (list "y" "n" "yes" "no" "on" "off" "true" "false" "null") }}
+{{- fail "YAML reads this name of the release as no text: choose another" }}
+{{- end }}
+{{- range $setting, $value := dict "zone" "zones.name" "memory-budget-mib" "memoryBudgetMib" "node" "nodeIdOffset" "data-dir" "" "listen" "" "advertise" "" "founders" "" "join" "" }}
+{{- if hasKey $.Values.settings $setting }}
+{{- fail (printf "the chart sets %s: remove settings.%s%s" $setting $setting (ternary "" (printf ", and use %s" $value) (empty $value))) }}
+{{- end }}
+{{- end }}
 {{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled -}}
 apiVersion: v1
 kind: ConfigMap
