@@ -37,6 +37,8 @@ const SECTIONS: [(&str, &[&str]); 9] = [
             "fast_path_",
             "detours",
             "forwards",
+            "relayed_",
+            "etcd_",
             "follower_",
             "waits",
             "watches",
