@@ -54,6 +54,7 @@ struct Findings {
     oversold: u64,
     money: MoneyFigures,
     followed: usize,
+    has_blind_writes: bool,
     /// Writes with numbers up to this one were made before the load.
     filled: u64,
 }
@@ -240,6 +241,7 @@ async fn fates(
     let mut findings = findings.lock();
     let load = findings.acked_by_load(&writes);
     findings.loss.writes += load;
+    findings.has_blind_writes |= writes.iter().any(|write| write.replaces.is_none());
     let right = current.iter().all(|receipt| returned.contains(receipt));
     findings
         .check(right, || format!("{name}: {current:?} are current, but reads return {returned:?}"));
@@ -389,10 +391,10 @@ async fn finish(runner: &WorkloadRunner, findings: &mut Findings, run: &mut Run)
             [store_count.direct, store_count.effective].map(|lost| ratio(lost, writes + unknown));
         (findings.loss.metered_direct, findings.loss.metered_effective) =
             (Some(direct), Some(effective));
-        // The writes that can be followed stand for all, unless they are few. The store's count is the last resort:
+        // The writes that can be followed stand for all, unless they are few. The store's count cannot always help:
         // it includes blind writes, which a linearizable namespace overwrites too.
         let are_few = findings.traced.writes.saturating_mul(2) < findings.loss.writes;
-        if runner.workload == Workload::YcsbF && are_few {
+        if runner.workload == Workload::YcsbF && are_few && !findings.has_blind_writes {
             (findings.loss.direct, findings.loss.effective) = (direct, effective);
         } else if !runner.workload.is_ycsb() {
             findings.loss.direct = direct;

@@ -44,6 +44,15 @@ pub fn advice(trace: &Replay, report: &Report) -> Vec<String> {
         );
         return vec![advice, scope];
     }
+    if trace.puts_after_reads * 2 > writes {
+        let advice = format!(
+            "Take linearizable, and send a patch or If-Match: {} of the {writes} writes are unconditional, but follow \
+             their client's read of that key. If they depend on it, they lose updates in every mode, which the replay \
+             cannot count.",
+            trace.puts_after_reads
+        );
+        return vec![advice, scope];
+    }
     let rtt = baseline_runs(report).map(|run| run.rtt_ms).max().unwrap_or(0);
     let run_of = |mode: Mode| {
         baseline_runs(report)
@@ -57,7 +66,10 @@ pub fn advice(trace: &Replay, report: &Report) -> Vec<String> {
     };
     let serves = |mode: &Mode| match mode {
         Mode::Linearizable | Mode::LinearizableCas => false,
-        mode => mode.is_strong() || trace.linearizable_requests.is_empty(),
+        mode => {
+            mode.is_strong()
+                || (trace.linearizable_requests.is_empty() && trace.eventual_modes.contains(mode))
+        }
     };
     let candidate = |mode| {
         let run = run_of(mode)?;
@@ -89,13 +101,22 @@ fn scope(trace: &Replay) -> String {
     if !needs.is_empty() {
         return format!("No eventual mode can serve all of its requests ({}).", needs.join(", "));
     }
-    let fits = |mode: &Mode| !mode.is_strong() && trace.workload.fits(*mode);
-    let modes: Vec<_> = Mode::ALL.into_iter().filter(fits).map(Mode::name).collect();
-    let unknown = match trace.skipped_requests.contains_key("batch") || trace.missed > 0 {
-        true => ", unless its batches or missed requests have conditions",
-        false => "",
+    let modes: Vec<_> = trace.eventual_modes.iter().map(|mode| mode.name()).collect();
+    if modes.is_empty() {
+        return "No eventual mode can serve all of its requests, because each type accepts only its own kind of write.".to_owned();
+    }
+    let strong = match trace.has_crdt_patches {
+        true => "The linearizable modes need other patches for its sets or fields, but",
+        false => "Besides the linearizable modes,",
     };
-    format!("Besides the linearizable modes, {} can serve its requests{unknown}.", modes.join(", "))
+    let unrecorded = match trace.skipped_requests.contains_key("batch") || trace.missed > 0 {
+        true => "leases, TTLs on patches, or conditions in batches or missed requests",
+        false => "leases or TTLs on patches",
+    };
+    format!(
+        "{strong} {} can serve its requests, unless they use {unrecorded}, which a recording does not show.",
+        modes.join(", ")
+    )
 }
 
 fn recommendation(trace: &Replay, candidates: &[Candidate<'_>]) -> String {
@@ -115,9 +136,10 @@ fn recommendation(trace: &Replay, candidates: &[Candidate<'_>]) -> String {
         candidates.iter().find(|it| it.mode.is_strong() && it.read_saving >= SAVING_MIN_MS);
     match (eventual.map(|it| it.mode), session) {
         (Some(Mode::Mv), _) => "Take mv if the application can merge siblings and accept stale reads; otherwise linearizable.".to_owned(),
+        (Some(Mode::Lww), _) => "Take lww if no write is computed from a read, and reads may be stale; otherwise linearizable.".to_owned(),
         (Some(mode), _) => format!("Take {mode} if reads may be stale and no invariant depends on these keys; otherwise linearizable."),
         (None, Some(_)) => "Take linearizable, with read=session where a read need not see the latest writes of other clients.".to_owned(),
-        (None, None) => "Take linearizable: no measured mode saves enough without losing updates.".to_owned(),
+        (None, None) => "Take linearizable: no measured mode serves these requests, speeds up their writes, and cannot lose updates.".to_owned(),
     }
 }
 
@@ -160,7 +182,8 @@ mod tests {
         for n in 0..requests {
             let (op, at) = (if n % 2 == 0 { write } else { r#""get""# }, n * 20_000_000 / requests);
             text += &format!(
-                "\n{{\"op\":{op},\"at_us\":{at},\"took_us\":1,\"key\":\"k\",\"bytes\":1,\"status\":200,\"outcome\":\"applied\"}}"
+                "\n{{\"op\":{op},\"at_us\":{at},\"took_us\":1,\"key\":\"k{}\",\"bytes\":1,\"status\":200,\"outcome\":\"applied\"}}",
+                if write.contains("same key") { 0 } else { n % 2 }
             );
         }
         let trace = Replay::load(&mut format!("{text}\n").as_bytes(), Sites::Auto, 3, 1.0).unwrap();
@@ -176,10 +199,15 @@ mod tests {
         let cases = [
             (
                 advise(400, add, "counter", 80),
-                [
-                    "Take counter if",
-                    "lww saves 125 ms per write and 62.3 ms per read, and loses about 150 of 1000",
-                ],
+                ["Take counter if", "linearizable modes, counter can serve"],
+            ),
+            (
+                advise(400, r#""put","context":"c""#, "ycsb-f", 80),
+                ["Take mv if", "lww saves 125 ms per write and 62.3 ms per read, and loses about"],
+            ),
+            (
+                advise(400, r#""get","read":"bounded""#, "ycsb-a", 80),
+                ["Take linearizable", "(linearizable or bounded reads: 200)"],
             ),
             (
                 advise(400, add, "counter", 0),
@@ -193,6 +221,10 @@ mod tests {
             (
                 advise(400, r#""put","if_match":"e""#, "ycsb-f", 80),
                 ["Take linearizable, with read=session", "(conditional writes: 200)"],
+            ),
+            (
+                advise(400, r#""put","made":"same key""#, "ycsb-a", 80),
+                ["Take linearizable, and send a patch", "199 of the 200 writes"],
             ),
             (
                 advise(40, add, "counter", 80),

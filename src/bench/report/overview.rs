@@ -30,7 +30,10 @@ pub fn overview(report: &Report) -> Option<Overview> {
     // Updates show what can go wrong, and a distance what it costs.
     let rank = |runs: &Vec<&Run>| {
         let has_crdt = runs.iter().any(|run| run.mode.parse().is_ok_and(Mode::is_crdt));
+        let is_complete =
+            |run: &&&Run| run.read_p50().is_some() && partition_of(report, run).is_some();
         (
+            runs.iter().filter(is_complete).count().min(2),
             distinct(runs.iter().map(|run| &run.mode)).len().min(3),
             has_crdt,
             runs.first().map(|run| run.rtt_ms),
@@ -49,26 +52,46 @@ pub fn overview(report: &Report) -> Option<Overview> {
     Some(Overview { caption, columns: COLUMNS.map(str::to_owned).into(), rows })
 }
 
+/// Returns the run of the same mode and workload with a partition.
+fn partition_of<'a>(report: &'a Report, calm: &Run) -> Option<&'a Run> {
+    valid_runs(report).find(|run| {
+        let is_same = (&run.mode, &run.workload) == (&calm.mode, &calm.workload);
+        is_same && run.fault == "partition" && run.method == METHOD
+    })
+}
+
 fn row(report: &Report, runs: &[&Run], mode: Mode) -> Option<Vec<String>> {
     let runs: Vec<&Run> = runs.iter().copied().filter(|run| run.mode == mode.name()).collect();
     let first = *runs.first()?;
-    let partition = valid_runs(report).find(|run| {
-        let is_same = (&run.mode, &run.workload) == (&first.mode, &first.workload);
-        is_same && run.fault == "partition" && run.method == METHOD
-    });
+    let partition = partition_of(report, first);
     let latency = |of: fn(&Run) -> Option<f64>| {
         or_dash(median(runs.iter().filter_map(|run| of(run)).collect()), ms)
     };
-    let mut wrong = anomalies(first);
+    let worst = runs
+        .iter()
+        .map(|run| (run.verified.wrong, anomalies(run)))
+        .max_by_key(|(wrong, all)| (*wrong, all.len()));
+    let mut wrong = worst.map(|(_, all)| all).unwrap_or_default();
     if first.availability.share < SERVED {
         wrong.push(format!(
             "{} of requests were late or failed",
             share(1.0 - first.availability.share)
         ));
     }
+    let reads_may_be_stale = !matches!(mode, Mode::Linearizable | Mode::LinearizableCas);
+    if reads_may_be_stale && first.staleness.is_none() {
+        wrong.push("stale reads were not counted".to_owned());
+    }
     let mut wrong = if wrong.is_empty() { "nothing".to_owned() } else { wrong.join(", ") };
-    if let Some(during) = partition.map(anomalies).filter(|during| !during.is_empty()) {
-        wrong = format!("{wrong}; with the partition, {}", during.join(", "));
+    if let Some((run, during)) =
+        partition.map(|run| (run, anomalies(run))).filter(|it| !it.1.is_empty())
+    {
+        let at = if run.rtt_ms == first.rtt_ms {
+            String::new()
+        } else {
+            format!(" at {} ms", run.rtt_ms)
+        };
+        wrong = format!("{wrong}; with the partition{at}, {}", during.join(", "));
     }
     Some(vec![
         mode.name().to_owned(),
@@ -84,10 +107,13 @@ fn anomalies(run: &Run) -> Vec<String> {
     let lost = run.lost_updates().filter(|lost| *lost > 0.0);
     let stale = run.staleness.as_ref().map(|reads| 1.0 - reads.fresh).filter(|stale| *stale > 0.0);
     let oversold = run.invariant_breaks.filter(|items| *items > 0);
+    // A counter that has lost an increment lacks it in every later read.
+    let or_lost = if lost.is_some() && run.counter.is_some() { " or lacking them" } else { "" };
     let found = [
+        (run.verified.wrong > 0).then(|| format!("{} WRONG results", run.verified.wrong)),
         lost.map(|lost| format!("{} of updates lost", share(lost))),
         oversold.map(|items| format!("{items} items oversold")),
-        stale.map(|stale| format!("{} of reads stale", share(stale))),
+        stale.map(|stale| format!("{} of reads stale{or_lost}", share(stale))),
     ];
     found.into_iter().flatten().collect()
 }

@@ -195,7 +195,7 @@ fn structure(page: &str) -> Vec<String> {
 fn full_report_has_all_charts_and_tables() {
     let page = page(&full()).unwrap();
     let expected = [
-        "Which mode should I take?: 0 charts, 4 rows",
+        "Which mode should I take?: 0 charts, 6 rows",
         "Latency and lost writes by distance: 12 charts, 0 rows",
         "Availability during faults: 4 charts, 13 rows",
         "Replication lag: 4 charts, 0 rows",

@@ -28,6 +28,7 @@ use crate::arrivals::Arrival;
 use crate::limits::{BENCH_KEYS_MAX, BENCH_TRACE_STEPS_MAX, BENCH_VALUE_BYTES_MAX};
 use crate::load::operations::ChosenOperation;
 use crate::load::workload::{Op, PROFILE_FIELDS, Workload};
+use crate::mode::Mode;
 use tetrarch_wire::{TraceHead, TraceRecord};
 
 /// What determines the site of a replayed request.
@@ -82,6 +83,14 @@ pub struct Replay {
     pub skipped_requests: BTreeMap<String, u64>,
     /// The requests that no eventual namespace serves, by name.
     pub linearizable_requests: BTreeMap<&'static str, u64>,
+    /// The eventual modes that accept its kinds of writes.
+    pub eventual_modes: Vec<Mode>,
+    /// Whether it has patches of any kind.
+    pub has_patches: bool,
+    /// Whether it has patches that only a set or a map accepts.
+    pub has_crdt_patches: bool,
+    /// The unconditional puts whose client had just read that key.
+    pub puts_after_reads: usize,
     /// The time from its first request to its last, as it was recorded.
     pub recorded: Duration,
     /// The number of requests that the recording missed.
@@ -183,12 +192,9 @@ impl Replay {
             Sites::Node => true,
             Sites::Client => false,
         };
+        let (workload, eventual_modes) = (reader.select_workload(), reader.eventual_modes());
         let TraceReader { mut all, nodes, keys, skipped_requests, linearizable_requests, .. } =
             reader;
-        let changes: Vec<_> = all.iter().filter_map(|step| step.kind.workload()).collect();
-        let first = changes.first().copied().unwrap_or(Workload::YcsbF);
-        let is_one = changes.iter().all(|step| *step == first);
-        let workload = if is_one { first } else { Workload::YcsbF };
         all.sort_by_key(|step| step.at_us);
         let begin = all.first().map_or(0, |step| step.at_us);
         let to_step = |step: &RawStep| {
@@ -219,6 +225,10 @@ impl Replay {
             keys,
             skipped_requests,
             linearizable_requests,
+            eventual_modes,
+            has_patches: reader.has_patches,
+            has_crdt_patches: reader.has_crdt_patches,
+            puts_after_reads: puts_after_reads(&all),
             recorded: Duration::from_micros(all.last().map_or(0, |step| step.at_us) - begin),
             missed,
             is_complete,
@@ -267,6 +277,15 @@ impl Replay {
     }
 }
 
+fn puts_after_reads(steps: &[RawStep]) -> usize {
+    let mut previous = BTreeMap::new();
+    let follows_read = |step: &&RawStep| {
+        let before = previous.insert(step.client, (step.kind, step.key));
+        step.kind == Kind::Write && before == Some((Kind::Read, step.key))
+    };
+    steps.iter().filter(follows_read).count()
+}
+
 /// Returns the index of a node among those of the trace.
 fn node_index(nodes: &BTreeSet<u64>, node: u64) -> u64 {
     u64::try_from(nodes.range(..node).count()).unwrap_or(0)
@@ -283,12 +302,23 @@ struct TraceReader {
     key_at_several_nodes: bool,
     skipped_requests: BTreeMap<String, u64>,
     linearizable_requests: BTreeMap<&'static str, u64>,
+    /// The CRDTs that its patches belong to.
+    patched_types: BTreeSet<Mode>,
+    has_puts: bool,
+    has_patches: bool,
+    has_crdt_patches: bool,
 }
+
+/// If at least so many percent of the updates are one kind of patch, only those are replayed.
+const DOMINANT_PERCENT: usize = 90;
 
 /// Returns the name of a request that only a linearizable namespace serves.
 fn linearizable_request(record: &TraceRecord) -> Option<&'static str> {
     let has_condition = record.if_match.is_some() || record.if_none_match.is_some();
     match (record.op.as_str(), record.kind.as_deref()) {
+        _ if matches!(record.read.as_deref(), Some("linearizable" | "bounded")) => {
+            Some("linearizable or bounded reads")
+        }
         ("txn", _) => Some("transactions"),
         ("lock", _) => Some("lock requests"),
         ("put" | "delete" | "patch", _) if has_condition => Some("conditional writes"),
@@ -298,6 +328,29 @@ fn linearizable_request(record: &TraceRecord) -> Option<&'static str> {
 }
 
 impl TraceReader {
+    /// Returns the workload of the replay, and skips the few updates that do not fit it.
+    fn select_workload(&mut self) -> Workload {
+        let updates = || self.all.iter().filter_map(|step| step.kind.workload());
+        let (all, of) = (updates().count(), |kind| updates().filter(|it| *it == kind).count());
+        let patches = [Workload::Counter, Workload::Cart, Workload::Profile].map(|it| (it, of(it)));
+        let dominant =
+            patches.into_iter().find(|(_, many)| many * 100 >= DOMINANT_PERCENT * all.max(1));
+        let Some((workload, many)) = dominant else { return Workload::YcsbF };
+        if many < all {
+            self.all.retain(|step| step.kind.workload().is_none_or(|it| it == workload));
+            self.skipped_requests.insert("other writes".to_owned(), (all - many) as u64);
+        }
+        workload
+    }
+
+    fn eventual_modes(&self) -> Vec<Mode> {
+        match Vec::from_iter(self.patched_types.iter().copied())[..] {
+            [] => vec![Mode::Lww, Mode::LwwAck2, Mode::Mv],
+            [only] if only != Mode::Counter || !self.has_puts => vec![only],
+            _ => Vec::new(),
+        }
+    }
+
     fn take(&mut self, record: &TraceRecord) -> Result<(), TraceError> {
         if let Some(name) = linearizable_request(record) {
             *self.linearizable_requests.entry(name).or_default() += 1;
@@ -307,6 +360,16 @@ impl TraceReader {
             *self.skipped_requests.entry(record.op.clone()).or_default() += 1;
             return Ok(());
         };
+        self.patched_types.extend(match kind {
+            Kind::Add => Some(Mode::Counter),
+            Kind::PutIn | Kind::TakeOut => Some(Mode::Set),
+            Kind::Field => Some(Mode::Map),
+            Kind::Read | Kind::Write | Kind::Rewrite => None,
+        });
+        self.has_patches |= record.op == "patch";
+        self.has_puts |= record.op == "put";
+        self.has_crdt_patches |=
+            matches!(record.kind.as_deref(), Some("set-add" | "set-remove" | "fields"));
         let next = |known: usize| u64::try_from(known).unwrap_or(u64::MAX);
         let node = record.node.unwrap_or(0);
         let key = next(self.keys.len());
@@ -346,6 +409,9 @@ impl fmt::Display for Replay {
         )?;
         for (op, many) in &self.skipped_requests {
             write!(f, " Not replayed: {many} {op}.")?;
+        }
+        if self.has_patches && self.workload == Workload::YcsbF {
+            f.write_str(" Its patches are replayed as a read and a conditional write, which is slower than a patch.")?;
         }
         if self.by_leaders {
             f.write_str(

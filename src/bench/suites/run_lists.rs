@@ -113,7 +113,7 @@ pub fn overview(options: &RunListOptions) -> Vec<RunSpec> {
     for (fault, duration) in [(Fault::None, duration), (Fault::Partition, duration * 3)] {
         runs.extend(modes.clone().filter(|mode| workload.fits(*mode)).map(|mode| RunSpec {
             rtt,
-            reads: 0.5,
+            reads: if workload.is_ycsb() { workload.reads() } else { 0.5 },
             load: open(OVERVIEW_RATE),
             ..spec(mode, workload, 0, fault, duration)
         }));

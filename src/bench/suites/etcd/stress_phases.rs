@@ -1,7 +1,7 @@
 //! The phases of the comparison with etcd in which a node half works, or clients offer three times the capacity.
 //!
 //! Promises: both stores get new nodes behind the same proxies, and the same open-loop load. Clients wait for the
-//! response and never retry. The sick node is one that leads, and no client uses it. Afterwards every acknowledged
+//! response and never retry. The sick node leads all written keys, and no client uses it. Afterwards every acknowledged
 //! write is read back.
 
 use std::time::Duration;
@@ -17,7 +17,9 @@ use super::settings::ComparisonPhase;
 use super::table::{Figure, Measured, PeerReport};
 use crate::fast_load::LoadConnections;
 use crate::fast_load::tetrarch::ClientBehaviour;
-use crate::limits::{BENCH_CHECK_CONCURRENCY, BENCH_GAP_WAIT_MAX, BENCH_IN_TIME, BENCH_OP_MAX};
+use crate::limits::{
+    BENCH_CHECK_CONCURRENCY, BENCH_GAP_WAIT_MAX, BENCH_IN_TIME, BENCH_OP_MAX, BENCH_TAGS_MAX,
+};
 use crate::peer_proxy::{Link, PeerProxies};
 use crate::stats::{LatencyHistogram, per_second, ratio};
 use crate::targets::OperationError;
@@ -74,7 +76,7 @@ impl Stress {
 /// Returns the remark that explains the rows.
 pub(super) fn remark() -> String {
     format!(
-        "A node that leads is sick for {} s, while the others get {SICK_RATE} PUTs a second. For the overload, proxies limit \
+        "The node that leads the written keys is sick for {} s, while the others get {SICK_RATE} PUTs a second. For the overload, proxies limit \
          each peer port to 3 Mbit/s, and clients offer three times the store's own capacity in values of 30 kB.",
         STRESS.as_secs()
     )
@@ -99,6 +101,7 @@ impl Sample {
 async fn offer(
     connections: &dyn LoadConnections,
     sites: &[u64],
+    prefix: &str,
     starts: Vec<Duration>,
     value: &[u8],
 ) -> Vec<Sample> {
@@ -108,7 +111,7 @@ async fn offer(
             sleep_until(began + at).await;
             let mut connection = connections.connection(number * connections.sites() + site - 1);
             connection.set_time_limit(BENCH_GAP_WAIT_MAX);
-            let key = format!("stress/{number}");
+            let key = format!("{prefix}stress/{number}");
             let result = connection.put(&key, value).await;
             Sample { key, at, took: (began + at).elapsed(), result }
         },
@@ -137,8 +140,10 @@ type Figures = Vec<(&'static str, &'static str, Option<f64>)>;
 
 fn sick_figures(samples: &[Sample]) -> Figures {
     let mut steady = LatencyHistogram::default();
-    let acked = samples.iter().filter(|sample| sample.at >= STRESS / 2 && sample.result.is_ok());
-    acked.for_each(|sample| steady.record(sample.took));
+    for sample in samples.iter().filter(|sample| sample.at >= STRESS / 2) {
+        // A quick failure must not look like a quick write.
+        steady.record(if sample.result.is_ok() { sample.took } else { BENCH_GAP_WAIT_MAX });
+    }
     vec![
         (
             "PUTs within 1 s",
@@ -173,13 +178,13 @@ async fn capacity(connections: &dyn LoadConnections, value: &[u8]) -> Result<f64
         let (mut connection, mut acked) = (connections.connection(caller), 0_u64);
         while began.elapsed() < CAPACITY_TIME {
             let result = connection.put(&format!("capacity/{caller}/{acked}"), value).await;
-            acked += u64::from(result.is_ok() && began.elapsed() < CAPACITY_TIME);
+            acked += u64::from(result.is_ok());
         }
         acked
     });
     match join_all(callers).await.into_iter().sum() {
         0 => Err("no write passed the throttled links".to_owned()),
-        acked => Ok(per_second(acked, CAPACITY_TIME.as_secs_f64())),
+        acked => Ok(per_second(acked, began.elapsed().as_secs_f64())),
     }
 }
 
@@ -193,6 +198,16 @@ async fn starve(pid: u32) -> Result<(), String> {
         sleep(runs).await;
     }
     Ok(())
+}
+
+/// Returns a prefix of keys that this site leads, as etcd's leader does all keys.
+async fn tag_led_by(cluster: &dyn StoreCluster, site: u64) -> Result<String, String> {
+    for tag in (0..BENCH_TAGS_MAX).map(|number| format!("{{{number}}}")) {
+        if cluster.placement(site, &tag).await?.leader == Some(site) {
+            return Ok(tag);
+        }
+    }
+    Err(format!("site {site} leads no keys"))
 }
 
 /// Applies a stress to a cluster; returns the writes and the figures.
@@ -209,7 +224,7 @@ async fn apply(
         let capacity = capacity(&*connections, value).await?;
         let starts =
             starts(Duration::ZERO, capacity * PEAK).chain(starts(STRESS, capacity * AFTER_PEAK));
-        let samples = offer(&*connections, &sites, starts.collect(), value).await;
+        let samples = offer(&*connections, &sites, "", starts.collect(), value).await;
         sites.iter().for_each(|site| proxies.set(*site, Link::Open));
         let figures = overload_figures(&samples, capacity);
         return Ok((samples, figures));
@@ -220,6 +235,7 @@ async fn apply(
         .ok_or("the sick node has exited")?
         .1;
     sites.retain(|site| *site != victim);
+    let tag = tag_led_by(cluster, victim).await?;
     let sickness = async {
         if matches!(stress, Stress::Starved) {
             return starve(pid).await;
@@ -229,7 +245,8 @@ async fn apply(
         proxies.set(victim, Link::Open);
         Ok(())
     };
-    let load = offer(&*connections, &sites, starts(Duration::ZERO, SICK_RATE).collect(), value);
+    let load =
+        offer(&*connections, &sites, &tag, starts(Duration::ZERO, SICK_RATE).collect(), value);
     let (injected, samples) = tokio::join!(sickness, load);
     let figures = sick_figures(&samples);
     injected.map(|()| (samples, figures))

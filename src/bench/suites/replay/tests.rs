@@ -121,3 +121,17 @@ fn trace_without_reads_or_writes_is_refused() {
     let error = load(&[line("txn", 1, "", "")], Sites::Auto).unwrap_err().to_string();
     assert!(error.contains("txn"), "{error}");
 }
+
+#[test]
+fn few_other_writes_are_skipped_beside_patches() {
+    for (other, modes) in [("delete", vec![Mode::Counter]), ("put", Vec::new())] {
+        let mut lines = vec![line("patch", 1, "a", r#","kind":"add""#); 9];
+        lines.push(line(other, 2, "a", ""));
+        let replay = load(&lines, Sites::Auto).unwrap();
+        assert_eq!(
+            (replay.workload, replay.skipped_requests["other writes"]),
+            (Workload::Counter, 1)
+        );
+        assert_eq!((replay.steps.len(), replay.eventual_modes), (9, modes));
+    }
+}
