@@ -35,7 +35,8 @@ class Project:
         lines = (servers.directory / "image/Dockerfile").read_text().splitlines()
         self.image = dict(line.split(" ", 1) for line in lines if not line.startswith("#"))
         self.root = servers.directory / "root"
-        (self.root / "proc").mkdir(parents=True)
+        for provided in "proc", "dev":
+            (self.root / provided).mkdir(parents=True)
         servers.directory.chmod(0o755)
         output("tar", "-C", self.root, "-xpf", servers.directory / "image" / self.image["ADD"].split()[0])
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -69,7 +70,7 @@ class Project:
         service, (user, group) = self.services[name], self.image["USER"].split(":")
         line = ["ip", "netns", "exec", self.namespace(name), "setpriv", f"--reuid={user}", f"--regid={group}"]
         line += ["--clear-groups", "bwrap", "--die-with-parent", "--clearenv", "--unshare-pid", "--as-pid-1"]
-        line += ["--ro-bind", str(self.root), "/", "--proc", "/proc"]
+        line += ["--ro-bind", str(self.root), "/", "--proc", "/proc", "--dev", "/dev"]
         for path in service["tmpfs"]:
             line += ["--tmpfs", path]
         for volume in service["volumes"]:
