@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Fills a cluster of three nodes with keys of 100 bytes (a million by default), then backs it up twice,
 # verifies the backup and restores it into a new cluster. Prints the time and the peak memory of each
-# command and of the largest node, and compares the counts. docs/reference/benchmarks.md has the figures.
+# command and of the largest node, and compares the counts.
 #
 #   tests/backup_figures.sh [KEYS]        needs GNU time; uses the ports from PORT (7401) on
 set -euo pipefail

@@ -2,7 +2,7 @@
 # Measures the longest gap between two successful writes when all packets of a leader's node are dropped.
 # Three nodes and the clients run in network namespaces of their own. One client for each group that node 3
 # leads writes at node 1, with an idempotency key, and waits for each answer. Fails if the writes do not go on,
-# or if the fault had no effect. docs/reference/benchmarks.md has the figure.
+# or if the fault had no effect.
 #
 #   tests/dropped_packets.sh [RUNS]        needs root, ip and jq; five runs by default
 set -euo pipefail

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What eventual namespaces cost beside their values: memory and disk per key, bytes between nodes per
 # write by topology, and how fast a node that was away catches up. Real processes on this machine, fsync
-# on. The figures are in docs/reference/benchmarks.md.
+# on.
 #   tests/eventual_figures.sh [keys [writes]]
 # `keys`: of each namespace whose memory and disk are measured; `writes`: missed by the node that was away.
 # It begins with the CPU for large keys and after deletions; ONLY_CPU=1 ends after that.

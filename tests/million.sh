@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Loads keys by /batch (a million by default), then scans them by NDJSON while writes go on: prints the
 # rates, whether the count is right, and the largest resident memory of the answering node and of the
-# client. The figures are in docs/reference/benchmarks.md.
+# client.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 keys=${1:-1000000}
