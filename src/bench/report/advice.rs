@@ -105,7 +105,8 @@ fn scope(trace: &Replay) -> String {
     if modes.is_empty() {
         return "No eventual mode can serve all of its requests, because each type accepts only its own kind of write.".to_owned();
     }
-    let strong = match trace.has_crdt_patches {
+    let needs_crdt = |kind: &String| ["set-add", "set-remove", "fields"].contains(&kind.as_str());
+    let strong = match trace.patch_kinds.iter().any(needs_crdt) {
         true => "The linearizable modes need other patches for its sets or fields, but",
         false => "Besides the linearizable modes,",
     };

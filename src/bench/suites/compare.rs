@@ -124,17 +124,8 @@ pub async fn compare(
         None => begin(settings, env).await,
     };
     report.planned = u64::try_from(settings.runs.len()).unwrap_or(u64::MAX);
-    report.remarks = remarks(settings);
-    if report.build != resource_usage::build() {
-        let remark =
-            "Another build began this report, so its runs may not be comparable: use a new --out.";
-        report.remarks.push(remark.to_owned());
-    }
     let named = numbered(&settings.runs);
-    // Failed runs are repeated.
-    report.runs.retain(|run| run.trouble.is_none());
-    comparable(&report, &named, settings)?;
-    drop_outdated(&mut report, &named, progress);
+    resume(&mut report, &named, settings, progress)?;
     let remaining: Vec<_> = named
         .into_iter()
         .filter(|(name, _)| report.runs.iter().all(|run| run.name != *name))
@@ -203,13 +194,27 @@ fn conclude(mut report: Report, settings: &Settings) -> Result<Report, CompareEr
     Ok(report)
 }
 
-/// Removes the planned runs that an earlier method has measured, so that they are repeated.
-fn drop_outdated(report: &mut Report, named: &[(String, &RunSpec)], progress: &dyn Progress) {
+/// Prepares a report for further runs. Those that failed, or that an earlier method has measured, are repeated.
+fn resume(
+    report: &mut Report,
+    named: &[(String, &RunSpec)],
+    settings: &Settings,
+    progress: &dyn Progress,
+) -> Result<(), CompareError> {
+    report.remarks = remarks(settings);
+    if report.build != resource_usage::build() {
+        let remark =
+            "Another build began this report, so its runs may not be comparable: use a new --out.";
+        report.remarks.push(remark.to_owned());
+    }
+    report.runs.retain(|run| run.trouble.is_none());
+    comparable(report, named, settings)?;
     let is_planned = |run: &Run| named.iter().any(|(name, _)| *name == run.name);
     for run in report.runs.extract_if(.., |run| run.is_outdated() && is_planned(run)) {
         let step = format!("{} was measured by an earlier method, and is repeated", run.name);
         progress.on_event(ProgressEvent::Step(step));
     }
+    Ok(())
 }
 
 /// Rejects stored runs with the same names under other conditions: they would appear as results of

@@ -85,10 +85,8 @@ pub struct Replay {
     pub linearizable_requests: BTreeMap<&'static str, u64>,
     /// The eventual modes that accept its kinds of writes.
     pub eventual_modes: Vec<Mode>,
-    /// Whether it has patches of any kind.
-    pub has_patches: bool,
-    /// Whether it has patches that only a set or a map accepts.
-    pub has_crdt_patches: bool,
+    /// The kinds of its patches.
+    pub patch_kinds: BTreeSet<String>,
     /// The unconditional puts whose client had just read that key.
     pub puts_after_reads: usize,
     /// The time from its first request to its last, as it was recorded.
@@ -226,8 +224,7 @@ impl Replay {
             skipped_requests,
             linearizable_requests,
             eventual_modes,
-            has_patches: reader.has_patches,
-            has_crdt_patches: reader.has_crdt_patches,
+            patch_kinds: reader.patch_kinds,
             puts_after_reads: puts_after_reads(&all),
             recorded: Duration::from_micros(all.last().map_or(0, |step| step.at_us) - begin),
             missed,
@@ -305,8 +302,7 @@ struct TraceReader {
     /// The CRDTs that its patches belong to.
     patched_types: BTreeSet<Mode>,
     has_puts: bool,
-    has_patches: bool,
-    has_crdt_patches: bool,
+    patch_kinds: BTreeSet<String>,
 }
 
 /// If at least so many percent of the updates are one kind of patch, only those are replayed.
@@ -366,10 +362,8 @@ impl TraceReader {
             Kind::Field => Some(Mode::Map),
             Kind::Read | Kind::Write | Kind::Rewrite => None,
         });
-        self.has_patches |= record.op == "patch";
         self.has_puts |= record.op == "put";
-        self.has_crdt_patches |=
-            matches!(record.kind.as_deref(), Some("set-add" | "set-remove" | "fields"));
+        self.patch_kinds.extend(record.kind.clone().filter(|_| record.op == "patch"));
         let next = |known: usize| u64::try_from(known).unwrap_or(u64::MAX);
         let node = record.node.unwrap_or(0);
         let key = next(self.keys.len());
@@ -410,7 +404,7 @@ impl fmt::Display for Replay {
         for (op, many) in &self.skipped_requests {
             write!(f, " Not replayed: {many} {op}.")?;
         }
-        if self.has_patches && self.workload == Workload::YcsbF {
+        if !self.patch_kinds.is_empty() && self.workload == Workload::YcsbF {
             f.write_str(" Its patches are replayed as a read and a conditional write, which is slower than a patch.")?;
         }
         if self.by_leaders {
