@@ -180,7 +180,7 @@ async fn kill(job: &Job) {
 }
 
 fn names(job: &Job) -> String {
-    let running = job.running().unwrap_or_default();
+    let Some(running) = job.running() else { return "its process group".to_owned() };
     let pids: Vec<_> = running.iter().map(|process| process.pid.as_raw_pid().to_string()).collect();
     format!("process {}", pids.join(", "))
 }
