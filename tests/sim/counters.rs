@@ -20,7 +20,7 @@ const BATCHED: &str = "tetrarch_txn_batched_total";
 const SKIPPED_FILES: &str = "tetrarch_state_history_skipped_files_total";
 
 /// What a follower does for a node of its zone that has no replica.
-const NEAR_READS: &str = "tetrarch_etcd_near_reads_total";
+pub const NEAR_READS: &str = "tetrarch_etcd_near_reads_total";
 const RELAYED_WRITES: &str = "tetrarch_relayed_writes_total";
 
 /// The counters that are read.

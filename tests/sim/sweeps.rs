@@ -108,13 +108,26 @@ fn random_runs() {
     }
 }
 
+/// Too few plans have all that such reads need, so that a sweep of all plans can miss them.
+#[test]
+#[ignore = "long: runs random features under random faults with six seeds"]
+fn swarm_runs_with_etcd_reads_at_a_near_follower() {
+    let is_suitable = |seed: &u64| {
+        let plan = crate::simulation::swarm::draw::plan(*seed);
+        plan.nodes > 3 && ["etcd", SITES].iter().all(|feature| plan.features.contains(feature))
+    };
+    let total = check_seeds(Mix::Swarm, seeds(u64::MAX).filter(is_suitable).take(6));
+    check_counted(&total, &[counters::NEAR_READS]);
+}
+
 #[test]
 #[ignore = "long: runs random features under random faults with `TETRARCH_SIM_SEEDS` seeds"]
 fn swarm_runs() {
     let total = check_seeds(Mix::Swarm, chosen_seeds());
     assert!(!total.coverage.0.is_empty(), "no feature has met a fault");
     if total.seeds >= COVERING_SWARM_SEEDS {
-        check_counted(&total, counters::NAMES);
+        let usual = counters::NAMES.iter().copied().filter(|name| *name != counters::NEAR_READS);
+        check_counted(&total, &usual.collect::<Vec<_>>());
         check_counted(&total, &[REFUSED_FOR_OVERLOAD]);
         assert!(
             total.counters.contains_key(REFUSED_CONTEXTS),
