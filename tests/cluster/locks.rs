@@ -13,6 +13,8 @@ use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions};
 use tetrarch::runtime::Env;
 
+use tetrarch_testkit::{Capability, require_capability};
+
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 use crate::support::node::binary;
@@ -46,11 +48,23 @@ impl Locked {
 
     /// Runs a command under the lock, and waits until this many workers run.
     async fn run(cluster: &Cluster, flags: &[&str], run: &[&str], workers: usize) -> Self {
+        Self::run_below(&[], cluster, flags, run, workers).await
+    }
+
+    /// The same, with a command that `exec`s `tetrarch lock`.
+    async fn run_below(
+        wrapper: &[&str],
+        cluster: &Cluster,
+        flags: &[&str],
+        run: &[&str],
+        workers: usize,
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         // Test processes in the background may have SIGINT and SIGQUIT ignored.
         let mut command = Command::new("env");
         command
             .arg("--default-signal")
+            .args(wrapper)
             .arg(binary().get_program())
             .args(["lock", "job", "--endpoint", &cluster.url(1), "--wait", "60s"])
             .args(flags)
@@ -221,4 +235,65 @@ async fn signal_reaches_only_the_command() {
         locked.signal(signal);
         assert_eq!(locked.end("the end of its command").await.code(), Some(7), "{signal:?}");
     }
+}
+
+/// Hides the processes in `/proc`, as on macOS, from all but `ps`, which fails while the file `broken` exists. The
+/// session of its own has no orphans of other tests.
+const WITHOUT_PROC: [&str; 6] = [
+    "setsid",
+    "unshare",
+    "--mount",
+    "sh",
+    "-ec",
+    r#"
+    cat > ps <<END
+#!/bin/sh
+[ -e broken ] && echo >> failures && exit 1
+exec unshare --mount sh -c 'mount -n --rbind real /proc && exec "\$@"' - $(command -v ps) "\$@"
+END
+    chmod +x ps && mkdir real && mount --rbind /proc real && mount -t tmpfs none /proc
+    mkdir /proc/self && ln -s "$0" /proc/self/exe
+    trap '' HUP
+    PATH=$PWD:$PATH exec "$0" "$@"
+    "#,
+];
+
+/// Waits until `tetrarch lock` has tried to list the processes five times, which it does only while it keeps the lock.
+async fn is_kept_while_ps_fails(locked: &Locked) {
+    let file = |name| locked.dir.path().join(name);
+    std::fs::write(file("broken"), "").unwrap();
+    std::fs::write(file("go"), "").unwrap();
+    wait_until("ps has failed five times", async || {
+        assert!(runs(locked.child.id().unwrap()), "the lock has ended");
+        let failures = std::fs::read(file("failures")).unwrap_or_default().len();
+        if failures >= 5 { Ok(()) } else { Err(format!("{failures} times")) }
+    })
+    .await;
+    std::fs::remove_file(file("broken")).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_with_its_lock_without_proc() {
+    let Some(()) = require_capability(Capability::SysAdmin) else { return };
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let run = async |script: &str, workers| {
+        Locked::run_below(&WITHOUT_PROC, &cluster, &[], &["sh", "-c", script], workers).await
+    };
+    // SIGHUP is ignored, as under `nohup`.
+    let locked = run(&format!("{SCRIPT}{WAIT}"), 3).await;
+    locked.signal(Signal::HUP);
+    locked.signal(Signal::TERM);
+    assert_eq!(locked.end("SIGTERM").await.code(), Some(128 + Signal::TERM.as_raw()));
+
+    // An orphan in a group of its own, which was never seen with its parent.
+    let orphan = "until [ -e go ]; do sleep 0.02; done
+        (timeout 1000 sh -c 'echo $$ >> pids; exec sleep 2' &)
+        until [ -s pids ]; do sleep 0.02; done; exit 7";
+    let locked = run(&format!("echo $$ > started; {orphan}"), 0).await;
+    wait_until("the command runs", async || {
+        pids_in(&locked.dir.path().join("started")).pop().ok_or("not yet".to_owned())
+    })
+    .await;
+    is_kept_while_ps_fails(&locked).await;
+    assert_eq!(locked.end("the end of its command").await.code(), Some(7));
 }

@@ -16,7 +16,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{self, SignalKind};
 
-use super::processes::{Membership, Process, Processes, group_runs};
+use super::processes::{Membership, Process, Processes, Scope};
 use super::terminal::Terminal;
 use crate::limits;
 
@@ -38,6 +38,8 @@ pub(super) struct Job {
     /// The initial process group of the command.
     group: Pid,
     membership: Membership,
+    /// The processes that get signals. The job waits for all that are possibly its own.
+    signalled: Scope,
     /// The receiver of SIGCHLD.
     child_signals: unix::Signal,
     terminal: Option<Terminal>,
@@ -47,10 +49,12 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn start(mut command: Command) -> io::Result<Self> {
         let child_signals = unix::signal(SignalKind::child())?;
-        // A process that loses its parent becomes a child of this process, so that it can be found.
-        #[cfg(target_os = "linux")]
-        rustix::process::set_child_subreaper(Some(getpid())).ok();
-        let before = Processes::read().ok();
+        let is_subreaper = become_subreaper();
+        let before = Processes::read().map_err(|error| {
+            io::Error::other(format!(
+                "its processes could not be supervised without /proc, and `ps` fails: {error}. Mount /proc or install `ps`"
+            ))
+        })?;
         let mut start_in = |group| pid(&command.process_group(group).spawn()?);
         let group = new_group().ok();
         let started = group.and_then(|group| Some((start_in(group.as_raw_pid()).ok()?, group)));
@@ -59,13 +63,20 @@ impl Job {
             // Where the command cannot join a group, it leads its own.
             None => start_in(0).map(|command| (command, command))?,
         };
-        let membership = Membership::new(command, before.as_ref());
-        let terminal = Terminal::open();
-        Ok(Self { command, group, membership, child_signals, terminal, has_terminal: false })
+        Ok(Self {
+            command,
+            group,
+            membership: Membership::new(command, group, &before, is_subreaper),
+            signalled: Scope::Certain,
+            child_signals,
+            terminal: Terminal::open(),
+            has_terminal: false,
+        })
     }
 
     /// Waits until the command ends or is stopped. Processes that it has started may continue.
     pub(super) async fn changed(&mut self) -> Change {
+        let mut is_outdated = true;
         loop {
             if let Some(code) = self.code() {
                 // The command has left its daemons on purpose, unless a signal ended it or, in a
@@ -81,11 +92,14 @@ impl Job {
             {
                 return Change::Stopped(signal);
             }
-            self.refresh();
-            tokio::select! {
-                _ = self.child_signals.recv() => {}
-                () = tokio::time::sleep(limits::COMMAND_SESSIONS_EVERY) => {}
+            if is_outdated {
+                self.refresh();
             }
+            is_outdated = tokio::select! {
+                // Without a subreaper, each refresh runs `ps`, whose exit is the next SIGCHLD.
+                _ = self.child_signals.recv() => self.membership.is_subreaper(),
+                () = tokio::time::sleep(limits::COMMAND_SESSIONS_EVERY) => true,
+            };
         }
     }
 
@@ -118,16 +132,18 @@ impl Job {
         }
     }
 
-    /// The processes of the command that still run; `None` where the system does not report them.
-    pub(super) fn running(&self) -> Option<Vec<Process>> {
-        Processes::read().ok().map(|all| all.running(&self.membership))
+    /// The processes of the command that still run; `None` while they cannot be listed.
+    pub(super) fn running(&self, scope: Scope) -> Option<Vec<Process>> {
+        Processes::read().ok().map(|all| all.running(&self.membership, scope))
     }
 
     pub(super) fn is_over(&self) -> bool {
-        match self.running() {
-            Some(running) => running.is_empty(),
-            None => self.has_ended() && !group_runs(self.group),
-        }
+        self.running(Scope::Possible).is_some_and(|running| running.is_empty())
+    }
+
+    /// Sends later signals also to the processes of uncertain origin. Waiting for them is no choice when the lock ends.
+    pub(super) fn signal_possible_processes(&mut self) {
+        self.signalled = Scope::Possible;
     }
 
     /// Waits until no process of the command runs.
@@ -139,7 +155,7 @@ impl Job {
 
     /// Sends a signal to the command and to all processes that it has started.
     pub(super) fn signal(&self, signal: Signal) {
-        let running = self.running().unwrap_or_default();
+        let running = self.running(self.signalled).unwrap_or_default();
         let mut groups: Vec<Pid> = running.iter().map(|process| process.group).collect();
         groups.push(self.group);
         groups.sort_unstable_by_key(|group| group.as_raw_pid());
@@ -202,7 +218,7 @@ impl Job {
         self.signal(Signal::TSTP);
         let all_stopped = async {
             let running = |process: &Process| !process.is_stopped();
-            while self.running().is_some_and(|all| all.iter().any(running)) {
+            while self.running(self.signalled).is_some_and(|all| all.iter().any(running)) {
                 tokio::time::sleep(limits::COMMAND_POLL_INTERVAL).await;
             }
         };
@@ -241,6 +257,15 @@ impl Drop for Job {
             waitpid(Some(pid), WaitOptions::NOHANG).ok();
         }
     }
+}
+
+/// Makes a process that loses its parent a child of this process, so that it can be found in `/proc`.
+fn become_subreaper() -> bool {
+    #[cfg(target_os = "linux")]
+    let set = || rustix::process::set_child_subreaper(Some(getpid())).is_ok();
+    #[cfg(not(target_os = "linux"))]
+    let set = || false;
+    Processes::from_proc().is_ok() && set()
 }
 
 /// Creates a process group whose leader has ended. `setsid` forks when its process leads a group,

@@ -1,15 +1,21 @@
-//! The processes of this machine, their parents, groups and sessions, from `/proc`.
+//! The processes of this machine, their parents, groups and sessions, from `/proc` or else from `ps`.
 //!
 //! Why it exists: a process leaves its process group whenever a command runs `timeout`, a shell
 //! with job control or another `tetrarch lock`, so the group alone does not identify what the
-//! command has started. A process that has lost its parent becomes a child of this process;
+//! command has started. With `/proc`, a process that has lost its parent becomes a child of this
+//! process (a subreaper). Without it, as on macOS, only its group and session tell where it came from.
 //! [`Membership`] says whether it belongs to the command.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
+use std::process::{Command, Stdio};
 use tetrarch_runtime::CollectBTree;
 
 use rustix::process::{Pid, getpgrp, getpid};
+
+const PS_COLUMNS: [&str; 8] = ["-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="];
+/// The session of a process that has ended since `ps` listed it.
+const NO_SESSION: i32 = -1;
 
 /// A process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +36,23 @@ pub(super) struct Membership {
     /// Children of this process that are older than the command: `exec` leaves the children of a
     /// shell to it.
     older: Vec<Pid>,
-    /// The process groups of these children and their descendants, and that of this process.
+    /// The process groups of these children and their descendants, and that of this process. Without a subreaper, all
+    /// groups that are older than the command.
     older_groups: Vec<Pid>,
+    /// Whether a process that loses its parent becomes a child of this process.
+    is_subreaper: bool,
+    /// The process groups in which processes of the command were seen.
+    groups: Vec<Pid>,
     /// The sessions in which processes of the command were seen.
     sessions: BTreeSet<i32>,
+}
+
+/// Which processes count as the command's. The two differ only without a subreaper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Certain,
+    /// Also orphans in new process groups of this session, which another job of the same shell may have started.
+    Possible,
 }
 
 /// A snapshot of all processes.
@@ -58,6 +77,24 @@ impl Process {
         })
     }
 
+    /// Parses a line of `ps` with [`PS_COLUMNS`]. The `ps` of macOS shows no session ids.
+    fn parse_ps(line: &str) -> Option<Self> {
+        let [pid, parent, group, state] = line.split_ascii_whitespace().collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        let pid = Pid::from_raw(pid.parse().ok()?)?;
+        let session = nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
+        Some(Self {
+            pid,
+            parent: parent.parse().ok()?,
+            group: Pid::from_raw(group.parse().ok()?)?,
+            session: session.map_or(NO_SESSION, nix::unistd::Pid::as_raw),
+            state: state.chars().next()?,
+            threads: 1,
+        })
+    }
+
     /// Whether the process has ended and only its exit status is left.
     fn is_over(&self) -> bool {
         matches!(self.state, 'Z' | 'X' | 'x') && self.threads <= 1
@@ -71,13 +108,16 @@ impl Process {
 impl Membership {
     /// Creates the membership of a command that has just started. `before` is a snapshot from before
     /// its start.
-    pub(super) fn new(command: Pid, before: Option<&Processes>) -> Self {
-        let older: Vec<_> = before.into_iter().flat_map(Processes::children).collect();
-        let below = before.map(|all| all.with_descendants(older.clone())).unwrap_or_default();
+    pub(super) fn new(command: Pid, group: Pid, before: &Processes, is_subreaper: bool) -> Self {
+        let older: Vec<_> = before.children().collect();
+        let below =
+            if is_subreaper { before.with_descendants(older.clone()) } else { before.0.clone() };
         Self {
             command,
             older: older.iter().map(|process| process.pid).collect(),
             older_groups: below.iter().map(|process| process.group).chain([getpgrp()]).collect(),
+            is_subreaper,
+            groups: vec![group],
             sessions: BTreeSet::new(),
         }
     }
@@ -85,7 +125,11 @@ impl Membership {
     /// Records the current sessions of the command's processes. Every process in one of them
     /// belongs to the command from now on, even when its parent ends.
     pub(super) fn keep_sessions(&mut self, all: &Processes) {
-        self.sessions = all.of_command(self).iter().map(|process| process.session).collect_btree();
+        let found = all.of_command(self, Scope::Certain);
+        self.sessions = found.iter().map(|process| process.session).collect_btree();
+        // The initial group stays, since its leader is unread and so its id is not reused.
+        self.groups.truncate(1);
+        self.groups.extend(found.iter().map(|process| process.group));
     }
 
     /// Forgets the sessions. A process without its parent in a session of its own then counts as a
@@ -101,6 +145,10 @@ impl Membership {
         child.pid == self.command || (!is_older && sessions.contains(&child.session))
     }
 
+    pub(super) fn is_subreaper(&self) -> bool {
+        self.is_subreaper
+    }
+
     fn is_older(&self, child: Pid) -> bool {
         self.older.contains(&child)
     }
@@ -108,6 +156,10 @@ impl Membership {
 
 impl Processes {
     pub(super) fn read() -> io::Result<Self> {
+        Self::from_proc().or_else(|_| Self::from_ps())
+    }
+
+    pub(super) fn from_proc() -> io::Result<Self> {
         let stat = |entry: io::Result<std::fs::DirEntry>| {
             let path = entry.ok()?.path();
             let is_process = path.file_name()?.to_str()?.bytes().all(|byte| byte.is_ascii_digit());
@@ -115,12 +167,33 @@ impl Processes {
             is_process.then(|| std::fs::read(path.join("stat")).ok())?
         };
         let lines = std::fs::read_dir("/proc")?.filter_map(stat);
-        let all: Vec<_> =
-            lines.filter_map(|line| Process::parse(&String::from_utf8_lossy(&line))).collect();
-        if all.iter().any(|process| process.pid == getpid()) {
-            return Ok(Self(all));
+        Self::with_this_process(
+            lines.filter_map(|line| Process::parse(&String::from_utf8_lossy(&line))).collect(),
+        )
+    }
+
+    fn from_ps() -> io::Result<Self> {
+        let listed = Command::new("ps").arg("-A").args(PS_COLUMNS).stdin(Stdio::null()).output()?;
+        if !listed.status.success() {
+            return Err(io::Error::other(listed.status.to_string()));
         }
-        Err(io::Error::other("/proc does not show this process"))
+        let listing = String::from_utf8_lossy(&listed.stdout);
+        Self::with_this_process(listing.lines().filter_map(Process::parse_ps).collect())
+    }
+
+    fn with_this_process(all: Vec<Process>) -> io::Result<Self> {
+        let is_complete = all.iter().any(|process| process.pid == getpid());
+        is_complete.then_some(Self(all)).ok_or_else(|| io::Error::other("the list is incomplete"))
+    }
+
+    fn get(&self, pid: i32) -> Option<&Process> {
+        self.0.iter().find(|process| process.pid.as_raw_pid() == pid)
+    }
+
+    /// Whether `init`, or another process outside of its session, has adopted this process.
+    fn is_orphan(&self, process: &Process) -> bool {
+        process.parent == 1
+            || self.get(process.parent).is_none_or(|it| it.session != process.session)
     }
 
     fn children(&self) -> impl Iterator<Item = Process> {
@@ -146,24 +219,44 @@ impl Processes {
     /// The command and all processes that it has started, including ended ones. A process that has
     /// lost its parent is left out if it is alone in a session of its own: a daemon creates a
     /// session to outlive its parent.
-    fn of_command(&self, membership: &Membership) -> Vec<Process> {
+    fn of_command(&self, membership: &Membership, scope: Scope) -> Vec<Process> {
+        let ours = self.get(getpid().as_raw_pid()).map(|process| process.session);
         let mut sessions = membership.sessions.clone();
-        let us = self.0.iter().filter(|process| process.pid == getpid());
-        sessions.extend(us.map(|process| process.session));
+        sessions.extend(ours);
+        let mut groups = membership.groups.clone();
+        let mut known = 0;
         loop {
+            let is_ours = |orphan: &Process| {
+                let has_no_owner =
+                    || self.get(orphan.group.as_raw_pid()).is_none_or(|it| self.is_orphan(it));
+                Some(orphan.session) != ours
+                    || groups.contains(&orphan.group)
+                    || (scope == Scope::Possible && has_no_owner())
+            };
+            let orphans = self.0.iter().filter(|process| {
+                !membership.is_subreaper
+                    && process.session != NO_SESSION
+                    && sessions.contains(&process.session)
+                    && !membership.older_groups.contains(&process.group)
+                    && self.is_orphan(process)
+                    && is_ours(process)
+            });
             let children = self.children().filter(|child| membership.has(child, &sessions));
-            let found = self.with_descendants(children.collect());
-            let known = sessions.len();
-            sessions.extend(found.iter().map(|process| process.session));
-            if sessions.len() == known {
+            let mut found = self.with_descendants(children.chain(orphans.copied()).collect());
+            found.sort_unstable_by_key(|process| process.pid.as_raw_pid());
+            found.dedup();
+            if found.len() == known {
                 return found;
             }
+            known = found.len();
+            sessions.extend(found.iter().map(|process| process.session));
+            groups.extend(found.iter().map(|process| process.group));
         }
     }
 
     /// The processes of the command that still run.
-    pub(super) fn running(&self, membership: &Membership) -> Vec<Process> {
-        let mut running = self.of_command(membership);
+    pub(super) fn running(&self, membership: &Membership, scope: Scope) -> Vec<Process> {
+        let mut running = self.of_command(membership, scope);
         running.retain(|process| !process.is_over());
         running
     }
@@ -179,39 +272,16 @@ impl Processes {
     /// it after a stop.
     pub(super) fn is_own_group_orphaned(&self) -> bool {
         let group = getpgrp();
-        let parent = |process: &Process| {
-            self.0.iter().find(|other| other.pid.as_raw_pid() == process.parent)
-        };
         !self.0.iter().filter(|process| process.group == group).any(|process| {
-            parent(process)
+            self.get(process.parent)
                 .is_some_and(|other| other.session == process.session && other.group != group)
         })
     }
 }
 
-/// Whether a process of a group still runs, according to `ps`. For systems without `/proc`.
-pub(super) fn group_runs(group: Pid) -> bool {
-    let listed =
-        std::process::Command::new("ps").args(["-A", "-o", "pgid=", "-o", "stat="]).output();
-    listed.is_ok_and(|listed| lists_running(&String::from_utf8_lossy(&listed.stdout), group))
-}
-
-fn lists_running(listing: &str, group: Pid) -> bool {
-    let group = group.as_raw_pid().to_string();
-    let mut processes = listing.lines().filter_map(|line| line.trim_start().split_once(' '));
-    processes.any(|(of, state)| of == group && !state.trim_start().starts_with('Z'))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn group_of_zombies_does_not_run() {
-        let runs =
-            |group| lists_running("   70 Z\n  700 Z+\n  700  S+\n", Pid::from_raw(group).unwrap());
-        assert_eq!([7, 70, 700].map(runs), [false, false, true]);
-    }
 
     /// Greater than every process id of Linux, so that it collides with no process of the tests.
     const MAX: i32 = 1 << 22;
@@ -250,14 +320,22 @@ mod tests {
     }
 
     fn running(all: &Processes, membership: &Membership) -> Vec<i32> {
-        let running = all.running(membership);
+        running_in(all, membership, Scope::Possible)
+    }
+
+    fn started(command: i32, before: &Processes, is_subreaper: bool) -> Membership {
+        let pid = |raw| Pid::from_raw(raw).unwrap();
+        Membership::new(pid(command), pid(MAX), before, is_subreaper)
+    }
+
+    fn running_in(all: &Processes, membership: &Membership, scope: Scope) -> Vec<i32> {
+        let running = all.running(membership, scope);
         running.iter().map(|process| process.pid.as_raw_pid()).collect()
     }
 
     #[test]
     fn command_keeps_its_sessions_but_not_daemons() {
         let us = getpid().as_raw_pid();
-        let command = Pid::from_raw(MAX + 1).unwrap();
         let daemon = [MAX + 2, us, MAX + 2, MAX + 2];
         let before_end = with_us(&[
             [MAX + 1, us, MAX, OURS],
@@ -266,8 +344,8 @@ mod tests {
             [MAX + 4, us, MAX + 4, MAX + 3],
             daemon,
         ]);
-        let mut membership = Membership::new(command, None);
-        assert_eq!(running(&before_end, &membership), [MAX + 1, MAX + 4, MAX + 3]);
+        let mut membership = started(MAX + 1, &with_us(&[]), true);
+        assert_eq!(running(&before_end, &membership), [MAX + 1, MAX + 3, MAX + 4]);
 
         let after = with_us(&[[MAX + 3, us, MAX + 3, MAX + 3], [MAX + 5, us, MAX, OURS], daemon]);
         assert_eq!(running(&after, &membership), [MAX + 5]);
@@ -282,7 +360,7 @@ mod tests {
         let us = getpid().as_raw_pid();
         let older = [MAX + 1, us, MAX + 1, OURS];
         let before = with_us(&[older, [MAX + 2, MAX + 1, MAX + 2, OURS]]);
-        let membership = Membership::new(Pid::from_raw(MAX + 3).unwrap(), Some(&before));
+        let membership = started(MAX + 3, &before, true);
         let after = with_us(&[
             older,
             [MAX + 3, us, MAX, OURS],
@@ -293,6 +371,28 @@ mod tests {
             [MAX + 7, us, MAX, OURS],
         ]);
         assert_eq!(running(&after, &membership), [MAX + 3, MAX + 7]);
+    }
+
+    #[test]
+    fn without_a_subreaper_orphans_are_known_by_their_groups() {
+        let us = getpid().as_raw_pid();
+        let older = [MAX + 1, 1, MAX + 1, OURS];
+        let mut membership = started(MAX + 2, &with_us(&[older]), false);
+        let command = [MAX + 2, us, MAX, OURS];
+        membership.keep_sessions(&with_us(&[command, [MAX + 3, MAX + 2, MAX + 3, OURS]]));
+        let all = with_us(&[
+            older,
+            // In a group that was seen, in the initial one, and in one that was never seen.
+            [MAX + 3, 1, MAX + 3, OURS],
+            [MAX + 4, 1, MAX, OURS],
+            [MAX + 5, 1, MAX + 5, OURS],
+            // Another job with an orphan, and a daemon.
+            [MAX + 6, MAX + 1, MAX + 6, OURS],
+            [MAX + 7, 1, MAX + 6, OURS],
+            [MAX + 8, 1, MAX + 8, MAX + 8],
+        ]);
+        assert_eq!(running_in(&all, &membership, Scope::Certain), [MAX + 3, MAX + 4]);
+        assert_eq!(running(&all, &membership), [MAX + 3, MAX + 4, MAX + 5]);
     }
 
     #[test]

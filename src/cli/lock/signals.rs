@@ -89,11 +89,15 @@ impl Signals {
     }
 }
 
-/// Whether the parent of this process had the signal ignored; `false` where `/proc` does not show
-/// it.
+/// Whether the parent of this process had the signal ignored.
 fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ignored_in(&status, signal)
+    if let Ok(status) = std::fs::read_to_string("/proc/self/status") {
+        return ignored_in(&status, signal);
+    }
+    // A shell inherits that, and cannot trap a signal that was ignored at its start.
+    let script = format!("trap 'exit 1' {0}; kill -{0} $$; exit 0", signal.as_raw());
+    let shell = std::process::Command::new("sh").args(["-c", &script]).output();
+    shell.is_ok_and(|shell| shell.status.success())
 }
 
 fn ignored_in(status: &str, signal: Signal) -> bool {

@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::job::{Change, Job};
+use super::processes::Scope;
 use super::signals::{SignalAction, Signals};
 use super::{CommandError, LOST, silent};
 use crate::{limits, print};
@@ -45,7 +46,7 @@ pub(super) async fn run(
                 Change::Stopped(signal) => {
                     if !take_stop(job, guard, signal).await {
                         print::error("the command needs the terminal, which is not available; stopping the command");
-                        end(job, signals, Signal::TERM, end_of_grace(guard, grace)).await;
+                        end(job, guard, signals, Signal::TERM, end_of_grace(guard, grace)).await;
                         break;
                     }
                 }
@@ -55,7 +56,7 @@ pub(super) async fn run(
                 SignalAction::Resize => job.signal(Signal::WINCH),
                 SignalAction::Stop => drop(suspend(job, guard).await),
                 SignalAction::End(signal) => {
-                    end(job, signals, signal, end_of_grace(guard, grace)).await;
+                    end(job, guard, signals, signal, end_of_grace(guard, grace)).await;
                     break;
                 }
             },
@@ -105,10 +106,11 @@ async fn lose(
     signals: &mut Signals,
     grace: Duration,
 ) -> Result<(), CommandError> {
+    job.signal_possible_processes();
     let text = if guard.is_held() {
         let text = "the lock could not be renewed in time".to_owned();
         print::error(&format!("{text}; stopping the command before the lock expires"));
-        end(job, signals, Signal::TERM, end_of_grace(guard, grace)).await;
+        end(job, guard, signals, Signal::TERM, end_of_grace(guard, grace)).await;
         text
     } else {
         let lost = guard.lost().now_or_never().map(|lost| lost.to_string());
@@ -116,7 +118,7 @@ async fn lose(
             lost.unwrap_or_else(|| "the lease of the lock has expired or was revoked".to_owned());
         print::error(&format!("{text}; stopping the command"));
         let remaining = grace.saturating_sub(guard.over_for());
-        end(job, signals, Signal::TERM, sleep(remaining)).await;
+        end(job, guard, signals, Signal::TERM, sleep(remaining)).await;
         text
     };
     Err(CommandError { code: LOST, text })
@@ -132,13 +134,14 @@ async fn end_the_rest(job: &mut Job, guard: &LockGuard, signals: &mut Signals, g
         _ = signals.next_end() => {}
     }
     print::note(format!("the command has exited; stopping what it left running ({})", names(job)));
-    end(job, signals, Signal::TERM, end_of_grace(guard, grace)).await;
+    end(job, guard, signals, Signal::TERM, end_of_grace(guard, grace)).await;
 }
 
 /// Asks all processes of the command to end, and kills the remaining ones when `timeout`
 /// completes.
 async fn end(
     job: &mut Job,
+    guard: &LockGuard,
     signals: &mut Signals,
     signal: Signal,
     timeout: impl Future<Output = ()>,
@@ -153,7 +156,7 @@ async fn end(
             is_rest_asked = true;
         }
         tokio::select! {
-            () = &mut timeout => return kill(job).await,
+            () = &mut timeout => return kill(job, guard).await,
             again = signals.next_end() => job.ask_to_end(again),
             () = sleep(limits::COMMAND_POLL_INTERVAL) => {}
         }
@@ -161,26 +164,26 @@ async fn end(
 }
 
 /// Kills until no process is left: a process may have started another one in between.
-async fn kill(job: &Job) {
-    let killed = async {
-        while !job.is_over() {
-            job.signal(Signal::KILL);
-            sleep(limits::COMMAND_POLL_INTERVAL).await;
+async fn kill(job: &mut Job, guard: &LockGuard) {
+    let mut note = pin!(sleep(limits::COMMAND_KILL_NOTE_AFTER).fuse());
+    while !job.is_over() {
+        if !guard.is_held() {
+            job.signal_possible_processes();
         }
-    };
-    let mut killed = pin!(killed);
-    let in_time = tokio::time::timeout(limits::COMMAND_KILL_NOTE_AFTER, &mut killed).await;
-    if in_time.is_err() {
-        let names = names(job);
-        print::note(format!(
-            "still running although killed: {names}; the lock is kept until they exit"
-        ));
-        killed.await;
+        job.signal(Signal::KILL);
+        tokio::select! {
+            () = &mut note => {
+                print::note(format!("still running: {}; the lock is kept until they exit", names(job)));
+            }
+            () = sleep(limits::COMMAND_POLL_INTERVAL) => {}
+        }
     }
 }
 
 fn names(job: &Job) -> String {
-    let Some(running) = job.running() else { return "its process group".to_owned() };
+    let Some(running) = job.running(Scope::Possible) else {
+        return "unknown processes, since `ps` fails".to_owned();
+    };
     let pids: Vec<_> = running.iter().map(|process| process.pid.as_raw_pid().to_string()).collect();
     format!("process {}", pids.join(", "))
 }
