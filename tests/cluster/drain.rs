@@ -73,5 +73,5 @@ async fn scale_check_needs_a_quorum_and_a_known_name() {
     let ran =
         tetrarch(&["cluster", "check-scale", "kv", "3", "--endpoint", &url, "--timeout", "1s"])
             .await;
-    assert!(ran.code != Some(0) && ran.stderr.contains("every pod from kv-3 on"), "{}", ran.stderr);
+    assert!(ran.code == Some(1) && ran.stderr.contains("every pod from kv-3 on"), "{}", ran.stderr);
 }

@@ -112,8 +112,12 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     expect("pods started for the lost disk", operator.kubelet.started, ["tetrarch-1"])
 
     operator.run("helm uninstall tetrarch")
-    refusal = operator.run("! helm install tetrarch chart --set image.repository=any 2>&1")
+    install = "! helm install tetrarch chart --set image.repository=any 2>&1"
+    refusal = operator.run(install)
     expect(f"a smaller installation is refused in {refusal}", "data-tetrarch-3 exists" in refusal, True)
+    operator.run("kubectl get pvc data-tetrarch-3 -o yaml | sed s/tetrarch-3/tetrarch-7/ | kubectl create -f -")
+    refusal = operator.run(f"kubectl delete pvc data-tetrarch-3 && {install}")
+    expect(f"a volume behind a gap is found in {refusal}", "data-tetrarch-7 exists" in refusal, True)
 
 
 if __name__ == "__main__":

@@ -214,7 +214,8 @@ class Kubelet:
             elif container.process.poll() is not None:
                 options = {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}
                 # The API server deletes a finished pod by itself.
-                self.api.send("DELETE", f"{OBJECTS}/pods/{container.pod}", options)
+                status, text = self.api.send("DELETE", f"{OBJECTS}/pods/{container.pod}", options)
+                expect(f"the pod is deleted in {status} {text!r}", status in (200, 404), True)
             elif not container.is_stopping:
                 container.is_stopping = True
                 container.process.terminate()
@@ -280,8 +281,7 @@ class Operator:
         """Waits until exactly these nodes are members, and reads all keys."""
         wanted = dict.fromkeys(active, "active")
         wait_for(f"the nodes {active}", lambda: self.states() == wanted)
-        names = [f"tetrarch-{number}" for number in range(pods)]
-        self.kubelet.wait_for(f"the pods {names}", lambda: self.kubelet.running() == names)
+        expect("running pods", self.kubelet.running(), [f"tetrarch-{number}" for number in range(pods)])
         read = self.run(f"for key in {' '.join(KEYS)}; do kubectl exec tetrarch-1 -- tetrarch kv get $key; done")
         expect("values", read, "".join(KEYS))
 

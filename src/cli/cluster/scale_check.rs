@@ -10,20 +10,17 @@ use serde_json::json;
 
 use crate::connection::ConnectionArgs;
 use crate::{CommandError, print};
-use tetrarch_client::{Client, ReadMode};
+use tetrarch_client::{Client, ClientError, ReadMode};
 use tetrarch_runtime::Env;
 use tetrarch_wire::ClusterView;
 
-/// A node confirms its catalog with a quorum before it answers that a namespace does not exist.
-const MISSING_NAMESPACE: &str = "check-scale-has-no-namespace";
-
 /// Returns the view of the one node that this client uses. A node that was away may not know the newer members.
-async fn current_view(client: &Client) -> Result<ClusterView, CommandError> {
-    match client.get(MISSING_NAMESPACE, b"key", ReadMode::default()).await {
-        Err(error) if error.code() != Some("namespace_not_found") => {
-            Err(CommandError::read(&error))
-        }
-        _ => client.cluster().await.map_err(|error| CommandError::read(&error)),
+async fn current_view(client: &Client, env: &Env) -> Result<ClusterView, ClientError> {
+    // A node confirms its catalog with a quorum before it answers that a namespace does not exist.
+    let missing = format!("check-scale-{:016x}", env.rng.next());
+    match client.get(&missing, b"key", ReadMode::default()).await {
+        Err(error) if error.code() != Some("namespace_not_found") => Err(error),
+        _ => client.cluster().await,
     }
 }
 
@@ -37,15 +34,14 @@ pub(super) async fn run(
     let endpoints = connection.client(env)?.endpoints().to_vec();
     let clients = endpoints.iter().map(|endpoint| connection.client_at(env, endpoint));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
-    let views = select_ok(clients.iter().map(|client| Box::pin(current_view(client))));
-    let (view, _) = views.await.map_err(|error| CommandError {
-        text: format!(
+    let views = select_ok(clients.iter().map(|client| Box::pin(current_view(client, env))));
+    let (view, _) = views.await.map_err(|error| {
+        CommandError::failed(format!(
             "cannot list the members: {}. This change stops every pod from {name}-{pods} on, and resets the values \
              that it does not set, such as TLS. If that is intended and none of these pods is a member, skip this \
              check with Helm's --no-hooks",
-            error.text
-        ),
-        ..error
+            CommandError::read(&error).text
+        ))
     })?;
     if !view.nodes.iter().any(|node| is_surplus(&node.address, name, 0)) {
         return Err(CommandError::failed(format!(

@@ -12,9 +12,11 @@ rollback renders nothing, and so always runs it.
 {{- end }}
 {{- /* After an uninstallation or a scaling to 0, only the volumes show the size. */}}
 {{- if and .Values.nodes (lt $pods 3) }}
-{{- $claim := printf "data-%s-%d" $name (int .Values.nodes) }}
-{{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim }}
-{{- fail (printf "the volume %s exists, so the cluster may have more than %d members: raise nodes, or delete that volume if its node was removed" $claim (int .Values.nodes)) }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $ordinal := trimPrefix (printf "data-%s-" $name) .metadata.name }}
+{{- if and (ne $ordinal .metadata.name) (regexMatch "^[0-9]+$" $ordinal) (ge (atoi $ordinal) (int $.Values.nodes)) }}
+{{- fail (printf "the volume %s exists, so the cluster may have more than %d members: raise nodes, or delete that volume if its node was removed" .metadata.name (int $.Values.nodes)) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- /* Helm would reset the size to 1 between revisions with and without `replicas`. Only `helm template` finds no objects. */}}
