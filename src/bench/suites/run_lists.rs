@@ -314,6 +314,7 @@ mod tests {
         let modes: std::collections::BTreeSet<_> = quick.iter().map(|run| run.mode).collect();
         let missing: Vec<_> = Mode::ALL.into_iter().filter(|mode| !modes.contains(mode)).collect();
         assert_eq!(missing, [Mode::LinearizableCas], "each advised mode is in the quick list");
+        assert!(Mode::ALL.into_iter().all(|mode| full.iter().any(|run| run.mode == mode)));
         for fault in Fault::ALL {
             assert!(full.iter().any(|run| run.fault == fault));
         }

@@ -32,7 +32,7 @@ pub(crate) struct CompareArgs {
     #[arg(long)]
     quick: bool,
     /// Runs one workload with half reads in five modes, without a fault and with a partition, in three minutes.
-    /// --workloads and --rtt-ms choose one of each [default: counter, 80].
+    /// --workloads and --rtt-ms choose one of each; without them it is `counter` at 80 ms.
     #[arg(long, conflicts_with_all = ["quick", "topologies"])]
     overview: bool,
     /// The output directory; results that it already contains are kept and not measured again.
