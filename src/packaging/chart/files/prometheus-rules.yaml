@@ -21,8 +21,9 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} is known to serve all keys"
           description: >-
-            Every node is either unreachable from Prometheus or unable to read and write some linearizable keys. /readyz
-            on a running node says why. Start the missing nodes or restore the network; do not restart running nodes.
+            Every node is either unreachable from Prometheus or unable to read and write some linearizable keys.
+            /readyz?serves=linearizable on a running node says why. Start the missing nodes or restore the network; do
+            not restart running nodes.
           runbook: docs/guides/troubleshooting.md#tetrarchclusterunavailable
 
       - alert: TetrarchNotMonitored
@@ -72,8 +73,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.job }} is running but cannot serve all keys"
           description: >-
-            Other nodes can, but requests to this node fail. Its /readyz says why; the usual cause is a network
-            partition.
+            Other nodes can, but requests to this node fail. Its /readyz?serves=linearizable says why; the usual cause
+            is a network partition.
           runbook: docs/guides/troubleshooting.md#tetrarchnodenotserving
 
       - alert: TetrarchNodeRestarts
