@@ -101,7 +101,7 @@ pub(super) async fn get(target: &KeyArgs, at: At, env: &Env) -> Result<(), Comma
     let row = namespace.connection.client(env)?.get_row_at(&namespace.ns, &key, at).await;
     let row = row.map_err(|error| CommandError::read(&error))?.ok_or_else(|| {
         CommandError::not_found(
-            "the key had no value then; `tetrarch kv history` lists its versions",
+            "the key has no such version, or had no value then; `tetrarch kv history` lists its versions",
         )
     })?;
     if namespace.json {

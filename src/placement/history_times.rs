@@ -60,7 +60,8 @@ pub struct HistoryTimes {
     /// The last commit whose parents are dropped.
     dropped: Option<EventTime>,
     unmarked: Unmarked,
-    /// For each namespace whose history was off: an index of each of its groups since then. Part of format 5.
+    /// For each namespace whose history was off, or that was restored: an index of each of its groups since then.
+    /// Part of format 5.
     #[serde(skip)]
     pub(super) erased: ErasedIndexes,
 }
@@ -112,7 +113,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the indexes up to which the history of a namespace is erased, since it was off.
+    /// Returns the indexes up to which the history of a namespace is erased, since it was off or its
+    /// changes are those of a restore.
     pub fn erased_indexes(&self, namespace: NamespaceId) -> BTreeMap<GroupId, u64> {
         self.history_times.erased.get(&namespace).cloned().unwrap_or_default()
     }
@@ -173,6 +175,19 @@ impl Catalog {
     pub(super) fn begin_history(&mut self, entry: &NamespaceEntry) {
         if self.allows(Feature::KeyHistory) && has_history(entry) {
             self.history_times.starts.insert(entry.id, EventTime::Pending(self.epoch + 1));
+        }
+    }
+
+    /// Notes that a restore has ended at these indexes. Its writes are no history: they have other times and deadlines
+    /// than those that they repeat.
+    pub(super) fn begin_restored_history(
+        &mut self,
+        entry: &NamespaceEntry,
+        indexes: &BTreeMap<GroupId, u64>,
+    ) {
+        self.begin_history(entry);
+        if self.allows(Feature::VersionDetails) && has_history(entry) {
+            self.history_times.erased.insert(entry.id, indexes.clone());
         }
     }
 

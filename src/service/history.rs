@@ -269,6 +269,7 @@ impl Service {
             start_ms: start_ms.unwrap_or(0),
             earliest_ms,
             was_off: namespace.recorded_since > 0,
+            erased: catalog.erased_indexes(namespace.id),
         };
         Ok((log, namespace))
     }

@@ -85,6 +85,16 @@ async fn restore(dir: &str, at: &str, progress: &dyn Fn(&str)) -> Result<Restore
     tetrarch_backup::restore(&repository, &choice.parts(), &client, &progress, &env).await
 }
 
+/// Makes one step of `backup archive`; returns whether that was a full backup.
+async fn archive_step(dir: &str, at: &str) -> bool {
+    let repository = Repository::open(&Location::parse(OsStr::new(dir)).unwrap()).unwrap();
+    let (client, cut_policy) = (client(at), CutPolicy::Required);
+    let source =
+        Source { client, bytes_per_second: None, cut_policy, progress: &|_, _| {}, warn: &|_| {} };
+    let stored = Box::pin(Archive::step(None, &repository, source, &Env::system())).await;
+    matches!(stored.unwrap().1, Archived::Backup(_))
+}
+
 /// Ends a restore without another request, once it has written something of this kind. Returns the kinds
 /// that it has read or written.
 async fn interrupt(dir: &str, at: &str, kind: &str) -> Vec<String> {
@@ -227,6 +237,38 @@ async fn rollback_reaches_back_to_a_restore_and_no_further() {
     assert_eq!(value_of(&client(&at), "default", "k1").await.unwrap(), "first");
 }
 
+/// They would have new deadlines, so that a rollback could revive an expired value.
+#[tokio::test(flavor = "multi_thread")]
+async fn replayed_changes_are_no_versions() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    let (old, new) = (filled().await, Cluster::start(&Shape::one_node()).await);
+    let (from, at) = (old.url(1), new.url(1));
+    archive_step(&dir, &from).await;
+    run(&from, &["kv", "put", "code", "secret", "--ttl", "1h"]).await;
+    archive_step(&dir, &from).await;
+    run(&from, &["kv", "delete", "code"]).await;
+    run(&from, &["kv", "put", "k1", "second"]).await;
+    assert!(!archive_step(&dir, &from).await, "the archive has the changes");
+    run(&at, &["backup", "restore", &dir]).await;
+    let versions = async |key: &str| {
+        let url = format!("{at}/v1/ns/default/history?key={key}");
+        let page: Value = serde_json::from_str(&ask(&new, Method::GET, &url, "").await.1).unwrap();
+        page["versions"].as_array().unwrap().clone()
+    };
+    assert_eq!(versions("code").await, Vec::<Value>::new());
+    let [initial] = &versions("k1").await[..] else { panic!("k1 has other versions") };
+    let id = initial["id"].as_u64().unwrap();
+    for earlier in id - 8..id {
+        try_run(&at, &["kv", "rollback", "code", "--version", &earlier.to_string()]).await;
+        assert_eq!(value_of(&client(&at), "default", "code").await, None, "version {earlier}");
+    }
+    assert_eq!(run(&at, &["kv", "get", "k1", "--version", &id.to_string()]).await, "second");
+    run(&at, &["kv", "delete", "k1"]).await;
+    run(&at, &["kv", "rollback", "k1", "--version", &id.to_string()]).await;
+    assert_eq!(value_of(&client(&at), "default", "k1").await.unwrap(), "second");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_can_be_given_up_and_its_advice_works() {
     let location = TempDir::with_prefix("tetrarch-test-").unwrap();
@@ -267,19 +309,7 @@ async fn archive_goes_on_during_a_restore_and_then_has_its_keys() {
     let new = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
     let at = new.url(1);
     run(&at, &["backup", "create", &archived]).await;
-    let repository = Repository::open(&Location::parse(OsStr::new(&archived)).unwrap()).unwrap();
-    let step = async || {
-        let (client, cut_policy) = (client(&at), CutPolicy::Required);
-        let source = Source {
-            client,
-            bytes_per_second: None,
-            cut_policy,
-            progress: &|_, _| {},
-            warn: &|_| {},
-        };
-        let stored = Box::pin(Archive::step(None, &repository, source, &Env::system())).await;
-        matches!(stored.unwrap().1, Archived::Backup(_))
-    };
+    let step = async || archive_step(&archived, &at).await;
     step().await;
     interrupt(&dir, &at, "keys").await;
     assert!(!step().await, "a closed namespace needs no new backup");

@@ -249,7 +249,7 @@ impl Catalog {
             } else if mode == Mode::Linearizable {
                 self.restores.linearizable.insert(entry.id);
             }
-            self.begin_history(&entry);
+            self.begin_restored_history(&entry, indexes);
             let epoch = self.epoch + 1;
             self.namespaces
                 .insert(name, NamespaceEntry { limits, quota, topology, epoch, ..entry });

@@ -97,6 +97,7 @@ fn log_of(writes: &[(u64, u64)], present: u64, floor: u64, all_respond: bool) ->
         start_ms: 0,
         earliest_ms: 20,
         was_off: false,
+        erased: [].into(),
         id_base: 0,
     }
 }

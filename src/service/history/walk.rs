@@ -1,10 +1,10 @@
 //! Reads the changes of one key backwards, from its present group through the parents.
 //!
 //! Promises: a walk continues in a parent only if the child has lost no change. It ends at a gap: a change from
-//! before the start of the history whose row is not the one that its successor replaced. It holds one response of a
-//! replica at a time.
+//! before the start of the history whose row is not the one that its successor replaced, or a write of a restore. It
+//! holds one response of a replica at a time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -48,6 +48,8 @@ pub(super) struct KeyLog {
     pub(super) earliest_ms: u64,
     /// Whether the namespace once kept no history.
     pub(super) was_off: bool,
+    /// By group, the index up to which changes are not part of the history.
+    pub(super) erased: BTreeMap<GroupId, u64>,
     /// What the ids of versions have beyond their log indexes.
     pub(super) id_base: u64,
 }
@@ -322,21 +324,25 @@ impl Walk<'_> {
             let row: Result<Option<Row>, _> = row.map(Row::decode).transpose();
             row.map_err(|error| internal(source.group, &error.to_string()))
         };
+        let erased = self.log.erased.get(&source.group).copied().unwrap_or(0);
         // Only the first change of a response can be compared with the row that its successor replaced.
+        let mut later = found.versions.iter().skip(1);
         let doubtful =
-            found.versions.iter().skip(1).position(|it| self.log.may_precede_gap(it.at_ms));
+            later.position(|it| it.index <= erased || self.log.may_precede_gap(it.at_ms));
         if let Some(position) = doubtful {
             self.limit = position + 1;
             return Ok(());
         }
         if let Some(first) = found.versions.first()
-            && self.row_index.is_some()
             && self.until_ms.is_none()
-            && self.log.may_precede_gap(first.at_ms)
-            && decode(first.row.as_ref())? != self.row
+            && (first.index <= erased
+                || (self.row_index.is_some()
+                    && self.log.may_precede_gap(first.at_ms)
+                    && decode(first.row.as_ref())? != self.row))
         {
             self.sources = &[];
-            (self.floor, self.floor_ms) = (first.index + 1, self.log.start_ms);
+            let floor = if first.index <= erased { erased } else { first.index + 1 };
+            (self.floor, self.floor_ms) = (floor, self.log.start_ms);
             return Ok(());
         }
         for change in &found.versions {
