@@ -19,7 +19,7 @@ pub struct TimelineView {
     pub missing_nodes: Vec<u64>,
     /// The load, the oldest step first. Steps that no node has recorded are left out.
     pub load: Vec<LoadPoint>,
-    /// The last 250 leader changes and 250 other events, the newest first, whatever the range.
+    /// The last 250 each of leader changes, administrative and other events, the newest first, whatever the range.
     pub events: Vec<ClusterEvent>,
 }
 
