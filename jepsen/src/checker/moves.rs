@@ -3,7 +3,7 @@
 //! Why it exists: a group with a voter that lacks the data tolerates one failure less than its number
 //! of voters promises. Clients notice that only if a node fails at the same moment. Promises: a node
 //! gets a vote only after it has nearly all entries, and keeps its replica as long as it has a vote.
-//! Looks are compared with each other, so that a node that answers a moment later than the leader is
+//! Looks are compared with each other, so that a node that answers before or after the leader is
 //! no anomaly. Relies on: `/v1/cluster`, which merges the reports of all nodes; the checker `recovery`
 //! for a voter that never creates or opens its replica, since such a node does not become ready.
 
@@ -28,6 +28,9 @@ pub struct Moves {
     before: BTreeMap<u64, GroupState>,
     /// Voters without a replica in the last look.
     suspects: BTreeSet<(u64, u64)>,
+    /// New voters without their data in the last look, and what was committed before. One look proves nothing: the
+    /// node may have answered before it caught up, and the leader a second later, after it gave the vote.
+    early: BTreeMap<(u64, u64), u64>,
     /// The first voters of a new group that have not created their replicas yet.
     creating: BTreeSet<(u64, u64)>,
     leader_changes: u64,
@@ -35,10 +38,16 @@ pub struct Moves {
     anomalies: Vec<Anomaly>,
 }
 
+/// Returns the last entry of a voter, if it lacks too many of the committed ones.
+fn lagging(state: &GroupState, node: u64, committed: u64) -> Option<u64> {
+    let last = (*state.last.get(&node)?)?;
+    (last + LAG_MAX < committed || (last == 0 && committed > FEW)).then_some(last)
+}
+
 impl Moves {
     /// Compares the groups with the last look.
     pub fn observe(&mut self, groups: BTreeMap<u64, GroupState>) {
-        let mut suspects = BTreeSet::new();
+        let (mut suspects, early) = (BTreeSet::new(), std::mem::take(&mut self.early));
         for (group, mut state) in groups {
             let before = self.before.remove(&group).unwrap_or_default();
             let is_new_leader = before.leader.is_some() && state.leader != before.leader;
@@ -55,7 +64,17 @@ impl Moves {
                     continue;
                 }
                 self.moves += 1;
-                self.check_new_voter(group, *node, &state, before.committed);
+                if lagging(&state, *node, before.committed).is_some() {
+                    self.early.insert((group, *node), before.committed);
+                }
+            }
+            for ((_, node), committed) in early.range((group, 0)..=(group, u64::MAX)) {
+                let Some(last) = lagging(&state, *node, *committed) else { continue };
+                let words = format!(
+                    "node {node} got a vote in group {group} with entries up to {last}, although {committed} \
+                     were committed before"
+                );
+                self.add("early-vote", words);
             }
             for (node, last) in &state.last {
                 if last.is_some() {
@@ -77,15 +96,9 @@ impl Moves {
         self.suspects = suspects;
     }
 
-    fn check_new_voter(&mut self, group: u64, node: u64, state: &GroupState, committed: u64) {
-        let Some(Some(last)) = state.last.get(&node).copied() else { return };
-        if last + LAG_MAX < committed || (last == 0 && committed > FEW) {
-            let words = format!(
-                "node {node} got a vote in group {group} with entries up to {last}, although {committed} \
-                 were committed before"
-            );
-            self.add("early-vote", words);
-        }
+    /// Returns whether the next look should follow at once, before a new voter catches up.
+    pub fn needs_confirmation(&self) -> bool {
+        !self.early.is_empty()
     }
 
     fn add(&mut self, kind: &str, words: String) {
@@ -157,13 +170,25 @@ mod tests {
     fn a_vote_before_the_data_is_an_anomaly() {
         let mut moves = Moves::default();
         observe(&mut moves, 1, 900, &[(1, Some(900)), (2, Some(900))]);
-        observe(&mut moves, 1, 910, &[(1, Some(910)), (3, Some(12))]);
-        assert_eq!(kinds(&moves), ["early-vote"]);
-        observe(&mut moves, 1, 920, &[(1, Some(920)), (3, Some(800)), (4, Some(500))]);
-        assert_eq!(kinds(&moves), ["early-vote"], "it has nearly all entries");
-        observe(&mut moves, 1, 20, &[(1, Some(20)), (3, Some(20)), (5, Some(0))]);
-        assert_eq!(kinds(&moves), ["early-vote"; 2], "it has none");
+        let mut twice = |committed, voters: &[_]| {
+            (0..2).for_each(|_| observe(&mut moves, 1, committed, voters));
+            kinds(&moves).iter().filter(|kind| **kind == "early-vote").count()
+        };
+        assert_eq!(twice(910, &[(1, Some(910)), (3, Some(12))]), 1);
+        let nearly_all = [(1, Some(920)), (3, Some(800)), (4, Some(500))];
+        assert_eq!(twice(920, &nearly_all), 1);
+        assert_eq!(twice(20, &[(1, Some(20)), (3, Some(20)), (5, Some(0))]), 2, "it has none");
         assert_eq!(moves.verdict().unwrap().validity, Validity::Invalid);
+    }
+
+    #[test]
+    fn a_report_from_before_the_vote_is_no_anomaly() {
+        let mut moves = Moves::default();
+        observe(&mut moves, 1, 206, &[(1, Some(206))]);
+        observe(&mut moves, 1, 210, &[(1, Some(210)), (5, Some(0))]);
+        assert!(moves.needs_confirmation());
+        observe(&mut moves, 1, 210, &[(1, Some(210)), (5, Some(210))]);
+        assert!(kinds(&moves).is_empty() && !moves.needs_confirmation());
     }
 
     #[test]

@@ -47,6 +47,9 @@ pub(super) fn observe(cluster: Arc<Cluster>, counters: Counters) -> Result<Obser
             let (groups, metrics) = tokio::join!(cluster.groups(), cluster.metrics());
             metrics.iter().for_each(|(node, text)| counted.lock().observe(*node, text));
             shared.lock().observe(groups);
+            if shared.lock().needs_confirmation() {
+                continue;
+            }
             let ended = tokio::time::timeout(EVERY, &mut stopped).await;
             if ended.is_ok() {
                 return;
