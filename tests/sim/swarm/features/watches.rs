@@ -70,6 +70,8 @@ impl Watcher {
             if event["key"].is_string() {
                 self.count(event)?;
             } else {
+                // The history has ended after the poll began. `step` decides whether a full disk excuses that.
+                ensure!(event["reason"] != "too_slow", "history_trimmed: {event}");
                 ensure!(event["reason"] == "unavailable", "the watch has ended: {event}");
             }
         }
