@@ -16,8 +16,8 @@ use tokio::sync::watch;
 
 use super::limits::{
     CALL_MAX, CHANGED_BYTES_DUE, COPIER_TICK, IMPORT_MAX, LONG_ROUNDS_MAX, PORTION_BYTES_MAX,
-    PORTION_LATENCY_STEP, PORTION_RECORDS_MAX, PORTION_ROWS_MAX, PORTION_ROWS_MIN, SHORT_ROUND_MAX,
-    SHRINKING_ROUNDS,
+    PORTION_BYTES_MIN, PORTION_DELAY_MAX, PORTION_LATENCY_STEP, PORTION_RECORDS_MAX,
+    PORTION_ROWS_MAX, PORTION_ROWS_MIN, SHORT_ROUND_MAX, SHRINKING_ROUNDS,
 };
 use super::messages::step;
 use crate::maintenance::lease_checkpoints::NANOS_PER_MS;
@@ -154,6 +154,23 @@ fn first_excess_record<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Option<usiz
     records.nth(PORTION_RECORDS_MAX).map(|(position, _)| position)
 }
 
+/// The bytes of the next portion of a walk.
+struct PortionSize {
+    bytes: usize,
+    fastest: Duration,
+}
+
+impl PortionSize {
+    const FIRST: Self = Self { bytes: PORTION_BYTES_MIN, fastest: Duration::MAX };
+
+    fn adapt(&mut self, took: Duration) {
+        self.fastest = self.fastest.min(took);
+        let is_slow = took > self.fastest + PORTION_DELAY_MAX;
+        let bytes = if is_slow { self.bytes / 2 } else { self.bytes * 2 };
+        self.bytes = bytes.clamp(PORTION_BYTES_MIN, PORTION_BYTES_MAX);
+    }
+}
+
 struct Copier {
     id: u64,
     /// When the copy has begun, if the children can add its time to the ages of leases.
@@ -240,9 +257,10 @@ impl Copier {
     /// Sends all rows once.
     async fn walk(&mut self) -> Result<(), String> {
         let mut position = Some(Bytes::new());
+        let mut size = PortionSize::FIRST;
         while let Some(from) = position {
             self.parent.changed_rows().set_position(self.operation, None);
-            let (limit, bytes_max) = (portion_rows(&self.children), PORTION_BYTES_MAX);
+            let (limit, bytes_max) = (portion_rows(&self.children), size.bytes);
             let page = Page {
                 from,
                 to: None,
@@ -265,7 +283,9 @@ impl Copier {
             let changed = self.parent.changed_rows().set_position(self.operation, position.clone());
             let bytes: usize = page.rows.iter().map(|(key, row)| key.len() + row.len()).sum();
             self.groups.pace.wait(bytes).await;
+            let began = self.groups.env().clock.now();
             self.send(page.rows.into_iter().map(|(key, row)| (key, Some(row))).collect()).await?;
+            size.adapt(self.groups.env().clock.now().since(began));
             self.status.send_modify(|status| status.bytes += bytes as u64);
             if changed >= CHANGED_BYTES_DUE {
                 self.send_changed().await?;
@@ -383,5 +403,25 @@ impl Copier {
             }
         }
         try_join_all(sent).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn portions_stay_small_on_slow_links_but_not_on_long_ones() {
+        let largest = |round_trip_ms: usize, bytes_per_ms: usize| {
+            let mut size = PortionSize::FIRST;
+            let next = |_| {
+                let took_ms = round_trip_ms + size.bytes / bytes_per_ms;
+                size.adapt(Duration::from_millis(took_ms as u64));
+                size.bytes
+            };
+            (0..20).map(next).max().unwrap()
+        };
+        assert_eq!(largest(1, 100), 2 * PORTION_BYTES_MIN);
+        assert_eq!([largest(1, 100_000), largest(600, 10_000)], [PORTION_BYTES_MAX; 2]);
     }
 }

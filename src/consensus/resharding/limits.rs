@@ -17,6 +17,13 @@ pub(super) const PORTION_RECORDS_MAX: usize = 1024;
 /// Most bytes that a copier reads at once, apart from the last row.
 pub(super) const PORTION_BYTES_MAX: usize = 512 * 1024;
 
+/// The bytes of the first portion of a walk, and of each one on a slow link.
+pub(super) const PORTION_BYTES_MIN: usize = 32 * 1024;
+
+/// If a portion of a walk takes so much longer than the fastest, the next has half its bytes, and otherwise twice as
+/// many. Heartbeats and lease renewals wait behind a portion in the links.
+pub(super) const PORTION_DELAY_MAX: Duration = Duration::from_millis(250);
+
 /// The bytes of changed row keys from which on a copier interrupts its walk to send these rows.
 pub(super) const CHANGED_BYTES_DUE: usize = 2 * 1024 * 1024;
 
