@@ -116,7 +116,10 @@ async fn scrape(cluster: &Cluster, state: State, node: u64) -> Option<Scrape> {
             return Err(ready.text());
         }
         let scrape = Scrape::of(cluster, node).await?;
-        scrape.has("tetrarch_ready", f64::from(u8::from(serves)))?;
+        // A node is ready as soon as it serves some of its groups.
+        for series in ["tetrarch_ready", "tetrarch_serves{requests=\"linearizable\"}"] {
+            scrape.has(series, f64::from(u8::from(serves)))?;
+        }
         scrape.has("tetrarch_group_has_leader", if serves { 4.0 } else { 0.0 })?;
         if serves {
             let tolerated = f64::from(u8::from(state == State::Healthy));
