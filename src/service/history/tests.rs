@@ -175,6 +175,22 @@ async fn versions_end_at_an_unrecorded_write() {
 }
 
 #[tokio::test]
+async fn versions_end_at_the_writes_of_a_restore() {
+    let log = || log_of(&[(3, 110), (110, 120), (120, 140)], 140, 0, true);
+    // The clock of the group was ahead of the noted start.
+    let exact = KeyLog { erased: [(CHILD.group, 120)].into(), start_ms: 1_000, ..log() };
+    // A restore of an older format, and a later one.
+    let bounded =
+        KeyLog { sources: vec![Source { start: 150, ..CHILD }], start_ms: 1_250, ..log() };
+    for log in [exact, bounded] {
+        assert_versions(&log, &[(140, 140), (139, 120)]).await;
+        for id in [109, 110, 119] {
+            assert_eq!(log.row_of_version(id).await, too_old(log.start_ms), "{id}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn rollback_takes_only_listed_ids() {
     let log = log_of(&WRITES, 120, 100, true);
     for (id, index) in [(120, 120), (20, 20), (9, 3), (6, 3)] {

@@ -325,6 +325,10 @@ impl Walk<'_> {
             row.map_err(|error| internal(source.group, &error.to_string()))
         };
         let erased = self.log.erased.get(&source.group).copied().unwrap_or(0);
+        // A restore from before format 5 has left only a bound for its indexes, which later restores raise.
+        let is_restored = |index, at_ms| {
+            index <= erased || (index <= source.start && self.log.may_precede_gap(at_ms))
+        };
         // Only the first change of a response can be compared with the row that its successor replaced.
         let mut later = found.versions.iter().skip(1);
         let doubtful =
@@ -335,13 +339,13 @@ impl Walk<'_> {
         }
         if let Some(first) = found.versions.first()
             && self.until_ms.is_none()
-            && (first.index <= erased
+            && (is_restored(first.index, first.at_ms)
                 || (self.row_index.is_some()
                     && self.log.may_precede_gap(first.at_ms)
                     && decode(first.row.as_ref())? != self.row))
         {
             self.sources = &[];
-            let floor = if first.index <= erased { erased } else { first.index + 1 };
+            let floor = erased.max(first.index + u64::from(!is_restored(first.index, first.at_ms)));
             (self.floor, self.floor_ms) = (floor, self.log.start_ms);
             return Ok(());
         }
