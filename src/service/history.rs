@@ -257,6 +257,13 @@ impl Service {
         if let Some(oldest) = sources.last_mut() {
             oldest.start = oldest.start.max(catalog.restores.min_index(namespace.id, oldest.group));
         }
+        let mut erased = catalog.erased_indexes(namespace.id);
+        let is_erased_exactly = !erased.is_empty();
+        if !is_erased_exactly {
+            // A restore from before format 5 has left only these indexes, which later restores raise.
+            let bound = |group| (group, catalog.restores.min_index(namespace.id, group));
+            erased.extend(sources.iter().map(|source| bound(source.group)));
+        }
         let floor =
             catalog.floors.get(&namespace.id).filter(|_| catalog.allows(Feature::VersionDetails));
         let log = KeyLog {
@@ -269,7 +276,8 @@ impl Service {
             start_ms: start_ms.unwrap_or(0),
             earliest_ms,
             was_off: namespace.recorded_since > 0,
-            erased: catalog.erased_indexes(namespace.id),
+            erased,
+            is_erased_exactly,
         };
         Ok((log, namespace))
     }

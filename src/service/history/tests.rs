@@ -98,6 +98,7 @@ fn log_of(writes: &[(u64, u64)], present: u64, floor: u64, all_respond: bool) ->
         earliest_ms: 20,
         was_off: false,
         erased: [].into(),
+        is_erased_exactly: false,
         id_base: 0,
     }
 }
@@ -178,11 +179,14 @@ async fn versions_end_at_an_unrecorded_write() {
 async fn versions_end_at_the_writes_of_a_restore() {
     let log = || log_of(&[(3, 110), (110, 120), (120, 140)], 140, 0, true);
     // The clock of the group was ahead of the noted start.
-    let exact = KeyLog { erased: [(CHILD.group, 120)].into(), start_ms: 1_000, ..log() };
+    let erased = [(CHILD.group, 120)].into();
+    let exact = KeyLog { erased, is_erased_exactly: true, start_ms: 1_000, ..log() };
     // A restore of an older format, and a later one.
-    let bounded =
-        KeyLog { sources: vec![Source { start: 150, ..CHILD }], start_ms: 1_250, ..log() };
+    let bounded = KeyLog { erased: [(CHILD.group, 150)].into(), start_ms: 1_250, ..log() };
     for log in [exact, bounded] {
+        for at_ms in (log.start_ms..1_400).step_by(50) {
+            assert_eq!(log.row_at_time(at_ms).await.unwrap(), Some(row(120)), "at {at_ms}");
+        }
         assert_versions(&log, &[(140, 140), (139, 120)]).await;
         for id in [109, 110, 119] {
             assert_eq!(log.row_of_version(id).await, too_old(log.start_ms), "{id}");

@@ -50,6 +50,8 @@ pub(super) struct KeyLog {
     pub(super) was_off: bool,
     /// By group, the index up to which changes are not part of the history.
     pub(super) erased: BTreeMap<GroupId, u64>,
+    /// If not, these indexes are only upper bounds, and apply to the changes from before `start_ms`.
+    pub(super) is_erased_exactly: bool,
     /// What the ids of versions have beyond their log indexes.
     pub(super) id_base: u64,
 }
@@ -94,7 +96,7 @@ impl KeyLog {
         if at_ms < self.earliest_ms {
             return Err(before_history(walk.earliest_ms(), true));
         }
-        if found.take_if(|it| self.may_precede_gap(it.at_ms)).is_some() {
+        if walk.has_met_erased || found.as_ref().is_some_and(|it| self.may_precede_gap(it.at_ms)) {
             walk = self.walk(u64::MAX, HISTORY_PAGE_VERSIONS_MAX);
             found = walk.find(|it| it.at_ms.is_none_or(|ms| ms <= at_ms)).await?;
         }
@@ -205,6 +207,7 @@ impl KeyLog {
             floor_ms: 0,
             longest_from_ms: None,
             have_all_responded: true,
+            has_met_erased: false,
         }
     }
 }
@@ -241,6 +244,8 @@ struct Walk<'a> {
     /// Where the longest history of the current group begins, if no replica reaches back as far as wanted.
     longest_from_ms: Option<u64>,
     have_all_responded: bool,
+    /// Whether a response had an erased change, or the row that one replaced.
+    has_met_erased: bool,
 }
 
 impl Walk<'_> {
@@ -325,27 +330,29 @@ impl Walk<'_> {
             row.map_err(|error| internal(source.group, &error.to_string()))
         };
         let erased = self.log.erased.get(&source.group).copied().unwrap_or(0);
-        // A restore from before format 5 has left only a bound for its indexes, which later restores raise.
-        let is_restored = |index, at_ms| {
-            index <= erased || (index <= source.start && self.log.may_precede_gap(at_ms))
-        };
+        let log = self.log;
+        let is_erased =
+            |index, at_ms| index <= erased && (log.is_erased_exactly || log.may_precede_gap(at_ms));
+        let replaced = found.replaced.iter().map(|(index, _)| *index);
+        let mut indexes = found.versions.iter().map(|it| it.index).chain(replaced);
+        self.has_met_erased |= log.is_erased_exactly && indexes.any(|index| index <= erased);
         // Only the first change of a response can be compared with the row that its successor replaced.
         let mut later = found.versions.iter().skip(1);
         let doubtful =
-            later.position(|it| it.index <= erased || self.log.may_precede_gap(it.at_ms));
+            later.position(|it| is_erased(it.index, it.at_ms) || log.may_precede_gap(it.at_ms));
         if let Some(position) = doubtful {
             self.limit = position + 1;
             return Ok(());
         }
         if let Some(first) = found.versions.first()
             && self.until_ms.is_none()
-            && (is_restored(first.index, first.at_ms)
+            && (is_erased(first.index, first.at_ms)
                 || (self.row_index.is_some()
                     && self.log.may_precede_gap(first.at_ms)
                     && decode(first.row.as_ref())? != self.row))
         {
             self.sources = &[];
-            let floor = erased.max(first.index + u64::from(!is_restored(first.index, first.at_ms)));
+            let floor = first.index + u64::from(!is_erased(first.index, first.at_ms));
             (self.floor, self.floor_ms) = (floor, self.log.start_ms);
             return Ok(());
         }
