@@ -138,7 +138,7 @@ impl Job {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.running(Scope::Possible).is_some_and(|running| running.is_empty())
+        Processes::read().is_ok_and(|all| all.are_over(&self.membership))
     }
 
     /// Sends later signals also to the processes of uncertain origin. Waiting for them is no choice when the lock ends.

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use tetrarch_runtime::CollectBTree;
 
@@ -173,12 +174,17 @@ impl Processes {
     }
 
     fn from_ps() -> io::Result<Self> {
-        let listed = Command::new("ps").arg("-A").args(PS_COLUMNS).stdin(Stdio::null()).output()?;
+        let mut ps = Command::new("ps");
+        ps.arg("-A").args(PS_COLUMNS).stdin(Stdio::null()).stderr(Stdio::null());
+        // In the group of this process, Ctrl-Z would stop it.
+        let ps = ps.stdout(Stdio::piped()).process_group(0).spawn()?;
+        let (own, listed) = (ps.id().cast_signed(), ps.wait_with_output()?);
         if !listed.status.success() {
             return Err(io::Error::other(listed.status.to_string()));
         }
         let listing = String::from_utf8_lossy(&listed.stdout);
-        Self::with_this_process(listing.lines().filter_map(Process::parse_ps).collect())
+        let all = listing.lines().filter_map(Process::parse_ps);
+        Self::with_this_process(all.filter(|it| it.pid.as_raw_pid() != own).collect())
     }
 
     fn with_this_process(all: Vec<Process>) -> io::Result<Self> {
@@ -259,6 +265,17 @@ impl Processes {
         let mut running = self.of_command(membership, scope);
         running.retain(|process| !process.is_over());
         running
+    }
+
+    /// Whether no process of the command runs. An orphan that has ended since `ps` listed it may have forked.
+    pub(super) fn are_over(&self, membership: &Membership) -> bool {
+        let may_have_forked = |process: &Process| {
+            process.session == NO_SESSION
+                && !process.is_over()
+                && !membership.older_groups.contains(&process.group)
+                && (process.parent == 1 || membership.groups.contains(&process.group))
+        };
+        self.running(membership, Scope::Possible).is_empty() && !self.0.iter().any(may_have_forked)
     }
 
     /// Ended processes that lost their parents and whose exit status is unread. An older child is
@@ -393,6 +410,8 @@ mod tests {
         ]);
         assert_eq!(running_in(&all, &membership, Scope::Certain), [MAX + 3, MAX + 4]);
         assert_eq!(running(&all, &membership), [MAX + 3, MAX + 4, MAX + 5]);
+        assert!(with_us(&[older]).are_over(&membership));
+        assert!(!with_us(&[[MAX + 9, 1, MAX + 9, NO_SESSION]]).are_over(&membership));
     }
 
     #[test]

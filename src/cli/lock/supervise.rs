@@ -170,7 +170,8 @@ async fn kill(job: &mut Job, guard: &LockGuard) {
         if !guard.is_held() {
             job.signal_possible_processes();
         }
-        job.signal(Signal::KILL);
+        // This also forgets the groups and sessions that have ended, whose ids may be reused.
+        job.ask_to_end(Signal::KILL);
         tokio::select! {
             () = &mut note => {
                 print::note(format!("still running: {}; the lock is kept until they exit", names(job)));
