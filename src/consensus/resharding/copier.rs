@@ -254,6 +254,10 @@ impl Copier {
         }
     }
 
+    fn imports(&self) -> u64 {
+        self.children.iter().map(|child| child.sequence).sum()
+    }
+
     /// Sends all rows once.
     async fn walk(&mut self) -> Result<(), String> {
         let mut position = Some(Bytes::new());
@@ -283,9 +287,11 @@ impl Copier {
             let changed = self.parent.changed_rows().set_position(self.operation, position.clone());
             let bytes: usize = page.rows.iter().map(|(key, row)| key.len() + row.len()).sum();
             self.groups.pace.wait(bytes).await;
-            let began = self.groups.env().clock.now();
+            let (began, imports) = (self.groups.env().clock.now(), self.imports());
             self.send(page.rows.into_iter().map(|(key, row)| (key, Some(row))).collect()).await?;
-            size.adapt(self.groups.env().clock.now().since(began));
+            if self.imports() > imports {
+                size.adapt(self.groups.env().clock.now().since(began));
+            }
             self.status.send_modify(|status| status.bytes += bytes as u64);
             if changed >= CHANGED_BYTES_DUE {
                 self.send_changed().await?;
