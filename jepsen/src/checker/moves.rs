@@ -28,7 +28,7 @@ pub struct Moves {
     before: BTreeMap<u64, GroupState>,
     /// Voters without a replica in the last look.
     suspects: BTreeSet<(u64, u64)>,
-    /// New voters without their data in the last look, and what was committed before. One look proves nothing: the
+    /// New voters without their data in one look, and what was committed before. One look proves nothing: the
     /// node may have answered before it caught up, and the leader a second later, after it gave the vote.
     early: BTreeMap<(u64, u64), u64>,
     /// The first voters of a new group that have not created their replicas yet.
@@ -47,7 +47,8 @@ fn lagging(state: &GroupState, node: u64, committed: u64) -> Option<u64> {
 impl Moves {
     /// Compares the groups with the last look.
     pub fn observe(&mut self, groups: BTreeMap<u64, GroupState>) {
-        let (mut suspects, early) = (BTreeSet::new(), std::mem::take(&mut self.early));
+        self.confirm(&groups);
+        let mut suspects = BTreeSet::new();
         for (group, mut state) in groups {
             let before = self.before.remove(&group).unwrap_or_default();
             let is_new_leader = before.leader.is_some() && state.leader != before.leader;
@@ -67,14 +68,6 @@ impl Moves {
                 if lagging(&state, *node, before.committed).is_some() {
                     self.early.insert((group, *node), before.committed);
                 }
-            }
-            for ((_, node), committed) in early.range((group, 0)..=(group, u64::MAX)) {
-                let Some(last) = lagging(&state, *node, *committed) else { continue };
-                let words = format!(
-                    "node {node} got a vote in group {group} with entries up to {last}, although {committed} \
-                     were committed before"
-                );
-                self.add("early-vote", words);
             }
             for (node, last) in &state.last {
                 if last.is_some() {
@@ -96,7 +89,26 @@ impl Moves {
         self.suspects = suspects;
     }
 
-    /// Returns whether the next look should follow at once, before a new voter catches up.
+    /// Decides about the new voters that lacked their data in an earlier look, as far as this one shows them.
+    pub fn confirm(&mut self, groups: &BTreeMap<u64, GroupState>) {
+        for ((group, node), committed) in std::mem::take(&mut self.early) {
+            let Some(state) = groups.get(&group).filter(|state| {
+                state.last.contains_key(&node)
+                    || !(state.voters.is_empty() || state.voters.contains(&node))
+            }) else {
+                self.early.insert((group, node), committed);
+                continue;
+            };
+            let Some(last) = lagging(state, node, committed) else { continue };
+            let words = format!(
+                "node {node} got a vote in group {group} with entries up to {last}, although {committed} \
+                 were committed before"
+            );
+            self.add("early-vote", words);
+        }
+    }
+
+    /// Returns whether a look for [`Self::confirm`] should follow at once, before a new voter catches up.
     pub fn needs_confirmation(&self) -> bool {
         !self.early.is_empty()
     }
@@ -186,7 +198,8 @@ mod tests {
         let mut moves = Moves::default();
         observe(&mut moves, 1, 206, &[(1, Some(206))]);
         observe(&mut moves, 1, 210, &[(1, Some(210)), (5, Some(0))]);
-        assert!(moves.needs_confirmation());
+        moves.confirm(&BTreeMap::new());
+        assert!(moves.needs_confirmation(), "a look without the node decides nothing");
         observe(&mut moves, 1, 210, &[(1, Some(210)), (5, Some(210))]);
         assert!(kinds(&moves).is_empty() && !moves.needs_confirmation());
     }

@@ -48,7 +48,8 @@ pub(super) fn observe(cluster: Arc<Cluster>, counters: Counters) -> Result<Obser
             metrics.iter().for_each(|(node, text)| counted.lock().observe(*node, text));
             shared.lock().observe(groups);
             if shared.lock().needs_confirmation() {
-                continue;
+                let groups = cluster.groups().await;
+                shared.lock().confirm(&groups);
             }
             let ended = tokio::time::timeout(EVERY, &mut stopped).await;
             if ended.is_ok() {
