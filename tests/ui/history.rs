@@ -56,8 +56,12 @@ async fn restore_asks_about_another_deadline(browser: &Browser, cluster: &Cluste
     send(cluster, Method::PUT, &key, "permanent").await;
     browser.wait_text(css(".history"), "permanent").await;
     browser.wait_value(role("textbox", "Value"), "permanent").await;
-    browser.click(css(".history li:nth-of-type(2) [name=restore]")).await;
-    assert!(browser.client.get_alert_text().await.unwrap().contains("never expires"));
+    // A click on a disabled button succeeds, and does nothing.
+    browser.click(css(".history li:nth-of-type(2) [name=restore]:enabled")).await;
+    let Ok(question) = browser.client.get_alert_text().await else {
+        panic!("the page did not ask: {}", browser.run("return document.body.innerText").await);
+    };
+    assert!(question.contains("never expires"), "{question}");
     browser.client.dismiss_alert().await.unwrap();
 }
 
