@@ -248,7 +248,9 @@ const WITHOUT_PROC: [&str; 6] = [
     r#"
     cat > ps <<END
 #!/bin/sh
+echo >> lists
 [ -e broken ] && echo >> failures && exit 1
+[ -e hung ] && exec sleep 1000
 exec unshare --mount sh -c 'mount -n --rbind real /proc && exec "\$@"' - $(command -v ps) "\$@"
 END
     chmod +x ps && mkdir real && mount --rbind /proc real && mount -t tmpfs none /proc
@@ -296,4 +298,34 @@ async fn command_ends_with_its_lock_without_proc() {
     .await;
     is_kept_while_ps_fails(&locked).await;
     assert_eq!(locked.end("the end of its command").await.code(), Some(7));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_with_a_lost_lock_while_ps_fails_or_hangs() {
+    let Some(()) = require_capability(Capability::SysAdmin) else { return };
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let script = format!("trap '' TERM; {SCRIPT}{WAIT}");
+    let lose = async |fault| {
+        let (flags, command) = (["--grace", "200ms"], ["sh", "-c", &script]);
+        let locked = Locked::run_below(&WITHOUT_PROC, &cluster, &flags, &command, 3).await;
+        let file = |name| locked.dir.path().join(name);
+        let lists = || std::fs::read(file("lists")).unwrap().len();
+        let before = lists();
+        wait_until("a list has all workers, and the next one has begun", async || {
+            if lists() >= before + 2 { Ok(()) } else { Err("not yet".to_owned()) }
+        })
+        .await;
+        std::fs::write(file(fault), "").unwrap();
+        let lease = std::fs::read_to_string(file("lease")).unwrap();
+        let revoke = ["lease", "revoke", lease.trim(), "--endpoint", &cluster.url(1)];
+        assert!(tetrarch(&revoke).await.success);
+        wait_until("the workers have ended", async || {
+            let left: Vec<u32> = locked.workers().into_iter().filter(|pid| runs(*pid)).collect();
+            if left.is_empty() { Ok(()) } else { Err(format!("{left:?} run while ps is {fault}")) }
+        })
+        .await;
+        std::fs::remove_file(file(fault)).unwrap();
+        assert_eq!(locked.end("the loss of its lease").await.code(), Some(70));
+    };
+    tokio::join!(lose("broken"), lose("hung"));
 }

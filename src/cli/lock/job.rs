@@ -3,22 +3,26 @@
 //! Promises: the command has a process group of its own without being its leader, so that `setsid`
 //! runs a program in place. Processes that it started are found even after they left that group or
 //! lost their parent. The command's exit status stays unread until the job is dropped, so that its
-//! process id is not reused before.
+//! process id is not reused before. While the processes cannot be listed, the job does not count as
+//! over, and signals go to those of the last list.
 
 use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
+use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpgid, getpgrp, getpid,
-    kill_current_process_group, kill_process, kill_process_group, waitid, waitpid,
+    kill_current_process_group, kill_process, kill_process_group, test_kill_process,
+    test_kill_process_group, waitid, waitpid,
 };
 use tokio::signal::unix::{self, SignalKind};
 
 use super::processes::{Membership, Process, Processes, Scope};
 use super::terminal::Terminal;
 use crate::limits;
+use tetrarch_client::LockGuard;
 
 /// Exit codes of a shell that mean a signal ended a process.
 const CODES_OF_SIGNALS: RangeInclusive<i32> = 129..=192;
@@ -40,6 +44,10 @@ pub(super) struct Job {
     membership: Membership,
     /// The processes that get signals. The job waits for all that are possibly its own.
     signalled: Scope,
+    /// The running processes of the last list, each with the narrowest scope that has it.
+    listed: Vec<(Process, Scope)>,
+    /// Whether a list has shown that no process runs.
+    is_over: bool,
     /// The receiver of SIGCHLD.
     child_signals: unix::Signal,
     terminal: Option<Terminal>,
@@ -47,14 +55,17 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn start(mut command: Command) -> io::Result<Self> {
+    pub(super) async fn start(mut command: Command, guard: &LockGuard) -> io::Result<Self> {
         let child_signals = unix::signal(SignalKind::child())?;
         let is_subreaper = become_subreaper();
-        let before = Processes::read().map_err(|error| {
+        let before = Processes::read().await.map_err(|error| {
             io::Error::other(format!(
                 "its processes could not be supervised without /proc, and `ps` fails: {error}. Mount /proc or install `ps`"
             ))
         })?;
+        if !guard.is_held() {
+            return Err(io::Error::other("the lock was lost before; run the command again"));
+        }
         let mut start_in = |group| pid(&command.process_group(group).spawn()?);
         let group = new_group().ok();
         let started = group.and_then(|group| Some((start_in(group.as_raw_pid()).ok()?, group)));
@@ -68,6 +79,8 @@ impl Job {
             group,
             membership: Membership::new(command, group, &before, is_subreaper),
             signalled: Scope::Certain,
+            listed: Vec::new(),
+            is_over: false,
             child_signals,
             terminal: Terminal::open(),
             has_terminal: false,
@@ -93,7 +106,7 @@ impl Job {
                 return Change::Stopped(signal);
             }
             if is_outdated {
-                self.refresh();
+                self.refresh().await;
             }
             is_outdated = tokio::select! {
                 // Without a subreaper, each refresh runs `ps`, whose exit is the next SIGCHLD.
@@ -105,10 +118,11 @@ impl Job {
 
     /// Records the sessions of the command's processes, and reads the exit status of those that
     /// lost their parents: unread ones fill the process table.
-    fn refresh(&mut self) {
-        let Ok(all) = Processes::read() else { return };
+    async fn refresh(&mut self) {
+        let Some(all) = self.list().await else { return };
         self.membership.forget_sessions();
         self.membership.keep_sessions(&all);
+        self.remember(&all);
         let ours = [self.command, self.group];
         for pid in all.unread(&self.membership).filter(|pid| !ours.contains(pid)) {
             waitpid(Some(pid), WaitOptions::NOHANG).ok();
@@ -132,13 +146,43 @@ impl Job {
         }
     }
 
-    /// The processes of the command that still run; `None` while they cannot be listed.
-    pub(super) fn running(&self, scope: Scope) -> Option<Vec<Process>> {
-        Processes::read().ok().map(|all| all.running(&self.membership, scope))
+    /// Lists the processes of this machine, and remembers those of the command. Cancel-safe.
+    async fn list(&mut self) -> Option<Processes> {
+        // The list may fail, and the ids of what has ended are reused.
+        self.listed.retain(|(process, _)| match process.group == getpgrp() {
+            true => test_kill_process(process.pid).is_ok(),
+            false => test_kill_process_group(process.group) != Err(Errno::SRCH),
+        });
+        Processes::read().await.ok().inspect(|all| self.remember(all))
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        Processes::read().is_ok_and(|all| all.are_over(&self.membership))
+    /// Does the same before a signal, which cannot wait long.
+    async fn list_quickly(&mut self) -> Option<Processes> {
+        tokio::time::timeout(limits::COMMAND_SIGNAL_DELAY_MAX, self.list()).await.ok()?
+    }
+
+    fn remember(&mut self, all: &Processes) {
+        let certain = all.running(&self.membership, Scope::Certain);
+        let scope_of = |it| if certain.contains(&it) { Scope::Certain } else { Scope::Possible };
+        let possible = all.running(&self.membership, Scope::Possible).into_iter();
+        self.listed = possible.map(|process| (process, scope_of(process))).collect();
+    }
+
+    /// The processes of the last list that get signals.
+    fn signalled(&self) -> impl Iterator<Item = &Process> {
+        self.listed.iter().filter(|it| it.1 <= self.signalled).map(|(process, _)| process)
+    }
+
+    /// The processes of the command that still run; `None` while they cannot be listed.
+    pub(super) async fn running(&mut self) -> Option<Vec<Pid>> {
+        self.list_quickly().await?;
+        Some(self.listed.iter().map(|(process, _)| process.pid).collect())
+    }
+
+    /// Whether no process of the command runs. Cancel-safe.
+    pub(super) async fn is_over(&mut self) -> bool {
+        self.is_over = self.list().await.is_some_and(|all| all.are_over(&self.membership));
+        self.is_over
     }
 
     /// Sends later signals also to the processes of uncertain origin. Waiting for them is no choice when the lock ends.
@@ -147,17 +191,21 @@ impl Job {
     }
 
     /// Waits until no process of the command runs.
-    pub(super) async fn over(&self) {
-        while !self.is_over() {
+    pub(super) async fn over(&mut self) {
+        while !self.is_over().await {
             tokio::time::sleep(limits::COMMAND_POLL_INTERVAL).await;
         }
     }
 
-    /// Sends a signal to the command and to all processes that it has started.
-    pub(super) fn signal(&self, signal: Signal) {
-        let running = self.running(self.signalled).unwrap_or_default();
-        let mut groups: Vec<Pid> = running.iter().map(|process| process.group).collect();
+    /// Sends a signal to the command and to all processes that it has started. Without `/proc`, these are those of the
+    /// last list.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        if let Ok(all) = Processes::from_proc() {
+            self.remember(&all);
+        }
+        let mut groups: Vec<Pid> = self.signalled().map(|process| process.group).collect();
         groups.push(self.group);
+        groups.extend(getpgid(Some(self.command)));
         groups.sort_unstable_by_key(|group| group.as_raw_pid());
         groups.dedup();
         // On an error the process has ended meanwhile, or belongs to another user and only ends by
@@ -165,7 +213,7 @@ impl Job {
         for group in groups.into_iter().filter(|group| *group != getpgrp()) {
             kill_process_group(group, signal).ok();
         }
-        for process in running.iter().filter(|process| process.group == getpgrp()) {
+        for process in self.signalled().filter(|process| process.group == getpgrp()) {
             kill_process(process.pid, signal).ok();
         }
     }
@@ -177,9 +225,13 @@ impl Job {
 
     /// Asks all processes of the command to end. Stopped ones are continued, since they could not
     /// end otherwise.
-    pub(super) fn ask_to_end(&mut self, signal: Signal) {
+    pub(super) async fn ask_to_end(&mut self, signal: Signal) {
+        // The lock may be over, and `ps` may be slow.
+        if signal == Signal::KILL && !self.membership.is_subreaper() {
+            self.signal(signal);
+        }
         // Some processes lose their parents now.
-        if let Ok(all) = Processes::read() {
+        if let Some(all) = self.list_quickly().await {
             self.membership.keep_sessions(&all);
         }
         self.signal(signal);
@@ -211,14 +263,13 @@ impl Job {
     /// that runs alone. If the command has the terminal, this process's group did not receive the
     /// signal and is stopped too. Returns when the shell continues this process; [`Job::go_on`]
     /// then continues the command. Returns `false` when there is no such shell.
-    pub(super) async fn suspend(&self) -> bool {
-        if Processes::read().is_ok_and(|all| all.is_own_group_orphaned()) {
+    pub(super) async fn suspend(&mut self) -> bool {
+        if self.list_quickly().await.is_some_and(|all| all.is_own_group_orphaned()) {
             return false;
         }
         self.signal(Signal::TSTP);
         let all_stopped = async {
-            let running = |process: &Process| !process.is_stopped();
-            while self.running(self.signalled).is_some_and(|all| all.iter().any(running)) {
+            while self.list().await.is_some() && !self.signalled().all(Process::is_stopped) {
                 tokio::time::sleep(limits::COMMAND_POLL_INTERVAL).await;
             }
         };
@@ -247,7 +298,7 @@ impl Job {
 impl Drop for Job {
     fn drop(&mut self) {
         // Processes are left only after a panic.
-        if !self.is_over() {
+        if !self.is_over {
             self.signal(Signal::KILL);
         }
         if let Some(terminal) = self.terminal.as_ref().filter(|_| self.has_terminal) {

@@ -85,7 +85,7 @@ pub(super) async fn run(args: LockArgs, env: &Env) -> Result<(), CommandError> {
         Err(signal) => return Err(silent(128 + signal.as_raw())),
     };
     signals.listen_for_stops().map_err(no_signals)?;
-    let (ended, is_interrupted) = match start(&args, &guard) {
+    let (ended, is_interrupted) = match start(&args, &guard).await {
         Ok(mut job) => {
             let ended = supervise::run(&mut job, &guard, &mut signals, args.grace).await;
             (ended, job.was_interrupted_alone())
@@ -160,7 +160,7 @@ fn program_exists(program: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
-fn start(args: &LockArgs, guard: &LockGuard) -> Result<Job, CommandError> {
+async fn start(args: &LockArgs, guard: &LockGuard) -> Result<Job, CommandError> {
     let (program, rest) = args.command.split_first().unwrap_or((&args.name, &[]));
     let mut command = Command::new(program);
     command
@@ -168,7 +168,8 @@ fn start(args: &LockArgs, guard: &LockGuard) -> Result<Job, CommandError> {
         .env("TETRARCH_LOCK_NAME", &args.name)
         .env("TETRARCH_LOCK_TOKEN", guard.token().to_string())
         .env("TETRARCH_LOCK_LEASE", guard.lease());
-    Job::start(command)
+    Job::start(command, guard)
+        .await
         .map_err(|error| CommandError::failed(format!("\"{program}\" cannot be started: {error}")))
 }
 

@@ -8,11 +8,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use tetrarch_runtime::CollectBTree;
 
 use rustix::process::{Pid, getpgrp, getpid};
+use tokio::process::Command;
+
+use crate::limits::COMMAND_PS_MAX;
 
 const PS_COLUMNS: [&str; 8] = ["-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="];
 /// The session of a process that has ended since `ps` listed it.
@@ -49,7 +51,7 @@ pub(super) struct Membership {
 }
 
 /// Which processes count as the command's. The two differ only without a subreaper.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub(super) enum Scope {
     Certain,
     /// Also orphans in new process groups of this session, which another job of the same shell may have started.
@@ -84,12 +86,13 @@ impl Process {
         else {
             return None;
         };
-        let pid = Pid::from_raw(pid.parse().ok()?)?;
+        let id = |text: &str| Pid::from_raw(text.parse().ok().filter(|id| *id > 0)?);
+        let pid = id(pid)?;
         let session = nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
         Some(Self {
             pid,
             parent: parent.parse().ok()?,
-            group: Pid::from_raw(group.parse().ok()?)?,
+            group: id(group)?,
             session: session.map_or(NO_SESSION, nix::unistd::Pid::as_raw),
             state: state.chars().next()?,
             threads: 1,
@@ -156,8 +159,12 @@ impl Membership {
 }
 
 impl Processes {
-    pub(super) fn read() -> io::Result<Self> {
-        Self::from_proc().or_else(|_| Self::from_ps())
+    /// Lists the processes. Cancel-safe.
+    pub(super) async fn read() -> io::Result<Self> {
+        match Self::from_proc() {
+            Err(_) => tokio::time::timeout(COMMAND_PS_MAX, Self::from_ps()).await?,
+            all => all,
+        }
     }
 
     pub(super) fn from_proc() -> io::Result<Self> {
@@ -173,18 +180,18 @@ impl Processes {
         )
     }
 
-    fn from_ps() -> io::Result<Self> {
+    async fn from_ps() -> io::Result<Self> {
         let mut ps = Command::new("ps");
         ps.arg("-A").args(PS_COLUMNS).stdin(Stdio::null()).stderr(Stdio::null());
         // In the group of this process, Ctrl-Z would stop it.
-        let ps = ps.stdout(Stdio::piped()).process_group(0).spawn()?;
-        let (own, listed) = (ps.id().cast_signed(), ps.wait_with_output()?);
+        let ps = ps.stdout(Stdio::piped()).process_group(0).kill_on_drop(true).spawn()?;
+        let (own, listed) = (ps.id().map(u32::cast_signed), ps.wait_with_output().await?);
         if !listed.status.success() {
             return Err(io::Error::other(listed.status.to_string()));
         }
         let listing = String::from_utf8_lossy(&listed.stdout);
         let all = listing.lines().filter_map(Process::parse_ps);
-        Self::with_this_process(all.filter(|it| it.pid.as_raw_pid() != own).collect())
+        Self::with_this_process(all.filter(|it| Some(it.pid.as_raw_pid()) != own).collect())
     }
 
     fn with_this_process(all: Vec<Process>) -> io::Result<Self> {
@@ -298,6 +305,9 @@ impl Processes {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
 
     /// Greater than every process id of Linux, so that it collides with no process of the tests.
@@ -316,6 +326,26 @@ mod tests {
         }
         for bad in ["", "42", "42 (sh)", "42 (sh) S", "x (sh) S 7 41 40"] {
             assert_eq!(Process::parse(bad), None, "{bad}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn line_of_ps_is_read_with_any_padding(
+            pid in MAX..i32::MAX, parent in 0..MAX, group in 1..MAX, state in "[RSTZU][<N+sl]{0,3}", gap in " {1,6}",
+        ) {
+            let line = format!("{gap}{pid}{gap}{parent}{gap}{group}{gap}{state}{gap}");
+            let read = Process::parse_ps(&line).unwrap();
+            prop_assert_eq!((read.pid.as_raw_pid(), read.parent, read.group.as_raw_pid()), (pid, parent, group));
+            prop_assert!(state.starts_with(read.state) && read.session == NO_SESSION);
+        }
+
+        #[test]
+        fn other_lines_name_no_invalid_process(line in "( {1,2}(-?[0-9]{1,11}|S|é)){0,5}") {
+            let is_valid = |it: Process| it.pid.as_raw_pid() > 0 && it.group.as_raw_pid() > 0;
+            prop_assert!(Process::parse_ps(&line).is_none_or(is_valid));
         }
     }
 
@@ -414,9 +444,9 @@ mod tests {
         assert!(!with_us(&[[MAX + 9, 1, MAX + 9, NO_SESSION]]).are_over(&membership));
     }
 
-    #[test]
-    fn the_processes_of_this_machine_are_read() {
-        let all = Processes::read().unwrap();
+    #[tokio::test]
+    async fn the_processes_of_this_machine_are_read() {
+        let all = Processes::read().await.unwrap();
         assert!(all.0.iter().any(|process| process.pid == getpid() && !process.is_over()));
     }
 }

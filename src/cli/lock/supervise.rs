@@ -14,7 +14,6 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::job::{Change, Job};
-use super::processes::Scope;
 use super::signals::{SignalAction, Signals};
 use super::{CommandError, LOST, silent};
 use crate::{limits, print};
@@ -133,7 +132,10 @@ async fn end_the_rest(job: &mut Job, guard: &LockGuard, signals: &mut Signals, g
         _ = guard.lost() => {}
         _ = signals.next_end() => {}
     }
-    print::note(format!("the command has exited; stopping what it left running ({})", names(job)));
+    if guard.is_held() {
+        let names = names(job).await;
+        print::note(format!("the command has exited; stopping what it left running ({names})"));
+    }
     end(job, guard, signals, Signal::TERM, end_of_grace(guard, grace)).await;
 }
 
@@ -146,45 +148,57 @@ async fn end(
     signal: Signal,
     timeout: impl Future<Output = ()>,
 ) {
-    job.ask_to_end(signal);
-    // What a shell has started in the background ignores SIGINT and SIGQUIT.
-    let mut is_rest_asked = signal == Signal::TERM;
-    let mut timeout = pin!(timeout);
-    while !job.is_over() {
-        if !is_rest_asked && job.has_ended() {
-            job.ask_to_end(Signal::TERM);
-            is_rest_asked = true;
+    let asking = async {
+        job.ask_to_end(signal).await;
+        // What a shell has started in the background ignores SIGINT and SIGQUIT.
+        let mut is_rest_asked = signal == Signal::TERM;
+        while !job.is_over().await {
+            if !is_rest_asked && job.has_ended() {
+                job.ask_to_end(Signal::TERM).await;
+                is_rest_asked = true;
+            }
+            tokio::select! {
+                again = signals.next_end() => job.ask_to_end(again).await,
+                () = sleep(limits::COMMAND_POLL_INTERVAL) => {}
+            }
         }
-        tokio::select! {
-            () = &mut timeout => return kill(job, guard).await,
-            again = signals.next_end() => job.ask_to_end(again),
-            () = sleep(limits::COMMAND_POLL_INTERVAL) => {}
-        }
+    };
+    tokio::select! {
+        biased;
+        () = asking => {}
+        () = timeout => kill(job, guard).await,
     }
 }
 
 /// Kills until no process is left: a process may have started another one in between.
 async fn kill(job: &mut Job, guard: &LockGuard) {
     let mut note = pin!(sleep(limits::COMMAND_KILL_NOTE_AFTER).fuse());
-    while !job.is_over() {
-        if !guard.is_held() {
+    loop {
+        let is_held = guard.is_held();
+        if !is_held {
             job.signal_possible_processes();
         }
         // This also forgets the groups and sessions that have ended, whose ids may be reused.
-        job.ask_to_end(Signal::KILL);
+        job.ask_to_end(Signal::KILL).await;
         tokio::select! {
+            biased;
             () = &mut note => {
-                print::note(format!("still running: {}; the lock is kept until they exit", names(job)));
+                let names = names(job).await;
+                print::note(format!("still running: {names}; the lock is kept until they exit"));
             }
-            () = sleep(limits::COMMAND_POLL_INTERVAL) => {}
+            is_over = job.is_over() => match is_over {
+                true => return,
+                false => sleep(limits::COMMAND_POLL_INTERVAL).await,
+            },
+            _ = guard.lost(), if is_held => {}
         }
     }
 }
 
-fn names(job: &Job) -> String {
-    let Some(running) = job.running(Scope::Possible) else {
-        return "unknown processes, since `ps` fails".to_owned();
+async fn names(job: &mut Job) -> String {
+    let Some(running) = job.running().await else {
+        return "unknown processes, since `ps` fails or is slow".to_owned();
     };
-    let pids: Vec<_> = running.iter().map(|process| process.pid.as_raw_pid().to_string()).collect();
+    let pids: Vec<_> = running.iter().map(|pid| pid.as_raw_pid().to_string()).collect();
     format!("process {}", pids.join(", "))
 }
