@@ -134,6 +134,10 @@ impl Moves {
         let moves = self.moves;
         let verdict = match (self.anomalies.is_empty(), moves) {
             (true, 0) => return None,
+            (true, _) if self.needs_confirmation() => Verdict::unknown(
+                NAME,
+                "a new voter seemed to lack its data, and no later look showed that node",
+            ),
             (true, _) => Verdict::valid(
                 NAME,
                 format!("{moves} replicas moved, and each had its data as long as it had a vote"),
@@ -202,6 +206,14 @@ mod tests {
         assert!(moves.needs_confirmation(), "a look without the node decides nothing");
         observe(&mut moves, 1, 210, &[(1, Some(210)), (5, Some(210))]);
         assert!(kinds(&moves).is_empty() && !moves.needs_confirmation());
+    }
+
+    #[test]
+    fn undecided_vote_makes_the_verdict_unknown() {
+        let mut moves = Moves::default();
+        observe(&mut moves, 1, 206, &[(1, Some(206))]);
+        observe(&mut moves, 1, 210, &[(1, Some(210)), (5, Some(0))]);
+        assert_eq!(moves.verdict().unwrap().validity, Validity::Unknown);
     }
 
     #[test]
