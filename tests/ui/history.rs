@@ -19,6 +19,7 @@ async fn user_restores_versions_and_rolls_a_prefix_back() {
     let cluster = Cluster::start(&Shape::one_node()).await;
     restore_value_older_than_history(&browser, &cluster).await;
     restore_asks_about_another_deadline(&browser, &cluster).await;
+    late_response_hides_no_newer_value(&browser, &cluster).await;
     restore_deleted_binary_value(&browser, &cluster).await;
     roll_prefix_back(&browser, &cluster).await;
     watch_transactions(&browser, &cluster).await;
@@ -54,15 +55,41 @@ async fn restore_asks_about_another_deadline(browser: &Browser, cluster: &Cluste
     let key = format!("{}/v1/ns/config/keys/a", cluster.url(1));
     send(cluster, Method::PUT, &format!("{key}?ttl=1h"), "token").await;
     send(cluster, Method::PUT, &key, "permanent").await;
-    browser.wait_text(css(".history"), "permanent").await;
+    // The open diff shows the new value before the list has its version.
+    browser.wait_text(css(".history li:first-of-type > pre"), "permanent").await;
     browser.wait_value(role("textbox", "Value"), "permanent").await;
-    // A click on a disabled button succeeds, and does nothing.
-    browser.click(css(".history li:nth-of-type(2) [name=restore]:enabled")).await;
-    let Ok(question) = browser.client.get_alert_text().await else {
-        panic!("the page did not ask: {}", browser.run("return document.body.innerText").await);
-    };
+    browser.click(css(".history li:nth-of-type(2) [name=restore]")).await;
+    let question = browser.client.get_alert_text().await.expect("the page asks");
     assert!(question.contains("never expires"), "{question}");
     browser.client.dismiss_alert().await.unwrap();
+}
+
+async fn late_response_hides_no_newer_value(browser: &Browser, cluster: &Cluster) {
+    let key = format!("{}/v1/ns/config/keys/a", cluster.url(1));
+    let hold_read_after_write = "const send = fetch;
+        let isNext = false;
+        window.fetch = async (url, options) => {
+          const isHeld = isNext && options.headers.accept?.includes('entry');
+          if (isHeld) window.fetch = send;
+          const response = await send(url, options);
+          isNext ||= options.method === 'PUT';
+          if (!isHeld) return response;
+          const body = await response.arrayBuffer();
+          await new Promise((resolve) => (window.deliver = resolve));
+          return new Response(body, response);
+        };";
+    browser.run(hold_read_after_write).await;
+    browser.fill(role("textbox", "Value"), "older").await;
+    browser.click(role("button", "Save")).await;
+    let is_held = async || browser.run("return Boolean(window.deliver)").await == true;
+    let held = async || is_held().await.then_some(()).ok_or("not yet".to_owned());
+    browser.wait("the response is held", held).await;
+    send(cluster, Method::PUT, &key, "newer").await;
+    browser.wait_value(role("textbox", "Value"), "newer").await;
+    let deliver = "deliver();
+        for (let frame = 0; frame < 5; frame++) await new Promise(requestAnimationFrame);
+        return document.querySelector('textarea').value";
+    assert_eq!(browser.run(deliver).await, "newer");
 }
 
 async fn restore_deleted_binary_value(browser: &Browser, cluster: &Cluster) {

@@ -109,10 +109,15 @@ async function untilAnswered(attempt, signal) {
 /** Reads the key, again until the node answers. */
 const readAgain = (signal) => untilAnswered(() => read(signal), signal);
 
+/** The numbers of the last read that has begun and of the one that is shown. Responses can overtake each other. */
+const keyReads = { begun: 0, shown: 0 };
+
 /** Reads the key. What the user has typed stays. */
 async function read(signal) {
+  const number = ++keyReads.begun;
   const row = await readRow(entry.ns, entry.id, signal, entry.isStale);
-  if (signal.aborted) return;
+  if (signal.aborted || number < keyReads.shown) return;
+  keyReads.shown = number;
   Object.assign(entry, { isRead: true, age: row?.age ?? null, group: row?.group ?? entry.group, siblings: row?.siblings ?? [], context: row?.context ?? null });
   entry.past?.reload();
   if (!entry.isDirty) {
