@@ -19,7 +19,7 @@ use super::floors::Floor;
 use super::history_times::{ErasedIndexes, HistoryTimes};
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
-use super::restore::Restores;
+use super::restore::{FinishedRuns, Restores};
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{NamespaceId, NodeId};
 
@@ -60,6 +60,7 @@ struct Format5 {
     format_4: Format4,
     drained: BTreeSet<NodeId>,
     erased: ErasedIndexes,
+    finished_runs: FinishedRuns,
 }
 
 impl Format2 {
@@ -121,12 +122,14 @@ impl Format5 {
         Self {
             erased: std::mem::take(&mut catalog.history_times.erased),
             drained: std::mem::take(&mut catalog.drained),
+            finished_runs: std::mem::take(&mut catalog.restores.finished),
             format_4: Format4::of(catalog),
         }
     }
 
     fn into_catalog(mut self) -> Catalog {
         self.format_4.history_times.erased = self.erased;
+        self.format_4.format_3.restores.finished = self.finished_runs;
         Catalog { drained: self.drained, ..self.format_4.into_catalog() }
     }
 }

@@ -60,8 +60,7 @@ pub struct HistoryTimes {
     /// The last commit whose parents are dropped.
     dropped: Option<EventTime>,
     unmarked: Unmarked,
-    /// For each namespace whose history was off, or that was restored: an index of each of its groups since then.
-    /// Part of format 5.
+    /// For each namespace whose history was off: an index of each of its groups since then. Part of format 5.
     #[serde(skip)]
     pub(super) erased: ErasedIndexes,
 }
@@ -113,10 +112,16 @@ impl Catalog {
         }
     }
 
-    /// Returns the indexes up to which the history of a namespace is erased, since it was off or its
-    /// changes are those of a restore.
+    /// Returns the indexes up to which the history of a namespace is erased, since it was off.
     pub fn erased_indexes(&self, namespace: NamespaceId) -> BTreeMap<GroupId, u64> {
         self.history_times.erased.get(&namespace).cloned().unwrap_or_default()
+    }
+
+    /// Returns the index up to which a group's changes of a namespace are no history: they are erased, or a restore has
+    /// written them, with other times and deadlines than those that they repeat.
+    pub fn history_start_index(&self, namespace: NamespaceId, group: GroupId) -> u64 {
+        let erased = self.history_times.erased.get(&namespace).and_then(|it| it.get(&group));
+        self.restores.min_index(namespace, group).max(erased.copied().unwrap_or(0))
     }
 
     /// Returns whether [`Self::last_unmarked`] waits for the indexes of a [`CatalogCommand::NoteTime`].
@@ -175,19 +180,6 @@ impl Catalog {
     pub(super) fn begin_history(&mut self, entry: &NamespaceEntry) {
         if self.allows(Feature::KeyHistory) && has_history(entry) {
             self.history_times.starts.insert(entry.id, EventTime::Pending(self.epoch + 1));
-        }
-    }
-
-    /// Notes that a restore has ended at these indexes. Its writes are no history: they have other times and deadlines
-    /// than those that they repeat.
-    pub(super) fn begin_restored_history(
-        &mut self,
-        entry: &NamespaceEntry,
-        indexes: &BTreeMap<GroupId, u64>,
-    ) {
-        self.begin_history(entry);
-        if self.allows(Feature::VersionDetails) && has_history(entry) {
-            self.history_times.erased.insert(entry.id, indexes.clone());
         }
     }
 

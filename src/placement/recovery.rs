@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog::{Catalog, GroupEntry, NodeEntry, NodeState};
+use super::catalog::{Catalog, GroupEntry, Mode, NodeEntry, NodeState};
 use super::command::{CatalogCommand, CatalogReply};
 use super::feature::CATALOG_FORMAT;
 use super::mode_switch::ModeSwitchStep;
@@ -73,6 +73,12 @@ impl Catalog {
         }
         next.epoch = recoveries << EPOCH_BITS;
         next.begin_all_histories(next.epoch);
+        // The indexes that hid the writes of a restore are forgotten, so that history is erased as if it had been off.
+        for entry in next.namespaces.values_mut() {
+            if entry.mode == Mode::Linearizable && self.restores.has_filled(entry.id) {
+                entry.recorded_since = next.epoch;
+            }
+        }
         let OnlyNode { node, address, incarnation } = only;
         next.nodes.insert(node, NodeEntry { address, incarnation, state: NodeState::Active });
         for entry in next.groups.values_mut() {

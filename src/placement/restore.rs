@@ -39,12 +39,23 @@ pub struct Restores {
     pub unfinished: BTreeMap<String, Restore>,
     /// The namespaces that are closed for the check for keys.
     closed: BTreeSet<NamespaceId>,
-    /// The linearizable namespaces that were restored.
+    /// The linearizable namespaces that were restored before format 5.
     linearizable: BTreeSet<NamespaceId>,
-    /// For each group, an index at which it has all keys of these namespaces.
+    /// For each group, an index at which it has all keys of these namespaces: the end of the last such restore.
     indexes: BTreeMap<GroupId, u64>,
     /// The eventual namespaces that were restored, and where their data was at that time.
     eventual: BTreeMap<NamespaceId, RestoredCopies>,
+    /// The linearizable namespaces that were restored since. Part of format 5.
+    #[serde(skip)]
+    pub(super) finished: FinishedRuns,
+}
+
+/// Where finished runs have ended in the logs. The namespaces of a run share its indexes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FinishedRuns {
+    runs: BTreeMap<NamespaceId, u64>,
+    /// For each run and group, an index after the run's last write and before the first one of a client.
+    indexes: BTreeMap<u64, BTreeMap<GroupId, u64>>,
 }
 
 /// The unfinished restore of a namespace.
@@ -204,7 +215,20 @@ pub fn is_restore_alias(name: &str) -> bool {
 impl Restores {
     /// Returns whether a finished restore has filled a namespace.
     pub fn has_filled(&self, id: NamespaceId) -> bool {
-        self.linearizable.contains(&id) || self.eventual.contains_key(&id)
+        self.indexes_of(id).is_some() || self.eventual.contains_key(&id)
+    }
+
+    /// Returns whether writes of clients may precede the [`Self::min_index`] of a namespace. Before format 5, each
+    /// restore has raised it for all restored namespaces.
+    pub fn has_inexact_end(&self, id: NamespaceId) -> bool {
+        self.linearizable.contains(&id)
+    }
+
+    fn indexes_of(&self, id: NamespaceId) -> Option<&BTreeMap<GroupId, u64>> {
+        match self.finished.runs.get(&id) {
+            Some(run) => self.finished.indexes.get(run),
+            None => self.has_inexact_end(id).then_some(&self.indexes),
+        }
     }
 
     /// Returns whether a namespace is closed for the check that it has no keys.
@@ -215,10 +239,7 @@ impl Restores {
     /// Returns the index that a replica of a group must have applied before it serves a read of a
     /// namespace. A replica that is further behind may have only a part of the restored keys.
     pub fn min_index(&self, namespace: NamespaceId, group: GroupId) -> u64 {
-        if !self.linearizable.contains(&namespace) {
-            return 0;
-        }
-        self.indexes.get(&group).copied().unwrap_or(0)
+        self.indexes_of(namespace).and_then(|it| it.get(&group)).copied().unwrap_or(0)
     }
 
     /// Returns the operations that a node must have before it serves an eventual namespace; `None`
@@ -238,6 +259,11 @@ impl Restores {
     pub(super) fn forget(&mut self, namespace: NamespaceId) {
         self.linearizable.remove(&namespace);
         self.eventual.remove(&namespace);
+        let FinishedRuns { runs, indexes } = &mut self.finished;
+        if let Some(run) = runs.remove(&namespace).filter(|run| !runs.values().any(|it| it == run))
+        {
+            indexes.remove(&run);
+        }
     }
 
     /// Forgets what was written where, since a recovery may have lost some of it. An unfinished
@@ -251,6 +277,7 @@ impl Restores {
         self.linearizable.clear();
         self.indexes.clear();
         self.eventual.clear();
+        self.finished = FinishedRuns::default();
     }
 }
 

@@ -30,7 +30,7 @@ use deadlines::Deadlines;
 use limits::{PARENT_MARGIN_MS, RETRY_MARGIN_MS_MAX};
 use tetrarch_model::{GroupId, NamespaceId, Row, Slot, data_key};
 use tetrarch_placement::{Catalog, Feature};
-use tetrarch_runtime::boxed;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_storage::state::TimeIndex;
 use walk::{KeyLog, Source};
 
@@ -257,13 +257,8 @@ impl Service {
         if let Some(oldest) = sources.last_mut() {
             oldest.start = oldest.start.max(catalog.restores.min_index(namespace.id, oldest.group));
         }
-        let mut erased = catalog.erased_indexes(namespace.id);
-        let is_erased_exactly = !erased.is_empty();
-        if !is_erased_exactly {
-            // A restore from before format 5 has left only these indexes, which later restores raise.
-            let bound = |group| (group, catalog.restores.min_index(namespace.id, group));
-            erased.extend(sources.iter().map(|source| bound(source.group)));
-        }
+        let start_index = |group| (group, catalog.history_start_index(namespace.id, group));
+        let erased = sources.iter().map(|source| start_index(source.group)).collect_btree();
         let floor =
             catalog.floors.get(&namespace.id).filter(|_| catalog.allows(Feature::VersionDetails));
         let log = KeyLog {
@@ -277,7 +272,6 @@ impl Service {
             earliest_ms,
             was_off: namespace.recorded_since > 0,
             erased,
-            is_erased_exactly,
         };
         Ok((log, namespace))
     }

@@ -1,5 +1,7 @@
 //! A restore is whole or invisible: clients stay out until it is complete, and the same command continues it.
 
+mod history;
+
 use std::ffi::OsStr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -214,59 +216,6 @@ async fn interrupted_restore_is_invisible_and_is_continued() {
     for key in 0..KEYS {
         assert_eq!(value_of(&client, "default", &format!("k{key}")).await.unwrap(), "second");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn rollback_reaches_back_to_a_restore_and_no_further() {
-    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let dir = location.path().display().to_string();
-    let (old, new) = (filled().await, Cluster::start(&Shape::one_node()).await);
-    let at = new.url(1);
-    run(&old.url(1), &["backup", "create", &dir]).await;
-    run(&at, &["backup", "restore", &dir]).await;
-    let url = format!("{at}/v1/ns/default/rollback?prefix=k");
-    let (status, text) = ask(&new, Method::POST, &url, r#"{"at":"4m"}"#).await;
-    assert_eq!(status, 410, "{text}");
-    let problem: Value = serde_json::from_str(&text).unwrap();
-    run(&at, &["kv", "delete", "--prefix", "k", "--yes"]).await;
-    let versions = run(&at, &["kv", "history", "k1"]).await;
-    assert!(versions.contains("delete") && versions.contains("first"), "{versions}");
-    let to = problem["earliest"].as_str().unwrap();
-    let said = run(&at, &["kv", "rollback", "--prefix", "k", "--to", to, "--yes"]).await;
-    assert!(said.contains(&format!("{KEYS} created")), "{said}");
-    assert_eq!(value_of(&client(&at), "default", "k1").await.unwrap(), "first");
-}
-
-/// They would have new deadlines, so that a rollback could revive an expired value.
-#[tokio::test(flavor = "multi_thread")]
-async fn replayed_changes_are_no_versions() {
-    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let dir = location.path().display().to_string();
-    let (old, new) = (filled().await, Cluster::start(&Shape::one_node()).await);
-    let (from, at) = (old.url(1), new.url(1));
-    archive_step(&dir, &from).await;
-    run(&from, &["kv", "put", "code", "secret", "--ttl", "1h"]).await;
-    archive_step(&dir, &from).await;
-    run(&from, &["kv", "delete", "code"]).await;
-    run(&from, &["kv", "put", "k1", "second"]).await;
-    assert!(!archive_step(&dir, &from).await, "the archive has the changes");
-    run(&at, &["backup", "restore", &dir]).await;
-    let versions = async |key: &str| {
-        let url = format!("{at}/v1/ns/default/history?key={key}");
-        let page: Value = serde_json::from_str(&ask(&new, Method::GET, &url, "").await.1).unwrap();
-        page["versions"].as_array().unwrap().clone()
-    };
-    assert_eq!(versions("code").await, Vec::<Value>::new());
-    let [initial] = &versions("k1").await[..] else { panic!("k1 has other versions") };
-    let id = initial["id"].as_u64().unwrap();
-    for earlier in id - 8..id {
-        try_run(&at, &["kv", "rollback", "code", "--version", &earlier.to_string()]).await;
-        assert_eq!(value_of(&client(&at), "default", "code").await, None, "version {earlier}");
-    }
-    assert_eq!(run(&at, &["kv", "get", "k1", "--version", &id.to_string()]).await, "second");
-    run(&at, &["kv", "delete", "k1"]).await;
-    run(&at, &["kv", "rollback", "k1", "--version", &id.to_string()]).await;
-    assert_eq!(value_of(&client(&at), "default", "k1").await.unwrap(), "second");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -32,13 +32,13 @@ const RELEASE_0_2_0: &str = "c439987";
 const RELEASE_0_3_0: &str = "393ef2cd";
 
 /// The commit of release 0.4.0.
-const RELEASE_0_4_0: &str = "f70c6de2";
+pub(crate) const RELEASE_0_4_0: &str = "f70c6de2";
 
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;
 
 /// Returns the binary of a release; `None` if the test is left out.
-fn older_binary(commit: &str) -> Option<PathBuf> {
+pub(crate) fn older_binary(commit: &str) -> Option<PathBuf> {
     let root = env!("CARGO_MANIFEST_DIR");
     let found = tool("git", &["-C", root, "cat-file", "-e", &format!("{commit}^{{commit}}")]);
     prerequisite("the whole git history (git fetch --unshallow)", found)?;

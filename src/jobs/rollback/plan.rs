@@ -100,12 +100,35 @@ impl Rollback<'_> {
             );
             return Err(ErrorKind::Rejected { code: ErrorCode::Refused, reason }.into());
         }
-        let from = self.before_later_entries(lineage, &found);
+        let mut from = self.before_later_entries(lineage, &found);
+        self.pass_restore(&mut from, options)?;
         let cut = match planted::active(Bug::RollbackSkipsCut) {
             true => CausalCut { at: from, late: Vec::new() },
             false => self.service.causal_cut(self.namespace, from, self.context).boxed().await?,
         };
         Ok(TimedCut { at_ms, undoes_from_ms, view: cut.at, late: cut.late })
+    }
+
+    /// Moves a position past the writes of a restore, which a clock that was ahead has dated after its end.
+    fn pass_restore(
+        &self,
+        from: &mut SnapshotPosition,
+        options: RollbackOptions,
+    ) -> Result<(), ServiceError> {
+        let (restores, namespace) = (&self.catalog.restores, self.namespace.id);
+        for (group, index) in from {
+            let end = restores.min_index(namespace, *group);
+            if !restores.has_inexact_end(namespace) {
+                *index = end.max(*index);
+            } else if *index < end && !options.ignore_clocks {
+                let reason = "the rollback would undo changes from before the end of a restore that preceded the \
+                              upgrade. If a clock was ahead, they may be this namespace's own restore: check a dry \
+                              run with ignore_clocks (--ignore-clocks), or choose a later time";
+                let (code, reason) = (ErrorCode::Refused, reason.to_owned());
+                return Err(ErrorKind::Rejected { code, reason }.into());
+            }
+        }
+        Ok(())
     }
 
     /// Returns the reshardings whose parents may have changes after a time, the oldest first.
@@ -167,8 +190,7 @@ impl Rollback<'_> {
             let index = asked.first_later.map_or(asked.applied, |first| first.saturating_sub(1));
             let mut all = self.catalog.resharding.lineage.iter();
             let start = all.find_map(|past| past.children.get(&group)).map_or(0, |child| child.1);
-            let restored = self.namespace.restored.get(&group).copied().unwrap_or(0);
-            (group, index.max(start).max(restored))
+            (group, index.max(start))
         };
         groups.into_iter().map(index_of).collect_btree()
     }

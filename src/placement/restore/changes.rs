@@ -9,6 +9,7 @@ use crate::NamespaceLimits;
 use crate::catalog::{Catalog, Layout, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
+use crate::feature::Feature;
 use crate::limits::{NAMESPACE_IDS_MAX, RESTORE_SOURCE_BYTES_MAX};
 use crate::namespaces::{NamespaceSettings, check_limits, check_name};
 use crate::topology::Topology;
@@ -238,6 +239,7 @@ impl Catalog {
             let reason = format!("the restore of {name} is not complete; continue it");
             return refuse(RejectionCode::Invalid, reason);
         }
+        let keeps_own_indexes = self.allows(Feature::VersionDetails);
         for name in names {
             let Some(entry) = self.namespaces.get(&name).cloned() else { continue };
             let Some(restore) = self.restores.remove(&name, entry.id) else { continue };
@@ -246,15 +248,18 @@ impl Catalog {
             let topology = before.map_or(Topology::Mesh, |before| self.usable(before.topology));
             if let Some(copies) = restore.progress.copies {
                 self.restores.eventual.insert(entry.id, copies);
+            } else if mode == Mode::Linearizable && keeps_own_indexes {
+                self.restores.finished.runs.insert(entry.id, run);
+                self.restores.finished.indexes.entry(run).or_insert_with(|| indexes.clone());
             } else if mode == Mode::Linearizable {
                 self.restores.linearizable.insert(entry.id);
             }
-            self.begin_restored_history(&entry, indexes);
+            self.begin_history(&entry);
             let epoch = self.epoch + 1;
             self.namespaces
                 .insert(name, NamespaceEntry { limits, quota, topology, epoch, ..entry });
         }
-        for (group, index) in indexes {
+        for (group, index) in indexes.iter().filter(|_| !keeps_own_indexes) {
             let known = self.restores.indexes.entry(*group).or_default();
             *known = (*known).max(*index);
         }

@@ -90,6 +90,33 @@ fn namespaces_open_together_when_all_are_complete() {
 }
 
 #[test]
+fn each_run_keeps_its_own_end_from_format_5_on() {
+    let restore = |catalog: &mut Catalog, names: &[&str], end| {
+        let (run, indexes) = (started(catalog, "b1", names), [(GroupId(1), end)].into());
+        for name in names {
+            advance(catalog, run, name, 9).unwrap();
+        }
+        let namespaces = u64::try_from(names.len()).unwrap();
+        step(catalog, RestoreCommand::Finish { run, namespaces, indexes }).unwrap();
+    };
+    let catalog = &mut founded(4);
+    restore(catalog, &["a"], 10);
+    restore(catalog, &["b"], 20);
+    apply(catalog, &CatalogCommand::Finalize { format: 5 }).unwrap();
+    restore(catalog, &["c", "d"], 30);
+    restore(catalog, &["e"], 40);
+    let ids = ["a", "b", "c", "d", "e"].map(|name| catalog.namespaces[name].id);
+    let restores = &mut catalog.restores;
+    assert_eq!(ids.map(|id| restores.min_index(id, GroupId(1))), [20, 20, 30, 30, 40]);
+    assert_eq!(ids.map(|id| restores.has_inexact_end(id)), [true, true, false, false, false]);
+    let runs_left = ids.map(|id| {
+        restores.forget(id);
+        restores.finished.indexes.len()
+    });
+    assert_eq!(runs_left, [2, 2, 2, 1, 0]);
+}
+
+#[test]
 fn only_the_same_source_takes_over_and_ends_the_earlier_run() {
     let catalog = &mut founded(CATALOG_FORMAT);
     let first = started(catalog, "b1", &["default", "orders"]);

@@ -98,7 +98,6 @@ fn log_of(writes: &[(u64, u64)], present: u64, floor: u64, all_respond: bool) ->
         earliest_ms: 20,
         was_off: false,
         erased: [].into(),
-        is_erased_exactly: false,
         id_base: 0,
     }
 }
@@ -177,19 +176,17 @@ async fn versions_end_at_an_unrecorded_write() {
 
 #[tokio::test]
 async fn versions_end_at_the_writes_of_a_restore() {
-    let log = || log_of(&[(3, 110), (110, 120), (120, 140)], 140, 0, true);
-    // The clock of the group was ahead of the noted start.
-    let erased = [(CHILD.group, 120)].into();
-    let exact = KeyLog { erased, is_erased_exactly: true, start_ms: 1_000, ..log() };
-    // A restore of an older format, and a later one.
-    let bounded = KeyLog { erased: [(CHILD.group, 150)].into(), start_ms: 1_250, ..log() };
-    for log in [exact, bounded] {
-        for at_ms in (log.start_ms..1_400).step_by(50) {
-            assert_eq!(log.row_at_time(at_ms).await.unwrap(), Some(row(120)), "at {at_ms}");
+    // The last write of the restore is dated before the noted start, or after it.
+    for (start_ms, earliest_ms) in [(1_250, 1_250), (1_000, 1_200)] {
+        let log = log_of(&[(3, 110), (110, 120), (120, 140)], 140, 0, true);
+        let log = KeyLog { erased: [(CHILD.group, 125)].into(), start_ms, ..log };
+        for at_ms in (start_ms..1_400).step_by(50) {
+            let row = if at_ms < earliest_ms { too_old(earliest_ms) } else { Ok(Some(row(120))) };
+            assert_eq!(log.row_at_time(at_ms).await, row, "at {at_ms}");
         }
         assert_versions(&log, &[(140, 140), (139, 120)]).await;
         for id in [109, 110, 119] {
-            assert_eq!(log.row_of_version(id).await, too_old(log.start_ms), "{id}");
+            assert_eq!(log.row_of_version(id).await.unwrap_err().code(), "history_trimmed", "{id}");
         }
     }
 }

@@ -50,8 +50,6 @@ pub(super) struct KeyLog {
     pub(super) was_off: bool,
     /// By group, the index up to which changes are not part of the history.
     pub(super) erased: BTreeMap<GroupId, u64>,
-    /// If not, these indexes are only upper bounds, and apply to the changes from before `start_ms`.
-    pub(super) is_erased_exactly: bool,
     /// What the ids of versions have beyond their log indexes.
     pub(super) id_base: u64,
 }
@@ -330,30 +328,28 @@ impl Walk<'_> {
             row.map_err(|error| internal(source.group, &error.to_string()))
         };
         let erased = self.log.erased.get(&source.group).copied().unwrap_or(0);
-        let log = self.log;
-        let is_erased =
-            |index, at_ms| index <= erased && (log.is_erased_exactly || log.may_precede_gap(at_ms));
         let replaced = found.replaced.iter().map(|(index, _)| *index);
         let mut indexes = found.versions.iter().map(|it| it.index).chain(replaced);
-        self.has_met_erased |= log.is_erased_exactly && indexes.any(|index| index <= erased);
+        self.has_met_erased |= indexes.any(|index| index <= erased);
         // Only the first change of a response can be compared with the row that its successor replaced.
         let mut later = found.versions.iter().skip(1);
         let doubtful =
-            later.position(|it| is_erased(it.index, it.at_ms) || log.may_precede_gap(it.at_ms));
+            later.position(|it| it.index <= erased || self.log.may_precede_gap(it.at_ms));
         if let Some(position) = doubtful {
             self.limit = position + 1;
             return Ok(());
         }
         if let Some(first) = found.versions.first()
             && self.until_ms.is_none()
-            && (is_erased(first.index, first.at_ms)
+            && (first.index <= erased
                 || (self.row_index.is_some()
                     && self.log.may_precede_gap(first.at_ms)
                     && decode(first.row.as_ref())? != self.row))
         {
             self.sources = &[];
-            let floor = first.index + u64::from(!is_erased(first.index, first.at_ms));
-            (self.floor, self.floor_ms) = (floor, self.log.start_ms);
+            self.floor = first.index + u64::from(first.index > erased);
+            // An erased change after the start is from a clock that was ahead, or the erased index is inexact.
+            self.floor_ms = self.log.start_ms.max(first.at_ms.unwrap_or(0));
             return Ok(());
         }
         for change in &found.versions {

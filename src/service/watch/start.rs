@@ -50,11 +50,12 @@ impl WatchStart<'_> {
             return self.begin_initial_scan().await;
         }
         if self.request.since == Since::Start {
-            // This node's replicas may be behind an erasure.
-            let erased = self.service.with_catalog(|it| it.erased_indexes(self.namespace.id));
             let mut floors = self.floors(&now).await?;
-            for (group, index) in erased.unwrap_or_default() {
-                floors.entry(group).and_modify(|floor| *floor = index.max(*floor));
+            // This node's replicas may be behind an erasure, and serve the writes of a restore.
+            if let Some(catalog) = self.service.catalog() {
+                for (group, floor) in &mut floors {
+                    *floor = catalog.history_start_index(self.namespace.id, *group).max(*floor);
+                }
             }
             return Ok((Position::at(floors), None, None));
         }

@@ -140,7 +140,7 @@ fn member_that_has_joined_the_copies_ends_no_original() {
 }
 
 /// Writes some keys, and then makes a step of continuous backup.
-async fn write_and_archive(
+pub(super) async fn write_and_archive(
     user: &User,
     writes: u64,
     repository: &Repository,
@@ -161,7 +161,7 @@ async fn write_and_archive(
 }
 
 /// Checks that a restore of the newest point has the keys of the cluster.
-async fn check_restore(user: &User, repository: &Repository, name: &str) {
+pub(super) async fn check_restore(user: &User, repository: &Repository, name: &str) {
     let (client, env) = (user.client(false), user.env());
     let (now_ms, target) = (env.clock.wall_ms(), client.mark_lineage().await.unwrap());
     let (wanted, selection) =

@@ -40,6 +40,7 @@ mod overload;
 mod peer_messages;
 mod reads;
 mod resharding;
+mod restores;
 mod rollback;
 mod round_trip_table;
 mod round_trips;
