@@ -137,13 +137,13 @@ fn groups_to_fence(catalog: &Catalog) -> BTreeMap<GroupId, u64> {
     groups
 }
 
-/// Returns the groups of the namespaces whose history was off and is now fenced.
+/// Returns the groups of the fenced namespaces whose history was off, or whose mode was switched.
 fn groups_to_erase(catalog: &Catalog, except: &BTreeSet<NamespaceId>) -> Vec<GroupId> {
-    let was_off = catalog
-        .undated_namespaces()
-        .filter(|(it, _)| it.recorded_since > 0 && !except.contains(&it.id));
+    let erased = catalog.undated_namespaces().filter(|(it, _)| {
+        (it.recorded_since > 0 || it.switch.is_some()) && !except.contains(&it.id)
+    });
     Vec::from_iter(
-        was_off.flat_map(|(entry, _)| holders_of(catalog, entry)).collect_btree::<BTreeSet<_>>(),
+        erased.flat_map(|(entry, _)| holders_of(catalog, entry)).collect_btree::<BTreeSet<_>>(),
     )
 }
 

@@ -60,7 +60,8 @@ pub struct HistoryTimes {
     /// The last commit whose parents are dropped.
     dropped: Option<EventTime>,
     unmarked: Unmarked,
-    /// For each namespace whose history was off: an index of each of its groups since then. Part of format 5.
+    /// For each namespace whose history was off, or whose mode was switched: an index of each of its groups since then.
+    /// Part of format 5.
     #[serde(skip)]
     pub(super) erased: ErasedIndexes,
 }
@@ -112,13 +113,13 @@ impl Catalog {
         }
     }
 
-    /// Returns the indexes up to which the history of a namespace is erased, since it was off.
+    /// Returns the indexes up to which the history of a namespace is erased, since it was off or its mode was switched.
     pub fn erased_indexes(&self, namespace: NamespaceId) -> BTreeMap<GroupId, u64> {
         self.history_times.erased.get(&namespace).cloned().unwrap_or_default()
     }
 
-    /// Returns the index up to which a group's changes of a namespace are no history: they are erased, or a restore has
-    /// written them, with other times and deadlines than those that they repeat.
+    /// Returns the index up to which a group's changes of a namespace are no history: they are erased, or a restore or a
+    /// mode switch has written them, with other times than those of the writes that they repeat.
     pub fn history_start_index(&self, namespace: NamespaceId, group: GroupId) -> u64 {
         let erased = self.history_times.erased.get(&namespace).and_then(|it| it.get(&group));
         self.restores.min_index(namespace, group).max(erased.copied().unwrap_or(0))
@@ -221,11 +222,11 @@ impl Catalog {
         indexes: &BTreeMap<GroupId, u64>,
     ) -> Change {
         if self.allows(Feature::VersionDetails) {
-            let was_off = self
-                .undated_namespaces()
-                .filter(|(it, since)| it.recorded_since == *since && *since <= epoch);
+            let erased = self.undated_namespaces().filter(|(it, since)| {
+                (it.recorded_since == *since || it.switch.is_some()) && *since <= epoch
+            });
             let ids: Vec<_> =
-                was_off.map(|(it, _)| it.id).filter(|id| !except.contains(id)).collect();
+                erased.map(|(it, _)| it.id).filter(|id| !except.contains(id)).collect();
             self.history_times.erased.extend(ids.into_iter().map(|id| (id, indexes.clone())));
         }
         let change = self.note_time(epoch, at_ms, except);

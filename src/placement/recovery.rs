@@ -73,9 +73,10 @@ impl Catalog {
         }
         next.epoch = recoveries << EPOCH_BITS;
         next.begin_all_histories(next.epoch);
-        // The indexes that hid the writes of a restore are forgotten, so that history is erased as if it had been off.
+        // The indexes that hid erased changes and those of a restore are forgotten, so these histories are erased anew.
         for entry in next.namespaces.values_mut() {
-            if entry.mode == Mode::Linearizable && self.restores.has_filled(entry.id) {
+            let hides_changes = entry.recorded_since > 0 || self.restores.has_filled(entry.id);
+            if entry.mode == Mode::Linearizable && hides_changes {
                 entry.recorded_since = next.epoch;
             }
         }

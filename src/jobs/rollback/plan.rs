@@ -101,7 +101,7 @@ impl Rollback<'_> {
             return Err(ErrorKind::Rejected { code: ErrorCode::Refused, reason }.into());
         }
         let mut from = self.before_later_entries(lineage, &found);
-        self.pass_restore(&mut from, options)?;
+        self.move_to_history_start(&mut from, options)?;
         let cut = match planted::active(Bug::RollbackSkipsCut) {
             true => CausalCut { at: from, late: Vec::new() },
             false => self.service.causal_cut(self.namespace, from, self.context).boxed().await?,
@@ -109,18 +109,18 @@ impl Rollback<'_> {
         Ok(TimedCut { at_ms, undoes_from_ms, view: cut.at, late: cut.late })
     }
 
-    /// Moves a position past the writes of a restore, which a clock that was ahead has dated after its end.
-    fn pass_restore(
+    /// Moves a position past the writes of a restore or a mode switch, which a clock that was ahead has dated later.
+    fn move_to_history_start(
         &self,
         from: &mut SnapshotPosition,
         options: RollbackOptions,
     ) -> Result<(), ServiceError> {
-        let (restores, namespace) = (&self.catalog.restores, self.namespace.id);
+        let namespace = self.namespace.id;
         for (group, index) in from {
-            let end = restores.min_index(namespace, *group);
-            if !restores.has_inexact_end(namespace) {
-                *index = end.max(*index);
-            } else if *index < end && !options.ignore_clocks {
+            let start = self.catalog.history_start_index(namespace, *group);
+            if !self.catalog.restores.has_inexact_end(namespace) {
+                *index = start.max(*index);
+            } else if *index < start && !options.ignore_clocks {
                 let reason = "the rollback would undo changes from before the end of a restore that preceded the \
                               upgrade. If a clock was ahead, they may be this namespace's own restore: check a dry \
                               run with ignore_clocks (--ignore-clocks), or choose a later time";

@@ -50,14 +50,7 @@ impl WatchStart<'_> {
             return self.begin_initial_scan().await;
         }
         if self.request.since == Since::Start {
-            let mut floors = self.floors(&now).await?;
-            // This node's replicas may be behind an erasure, and serve the writes of a restore.
-            if let Some(catalog) = self.service.catalog() {
-                for (group, floor) in &mut floors {
-                    *floor = catalog.history_start_index(self.namespace.id, *group).max(*floor);
-                }
-            }
-            return Ok((Position::at(floors), None, None));
+            return Ok((Position::at(self.floors(&now).await?), None, None));
         }
         let seen =
             |(group, index): (GroupId, u64)| (group, index.max(self.context.session.of(group)));
@@ -180,7 +173,20 @@ impl WatchStart<'_> {
         };
         // All at once, since each may wait for a replica that is down and could have more.
         let floors: Vec<_> = now.iter().map(|(group, now)| floor((*group, *now))).collect();
-        Ok(futures_util::future::try_join_all(floors).await?.into_iter().collect_btree())
+        let floors = futures_util::future::try_join_all(floors).await?.into_iter();
+        Ok(floors.map(|(group, floor)| (group, floor.max(self.start_index(group)))).collect_btree())
+    }
+
+    /// Returns the index up to which a replica may still serve erased changes, or the writes of a restore. The end of a
+    /// mode switch or of an older restore is not exact, and would skip writes of clients.
+    fn start_index(&self, group: GroupId) -> u64 {
+        let NamespaceGroups { id, recorded_since, .. } = *self.namespace;
+        let index = self.service.with_catalog(|catalog| match recorded_since {
+            1.. => catalog.history_start_index(id, group),
+            0 if catalog.restores.has_inexact_end(id) => 0,
+            0 => catalog.restores.min_index(id, group),
+        });
+        index.unwrap_or(0)
     }
 
     /// Succeeds if some replica has the next changes of each group; otherwise the error has a

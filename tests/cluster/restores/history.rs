@@ -137,6 +137,10 @@ async fn history_of_0_4_0_is_rolled_back_between_its_restores() {
 
     assert_eq!(versions(&new, "code").await, Vec::<Value>::new());
     assert_eq!(versions(&new, "k1").await.len(), 3);
+    let watch = format!("{}/v1/ns/default/watch?since=start&key=k1", new.url(1));
+    let poll = new.api.request(Method::GET, &watch).header("prefer", "wait=1");
+    let events = new.api.send(poll).await.unwrap().text();
+    assert_eq!(events.matches("\"good\"").count(), 2, "{events}");
     let (is_read, said) = try_run(&new.url(1), &["kv", "get", "k1", "--at", &between]).await;
     assert!(!is_read, "{said}");
     assert_eq!(roll_back(&new, &after, &[]).await.unwrap(), "good");

@@ -55,6 +55,10 @@ fn random_events_leave_the_history_of_a_restored_namespace() {
     run(async |cluster| {
         let (world, user) = (&cluster.world, User::new(&cluster.world));
         let repository = archive(cluster, &user).await;
+        if world.random_below(2) == 0 {
+            order(cluster, 2).await;
+            wait_for_groups(cluster, 2).await;
+        }
         let (clock, ahead) = (world.wall_offset(cluster.any_node()), 1 + world.random_below(10));
         clock.store(i64::try_from(ahead * 1_000).unwrap(), Ordering::Relaxed);
         check_restore(&user, &repository, "restored").await;
@@ -78,6 +82,13 @@ fn random_events_leave_the_history_of_a_restored_namespace() {
         let page = history(cluster, "k").await;
         let values = page["versions"].as_array().unwrap().iter().map(|it| &it["row"]["value"]);
         assert!(values.eq(["4", "3", "2", "1", "0"]), "{page}");
+        for units in [0, 1] {
+            let path = format!("/v1/ns/restored/watch?since=start&units={units}");
+            let first = Call::get(&path).header("prefer", "wait=1");
+            let first = cluster.expect(200, &first).await.json();
+            let mut events = first["events"].as_array().unwrap().iter();
+            assert_eq!(events.find(|it| it["key"].is_string()).unwrap()["value"], "1", "{first}");
+        }
         for (round, at) in times.iter().enumerate() {
             assert_eq!(roll_back(cluster, at).await, round.to_string(), "at {at}");
         }

@@ -102,3 +102,32 @@ fn keys_come_back_with_the_rest_of_their_ttls() {
         cluster.expect(404, &Call::get(&key_path("p/short"))).await;
     });
 }
+
+#[test]
+fn copy_of_a_mode_switch_is_not_undone() {
+    run(async |cluster| {
+        let carts = json!({"name": "carts", "mode": "eventual", "type": "lww"});
+        cluster.expect(201, &Call::post("/v1/namespaces", &carts)).await;
+        for key in 0..8 {
+            cluster.decide(&Call::put(&format!("/v1/ns/carts/keys/p/{key}"), "v")).await;
+        }
+        // This node copies the keys, and dates them after the start of the history.
+        cluster.world.wall_offset(cluster.world.leader(0).unwrap()).store(5_000, Ordering::Relaxed);
+        let switch = Call::post("/v1/namespaces/carts/switch", &json!({"to": "linearizable"}));
+        cluster.expect(202, &switch).await;
+        let start_ms = || {
+            let catalog = cluster.world.catalog()?;
+            let entry = Some(&catalog.namespaces["carts"]).filter(|it| it.data_type.is_none())?;
+            catalog.history_start_ms(entry.id)
+        };
+        cluster.wait_until("the history has begun", || start_ms().is_some()).await;
+        sleep(10 * SECOND).await;
+        cluster.expect(204, &Call::put("/v1/ns/carts/keys/p/0", "mistake")).await;
+        let at = time_text(start_ms().unwrap());
+        let body = json!({"at": at, "dry_run": true});
+        let plan = cluster.expect(200, &Call::post("/v1/ns/carts/rollback?prefix=p/", &body)).await;
+        assert_eq!(plan.json()["changes"].as_array().unwrap().len(), 1, "{}", plan.text());
+        let read = format!("/v1/ns/carts/keys/p/0?at={at}");
+        assert_eq!(cluster.decide(&Call::get(&read)).await.code(), "history_trimmed");
+    });
+}
