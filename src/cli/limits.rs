@@ -60,9 +60,6 @@ pub const COMMAND_SESSIONS_EVERY: Duration = Duration::from_secs(5);
 /// How long `ps` may take to list the processes where there is no `/proc`.
 pub const COMMAND_PS_MAX: Duration = Duration::from_secs(10);
 
-/// How long a signal waits for `ps`. Then it goes to the processes of the last list.
-pub const COMMAND_SIGNAL_DELAY_MAX: Duration = Duration::from_millis(500);
-
 /// How long processes that a command leaves running may take to end by themselves: `tee`, for
 /// example, still writes its input.
 pub const COMMAND_REST_MAX: Duration = Duration::from_secs(1);

@@ -251,6 +251,7 @@ const WITHOUT_PROC: [&str; 6] = [
 echo >> lists
 [ -e broken ] && echo >> failures && exit 1
 [ -e hung ] && exec sleep 1000
+[ -e slow ] && sleep 1
 exec unshare --mount sh -c 'mount -n --rbind real /proc && exec "\$@"' - $(command -v ps) "\$@"
 END
     chmod +x ps && mkdir real && mount --rbind /proc real && mount -t tmpfs none /proc
@@ -328,4 +329,19 @@ async fn command_ends_with_a_lost_lock_while_ps_fails_or_hangs() {
         assert_eq!(locked.end("the loss of its lease").await.code(), Some(70));
     };
     tokio::join!(lose("broken"), lose("hung"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_ps_still_finds_the_newest_processes() {
+    let Some(()) = require_capability(Capability::SysAdmin) else { return };
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    // The worker starts after the first list, in a session of its own.
+    let script = "until [ $(wc -l < lists) -ge 2 ]; do sleep 0.02; done; touch slow; sleep 0.5
+        setsid sh -c 'echo $$ >> pids; exec sleep 1000' & wait";
+    for grace in ["200ms", "60s"] {
+        let (flags, command) = (["--grace", grace], ["sh", "-c", script]);
+        let locked = Locked::run_below(&WITHOUT_PROC, &cluster, &flags, &command, 1).await;
+        locked.signal(Signal::TERM);
+        assert!(!locked.end("SIGTERM").await.success());
+    }
 }

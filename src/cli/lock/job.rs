@@ -22,7 +22,6 @@ use tokio::signal::unix::{self, SignalKind};
 use super::processes::{Membership, Process, Processes, Scope};
 use super::terminal::Terminal;
 use crate::limits;
-use tetrarch_client::LockGuard;
 
 /// Exit codes of a shell that mean a signal ended a process.
 const CODES_OF_SIGNALS: RangeInclusive<i32> = 129..=192;
@@ -46,6 +45,7 @@ pub(super) struct Job {
     signalled: Scope,
     /// The running processes of the last list, each with the narrowest scope that has it.
     listed: Vec<(Process, Scope)>,
+    has_list_failed: bool,
     /// Whether a list has shown that no process runs.
     is_over: bool,
     /// The receiver of SIGCHLD.
@@ -55,17 +55,10 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) async fn start(mut command: Command, guard: &LockGuard) -> io::Result<Self> {
+    /// Starts a command. `before` lists the processes that are older.
+    pub(super) fn start(mut command: Command, before: &Processes) -> io::Result<Self> {
         let child_signals = unix::signal(SignalKind::child())?;
         let is_subreaper = become_subreaper();
-        let before = Processes::read().await.map_err(|error| {
-            io::Error::other(format!(
-                "its processes could not be supervised without /proc, and `ps` fails: {error}. Mount /proc or install `ps`"
-            ))
-        })?;
-        if !guard.is_held() {
-            return Err(io::Error::other("the lock was lost before; run the command again"));
-        }
         let mut start_in = |group| pid(&command.process_group(group).spawn()?);
         let group = new_group().ok();
         let started = group.and_then(|group| Some((start_in(group.as_raw_pid()).ok()?, group)));
@@ -77,9 +70,10 @@ impl Job {
         Ok(Self {
             command,
             group,
-            membership: Membership::new(command, group, &before, is_subreaper),
+            membership: Membership::new(command, group, before, is_subreaper),
             signalled: Scope::Certain,
             listed: Vec::new(),
+            has_list_failed: false,
             is_over: false,
             child_signals,
             terminal: Terminal::open(),
@@ -153,12 +147,9 @@ impl Job {
             true => test_kill_process(process.pid).is_ok(),
             false => test_kill_process_group(process.group) != Err(Errno::SRCH),
         });
-        Processes::read().await.ok().inspect(|all| self.remember(all))
-    }
-
-    /// Does the same before a signal, which cannot wait long.
-    async fn list_quickly(&mut self) -> Option<Processes> {
-        tokio::time::timeout(limits::COMMAND_SIGNAL_DELAY_MAX, self.list()).await.ok()?
+        let all = Processes::read().await.ok();
+        self.has_list_failed = all.is_none();
+        all.inspect(|all| self.remember(all))
     }
 
     fn remember(&mut self, all: &Processes) {
@@ -173,10 +164,9 @@ impl Job {
         self.listed.iter().filter(|it| it.1 <= self.signalled).map(|(process, _)| process)
     }
 
-    /// The processes of the command that still run; `None` while they cannot be listed.
-    pub(super) async fn running(&mut self) -> Option<Vec<Pid>> {
-        self.list_quickly().await?;
-        Some(self.listed.iter().map(|(process, _)| process.pid).collect())
+    /// The processes of the command that ran at the last list; `None` if that has failed.
+    pub(super) fn running(&self) -> Option<Vec<Pid>> {
+        (!self.has_list_failed).then(|| self.listed.iter().map(|(it, _)| it.pid).collect())
     }
 
     /// Whether no process of the command runs. Cancel-safe.
@@ -224,14 +214,14 @@ impl Job {
     }
 
     /// Asks all processes of the command to end. Stopped ones are continued, since they could not
-    /// end otherwise.
+    /// end otherwise. Cancel-safe.
     pub(super) async fn ask_to_end(&mut self, signal: Signal) {
-        // The lock may be over, and `ps` may be slow.
+        // The lock may be over, and `ps` may be slow. Killed processes would no longer show their children.
         if signal == Signal::KILL && !self.membership.is_subreaper() {
-            self.signal(signal);
+            self.signal(Signal::STOP);
         }
         // Some processes lose their parents now.
-        if let Some(all) = self.list_quickly().await {
+        if let Some(all) = self.list().await {
             self.membership.keep_sessions(&all);
         }
         self.signal(signal);
@@ -261,10 +251,10 @@ impl Job {
 
     /// Stops all processes of the command, and then this process, as Ctrl-Z does with a program
     /// that runs alone. If the command has the terminal, this process's group did not receive the
-    /// signal and is stopped too. Returns when the shell continues this process; [`Job::go_on`]
-    /// then continues the command. Returns `false` when there is no such shell.
+    /// signal and is stopped too. Returns when the shell continues this process; [`Job::resume`]
+    /// then continues the command. Returns `false` when there is no such shell, or no list of what to stop.
     pub(super) async fn suspend(&mut self) -> bool {
-        if self.list_quickly().await.is_some_and(|all| all.is_own_group_orphaned()) {
+        if self.list().await.is_none_or(|all| all.is_own_group_orphaned()) {
             return false;
         }
         self.signal(Signal::TSTP);
@@ -276,6 +266,9 @@ impl Job {
         // Editors use the signal to reset the terminal; a process that ignores it is stopped
         // anyway.
         tokio::time::timeout(limits::COMMAND_SUSPEND_MAX, all_stopped).await.ok();
+        if self.list().await.is_none() {
+            return false;
+        }
         self.signal(Signal::STOP);
         if self.has_terminal {
             kill_current_process_group(Signal::STOP).ok();

@@ -29,6 +29,7 @@ use rustix::process::{Signal, kill_current_process_group};
 use serde_json::json;
 
 use self::job::Job;
+use self::processes::Processes;
 use self::signals::Signals;
 use super::key::NamespaceArgs;
 use super::{CommandError, print};
@@ -168,9 +169,18 @@ async fn start(args: &LockArgs, guard: &LockGuard) -> Result<Job, CommandError> 
         .env("TETRARCH_LOCK_NAME", &args.name)
         .env("TETRARCH_LOCK_TOKEN", guard.token().to_string())
         .env("TETRARCH_LOCK_LEASE", guard.lease());
-    Job::start(command, guard)
-        .await
-        .map_err(|error| CommandError::failed(format!("\"{program}\" cannot be started: {error}")))
+    let failed = |why| CommandError::failed(format!("\"{program}\" cannot be started: {why}"));
+    let before = Processes::read().await.map_err(|error| {
+        failed(format!(
+            "its processes could not be supervised without /proc, and `ps` fails: {error}. Mount /proc or install `ps`"
+        ))
+    })?;
+    if !guard.is_held() {
+        let text = "the lock was lost before the command started".to_owned();
+        print::error(&text);
+        return Err(CommandError { code: LOST, text });
+    }
+    Job::start(command, &before).map_err(|error| failed(error.to_string()))
 }
 
 /// An exit with the code of another program, which has already printed its error.

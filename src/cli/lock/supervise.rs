@@ -43,7 +43,7 @@ pub(super) async fn run(
                     break;
                 }
                 Change::Stopped(signal) => {
-                    if !take_stop(job, guard, signal).await {
+                    if !take_stop(job, guard, signal, notice).await {
                         print::error("the command needs the terminal, which is not available; stopping the command");
                         end(job, guard, signals, Signal::TERM, end_of_grace(guard, grace)).await;
                         break;
@@ -53,7 +53,7 @@ pub(super) async fn run(
             action = signals.next() => match action {
                 SignalAction::Pass(signal) => job.signal_command(signal),
                 SignalAction::Resize => job.signal(Signal::WINCH),
-                SignalAction::Stop => drop(suspend(job, guard).await),
+                SignalAction::Stop => drop(suspend(job, guard, notice).await),
                 SignalAction::End(signal) => {
                     end(job, guard, signals, signal, end_of_grace(guard, grace)).await;
                     break;
@@ -69,21 +69,25 @@ pub(super) async fn run(
 
 /// Handles a stop of the command: because it needs the terminal, by a key, or by a signal from a
 /// user, who then continues it. Returns `false` when the command cannot continue.
-async fn take_stop(job: &mut Job, guard: &LockGuard, signal: i32) -> bool {
+async fn take_stop(job: &mut Job, guard: &LockGuard, signal: i32, notice: Duration) -> bool {
     let wants_terminal = [Signal::TTIN.as_raw(), Signal::TTOU.as_raw()].contains(&signal);
     if wants_terminal && job.lend_terminal() {
         job.signal(Signal::CONT);
         return true;
     }
-    let continues = !(wants_terminal || job.has_terminal()) || suspend(job, guard).await;
+    let continues = !(wants_terminal || job.has_terminal()) || suspend(job, guard, notice).await;
     continues || !wants_terminal
 }
 
 /// Stops the command and this process until a shell continues them. If the lock has ended by then,
 /// the command stays stopped: it has to end before it does anything else. Returns `false` without a
 /// shell.
-async fn suspend(job: &mut Job, guard: &LockGuard) -> bool {
-    let was_stopped = job.suspend().await;
+async fn suspend(job: &mut Job, guard: &LockGuard, notice: Duration) -> bool {
+    let was_stopped = tokio::select! {
+        biased;
+        was_stopped = job.suspend() => was_stopped,
+        () = guard.runs_out(notice) => true,
+    };
     if !was_stopped || guard.is_held() {
         job.resume();
     }
@@ -126,16 +130,16 @@ async fn lose(
 /// Ends the remaining processes of a command that has ended. They first have a moment to end by
 /// themselves.
 async fn end_the_rest(job: &mut Job, guard: &LockGuard, signals: &mut Signals, grace: Duration) {
+    let ends_by_itself = async {
+        job.is_over().await
+            || tokio::time::timeout(limits::COMMAND_REST_MAX, job.over()).await.is_ok()
+    };
     tokio::select! {
-        () = job.over() => return,
-        () = sleep(limits::COMMAND_REST_MAX) => {}
+        is_over = ends_by_itself => if is_over { return },
         _ = guard.lost() => {}
         _ = signals.next_end() => {}
     }
-    if guard.is_held() {
-        let names = names(job).await;
-        print::note(format!("the command has exited; stopping what it left running ({names})"));
-    }
+    print::note(format!("the command has exited; stopping what it left running ({})", names(job)));
     end(job, guard, signals, Signal::TERM, end_of_grace(guard, grace)).await;
 }
 
@@ -178,26 +182,33 @@ async fn kill(job: &mut Job, guard: &LockGuard) {
         if !is_held {
             job.signal_possible_processes();
         }
-        // This also forgets the groups and sessions that have ended, whose ids may be reused.
-        job.ask_to_end(Signal::KILL).await;
+        let round = async {
+            // This also forgets the groups and sessions that have ended, whose ids may be reused.
+            job.ask_to_end(Signal::KILL).await;
+            job.is_over().await
+        };
         tokio::select! {
             biased;
+            is_over = round => if is_over { return },
+            _ = guard.lost(), if is_held => continue,
+        }
+        tokio::select! {
             () = &mut note => {
-                let names = names(job).await;
-                print::note(format!("still running: {names}; the lock is kept until they exit"));
+                let kept = if guard.is_held() { "the lock is kept" } else { "waiting" };
+                print::note(format!(
+                    "still running: {}; {kept} until they exit. End them, or run `kill -KILL {}` to stop waiting",
+                    names(job),
+                    std::process::id()
+                ));
             }
-            is_over = job.is_over() => match is_over {
-                true => return,
-                false => sleep(limits::COMMAND_POLL_INTERVAL).await,
-            },
-            _ = guard.lost(), if is_held => {}
+            () = sleep(limits::COMMAND_POLL_INTERVAL) => {}
         }
     }
 }
 
-async fn names(job: &mut Job) -> String {
-    let Some(running) = job.running().await else {
-        return "unknown processes, since `ps` fails or is slow".to_owned();
+fn names(job: &Job) -> String {
+    let Some(running) = job.running() else {
+        return "unknown processes, since `ps` fails".to_owned();
     };
     let pids: Vec<_> = running.iter().map(|pid| pid.as_raw_pid().to_string()).collect();
     format!("process {}", pids.join(", "))
