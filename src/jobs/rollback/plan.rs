@@ -122,8 +122,9 @@ impl Rollback<'_> {
                 *index = start.max(*index);
             } else if *index < start && !options.ignore_clocks {
                 let reason = "the rollback would undo changes from before the end of a restore that preceded the \
-                              upgrade. If a clock was ahead, they may be this namespace's own restore: check a dry \
-                              run with ignore_clocks (--ignore-clocks), or choose a later time";
+                              upgrade. If the nodes' clocks agreed when this namespace was restored, continue with \
+                              ignore_clocks (--ignore-clocks). Otherwise that could undo a part of the restore: \
+                              roll back single keys instead";
                 let (code, reason) = (ErrorCode::Refused, reason.to_owned());
                 return Err(ErrorKind::Rejected { code, reason }.into());
             }
