@@ -3,7 +3,8 @@
 //! Why it exists: a comparison under network faults is fair only if one mechanism causes them in both stores.
 //!
 //! Promises: a proxy carries the connections that other nodes open to its node, in both directions. It holds data back
-//! and loses none. All proxies end with the value.
+//! and loses none. Throttled proxies share one bandwidth: a limit for each port would depend on which node connects, and
+//! etcd's followers connect to their leader. All proxies end with the value.
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,7 +40,7 @@ pub(crate) enum Link {
     Open,
     /// Nothing passes.
     Blocked,
-    /// So many bytes pass per second, in each direction.
+    /// So many bytes pass per second, through all throttled proxies and in both directions together.
     Throttled(u64),
 }
 
@@ -48,13 +49,16 @@ pub(crate) enum Link {
 pub(crate) struct PeerProxies {
     tasks: Tasks,
     links: Mutex<Vec<watch::Sender<Link>>>,
+    /// The time at which the throttled links have sent what they were given.
+    free_at: Arc<Mutex<Instant>>,
     stop: DropGuard,
 }
 
-/// One direction of a link, with the time at which it has sent what it was given.
-struct Direction {
+/// What the connections of one proxy share.
+#[derive(Clone)]
+struct Proxy {
     link: watch::Receiver<Link>,
-    free_at: Mutex<Instant>,
+    free_at: Arc<Mutex<Instant>>,
 }
 
 impl PeerProxies {
@@ -62,6 +66,7 @@ impl PeerProxies {
         Self {
             tasks: tasks.clone(),
             links: Mutex::default(),
+            free_at: Arc::new(Mutex::new(Instant::now())),
             stop: CancellationToken::new().drop_guard(),
         }
     }
@@ -74,16 +79,14 @@ impl PeerProxies {
         let address = listener.local_addr()?;
         let (sender, link) = watch::channel(Link::Open);
         self.links.lock().push(sender);
-        let directions = Arc::new(
-            [(); 2].map(|()| Direction { link: link.clone(), free_at: Mutex::new(Instant::now()) }),
-        );
+        let proxy = Proxy { link, free_at: Arc::clone(&self.free_at) };
         let (tasks, stop) = (self.tasks.clone(), self.stop.token().clone());
         self.tasks.spawn("bench-proxy", async move {
             while let Some(Ok((peer, _))) = stop.run_until_cancelled(listener.accept()).await {
-                let (directions, stop) = (Arc::clone(&directions), stop.clone());
+                let (proxy, stop) = (proxy.clone(), stop.clone());
                 tasks.spawn("bench-proxy-connection", async move {
                     // An error at one end closes the other, whose node then connects again.
-                    drop(stop.run_until_cancelled(carry(peer, node, &directions)).await);
+                    drop(stop.run_until_cancelled(carry(peer, node, &proxy)).await);
                 });
             }
         });
@@ -105,19 +108,15 @@ fn small_socket() -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-async fn carry(
-    mut peer: TcpStream,
-    node: SocketAddr,
-    [inward, outward]: &[Direction; 2],
-) -> io::Result<()> {
+async fn carry(mut peer: TcpStream, node: SocketAddr, proxy: &Proxy) -> io::Result<()> {
     let mut node = small_socket()?.connect(node).await?;
     peer.set_nodelay(true)?;
     node.set_nodelay(true)?;
     let ((from_peer, to_peer), (from_node, to_node)) = (peer.split(), node.split());
-    tokio::try_join!(inward.copy(from_peer, to_node), outward.copy(from_node, to_peer)).map(drop)
+    tokio::try_join!(proxy.copy(from_peer, to_node), proxy.copy(from_node, to_peer)).map(drop)
 }
 
-impl Direction {
+impl Proxy {
     async fn copy(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
         let (mut link, mut chunk) = (self.link.clone(), vec![0; CHUNK_BYTES]);
         loop {
@@ -164,6 +163,15 @@ mod tests {
         proxies.set(1, Link::Throttled(100_000));
         accepted.read_exact(&mut received).await.unwrap();
         assert!(received == [7; 20_000] && began.elapsed() >= Duration::from_millis(200) - BURST);
+        // The other direction of another proxy needs the same bandwidth.
+        let mut other =
+            TcpStream::connect(proxies.add(node.local_addr().unwrap()).unwrap()).await.unwrap();
+        let mut sender = node.accept().await.unwrap().0;
+        proxies.set(2, Link::Throttled(100_000));
+        let before = *proxies.free_at.lock();
+        sender.write_all(&[7; 20_000]).await.unwrap();
+        other.read_exact(&mut received).await.unwrap();
+        assert!(*proxies.free_at.lock() > before);
         drop(proxies);
         assert_eq!(accepted.read(&mut received).await.unwrap(), 0);
     }

@@ -20,7 +20,7 @@ use super::{LoadConnection, LoadConnections, on_threads, site_of};
 use crate::arrivals::{self, ArrivalQueue, start_before, start_pacing};
 use crate::limits::{BENCH_DRAWS_MAX, BENCH_FAILURE_PAUSE, BENCH_FILL_TRIES_MAX, BENCH_OP_MAX};
 use crate::resource_usage::cpu_us;
-use crate::targets::{OperationError, ReadView, Target};
+use crate::targets::{OperationError, Target};
 use tetrarch_runtime::{Env, Instant};
 use tetrarch_wire::Outcome;
 
@@ -412,7 +412,11 @@ pub struct SampleCheck {
 }
 
 /// Reads a sample of the keys at every site, and compares them with the acknowledged values.
-pub async fn check(target: &dyn Target, expected: &ExpectedValues) -> SampleCheck {
+///
+/// # Errors
+///
+/// When a read fails, which says nothing about the value.
+pub async fn check(target: &dyn Target, expected: &ExpectedValues) -> Result<SampleCheck, String> {
     const SAMPLE: u64 = 1_000;
     let (mut checked, mut wrong) = (0, 0);
     let keys = expected.keys();
@@ -420,18 +424,15 @@ pub async fn check(target: &dyn Target, expected: &ExpectedValues) -> SampleChec
     for number in 0..SAMPLE.min(keys) {
         let key = number.wrapping_mul(stride) % keys;
         let baseline = expected.baseline(key);
-        let view = target.read_back(1 + number % target.sites(), &expected.name(key)).await;
+        let (site, name) = (1 + number % target.sites(), expected.name(key));
+        let view = target.read_back(site, &name).await;
+        let view =
+            view.map_err(|error| format!("{name} cannot be read back at node {site}: {error}"))?;
+        let value = view.values.first().map(|sibling| sibling.value.as_ref());
         checked += 1;
-        let is_right = |view: ReadView| {
-            expected.is_right(
-                key,
-                baseline,
-                view.values.first().map(|sibling| sibling.value.as_ref()),
-            )
-        };
-        wrong += u64::from(!view.is_ok_and(is_right));
+        wrong += u64::from(!expected.is_right(key, baseline, value));
     }
-    SampleCheck { checked, wrong }
+    Ok(SampleCheck { checked, wrong })
 }
 
 #[cfg(test)]

@@ -182,7 +182,7 @@ async fn count(
         transfers,
         put_per_s: result.per_second(),
         failed: result.failed(),
-        wrong: check(&*cluster.target(), &expected).await.wrong,
+        wrong: check(&*cluster.target(), &expected).await?.wrong,
     })
 }
 

@@ -153,7 +153,7 @@ impl FilledCluster {
     }
 
     /// Verifies a sample of the keys, and stops the nodes.
-    pub(super) async fn verify_and_stop(self) -> SampleCheck {
+    pub(super) async fn verify_and_stop(self) -> Result<SampleCheck, String> {
         let sample = check(&*self.cluster.target(), &self.expected).await;
         self.cluster.stop().await;
         sample

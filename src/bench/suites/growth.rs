@@ -259,7 +259,7 @@ async fn row(
     #[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more digits")]
     let rss_mib = rss.map(|kib| kib as f64 / 1_024.0);
     let fill_per_second = cluster.fill_per_second();
-    let sample = cluster.verify_and_stop().await;
+    let sample = cluster.verify_and_stop().await?;
     let mut figures = figures.into_iter();
     Ok(Row {
         axis: axis.name().to_owned(),

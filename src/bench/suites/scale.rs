@@ -154,7 +154,7 @@ async fn load(
         .filter_map(|(after, before)| after?.checked_sub(before?))
         .max();
     report.failed += result.failed();
-    report.wrong += check(&*cluster.target(), &expected).await.wrong;
+    report.wrong += check(&*cluster.target(), &expected).await?.wrong;
     Ok((busiest.map(|us| ratio(us, result.operations.ok)), result.per_second()))
 }
 

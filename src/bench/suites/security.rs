@@ -183,7 +183,7 @@ pub async fn measure(
             .remarks
             .extend(reasons.take(1).map(|why| format!("{name}: some requests failed: {why}")));
         let (put, get) = (summary(&measured.put, &plain.0), summary(&measured.get, &plain.1));
-        let wrong = measured.wrong + measured.cluster.verify_and_stop().await.wrong;
+        let wrong = measured.wrong + measured.cluster.verify_and_stop().await?.wrong;
         report.rows.push(Row { protection: name.to_owned(), put, get, wrong });
     }
     match env.tasks.failure() {

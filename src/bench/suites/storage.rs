@@ -260,7 +260,7 @@ impl Bench<'_> {
             bytes.map(|bytes| ratio(bytes, result.operations.ok * value_bytes)),
         );
         self.add("longest PUT, ms", Some(ratio(result.operations.latency.max_us(), 1_000)));
-        self.report.wrong += node.verify_and_stop().await.wrong;
+        self.report.wrong += node.verify_and_stop().await?.wrong;
         Ok(())
     }
 
@@ -346,7 +346,7 @@ impl Bench<'_> {
             "from kill -9 to ready, ms, median of five",
             restarts.get(2).map(|time| time.as_secs_f64() * 1_000.0),
         );
-        self.report.wrong += node.verify_and_stop().await.wrong;
+        self.report.wrong += node.verify_and_stop().await?.wrong;
         Ok(())
     }
 
@@ -373,14 +373,15 @@ impl Bench<'_> {
         let result = self.run(&new, load).await?;
         self.add("PUT/s of a new node directly afterwards", Some(result.per_second()));
         signal(&node, resume_process)?;
-        self.report.wrong += new.verify_and_stop().await.wrong + node.verify_and_stop().await.wrong;
+        self.report.wrong +=
+            new.verify_and_stop().await?.wrong + node.verify_and_stop().await?.wrong;
         Ok(())
     }
 
     async fn deletion(&mut self, keys: u64, value_bytes: u64) -> Result<(), String> {
         let empty = self.start(Part::Deletion, 1, 16).await?;
         let empty_bytes = disk_bytes(&self.data_dir());
-        empty.verify_and_stop().await;
+        empty.verify_and_stop().await?;
         let node = self.start(Part::Deletion, keys, value_bytes).await?;
         self.add("disk of an empty node, MiB", Some(ratio(empty_bytes, MIB)));
         self.add("disk with the keys, MiB", Some(ratio(disk_bytes(&self.data_dir()), MIB)));

@@ -127,7 +127,8 @@ pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
         &bench.namespace.name,
         Mode::Linearizable,
     );
-    wrong += check(&store, &expected).await.wrong;
+    let sample = check(&store, &expected).await;
+    wrong += sample.as_ref().map_or(0, |sample| sample.wrong);
     if let Some(failure) = env.tasks.failure() {
         return Err(CommandError::failed(format!("the load generator failed: {failure}")));
     }
@@ -136,6 +137,7 @@ pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
             "{wrong} reads did not return the acknowledged value"
         )));
     }
+    sample.map_err(CommandError::failed)?;
     print::note("a sample of the written keys was read back correctly");
     Ok(())
 }

@@ -228,3 +228,11 @@ async fn a_phase_after_skipped_turns_writes_other_keys() {
     assert!(first > 0 && second > 0);
     assert_eq!(bench.memory.puts.lock().len() as u64, first + second);
 }
+
+#[tokio::test]
+async fn dead_node_is_an_error_and_no_wrong_value() {
+    let address = crate::test_cluster::free_addresses(1).unwrap().remove(0);
+    let dead = crate::targets::etcd_json::Gateway::new(&[format!("http://{address}")]).unwrap();
+    let error = check(&dead, &ExpectedValues::new("m/", 10, 32)).await.unwrap_err();
+    assert!(error.contains("cannot be read back at node 1"), "{error}");
+}

@@ -62,7 +62,7 @@ impl LoadPhases<'_> {
     }
 
     fn note_failures(&self, result: &PhaseResult, report: &mut PeerReport) {
-        report.wrong += result.wrong;
+        report.count_wrong(self.name, result.wrong);
         if result.failed() > 0 {
             let why = result.first_error.as_deref().unwrap_or("no reason given");
             let all = result.operations.total();

@@ -101,10 +101,17 @@ impl EtcdCluster {
     }
 }
 
-/// Checks that the program exists, before Tetrarch is measured.
+/// Checks that the program is etcd, before Tetrarch is measured.
 pub(crate) async fn check_program(program: &Path) -> Result<(), String> {
     let output = Command::new(program).arg("--version").stdin(Stdio::null()).output().await;
-    output.map(drop).map_err(|error| not_started(program, &error))
+    match output.map_err(|error| not_started(program, &error))? {
+        output if output.stdout.starts_with(b"etcd Version") => Ok(()),
+        output => Err(format!(
+            "`{} --version` prints no version of etcd ({}); name another with --etcd",
+            program.display(),
+            output.status
+        )),
+    }
 }
 
 fn not_started(program: &Path, error: &std::io::Error) -> String {

@@ -39,7 +39,7 @@ use self::members::EtcdCluster;
 use self::settings::{ComparisonPhase, ComparisonSettings};
 use self::stress_phases::Store;
 use self::table::{Measured, Pair, PeerReport, VERSION, table};
-use crate::fast_load::driver::{check, total_cpu_us};
+use crate::fast_load::driver::{SampleCheck, check, total_cpu_us};
 use crate::fast_load::expected_values::ExpectedValues;
 use crate::fast_load::tetrarch::ClientBehaviour;
 use crate::limits::{BENCH_HTTP2_CONNECTIONS, BENCH_PEER_TXN_OPS_MAX};
@@ -219,6 +219,22 @@ impl Bench<'_> {
         self.progress.on_event(ProgressEvent::Step(what));
     }
 
+    /// Adds the keys that were read back to the report, and names the store and phase of what went wrong.
+    fn count_read_back(
+        &self,
+        name: &str,
+        read: Result<SampleCheck, String>,
+        report: &mut PeerReport,
+    ) -> Result<(), String> {
+        let SampleCheck { checked, wrong } = read.map_err(|error| {
+            let root = self.settings.root.display();
+            format!("{name}: {error}. The node may have exited; the logs are in {root}")
+        })?;
+        report.checked += checked;
+        report.count_wrong(name, wrong);
+        Ok(())
+    }
+
     async fn tetrarch(&self, pair: usize, report: &mut PeerReport) -> Result<Measured, String> {
         let name = format!("pair {pair}, tetrarch");
         self.report_step(format!("{name}: starting"));
@@ -292,9 +308,7 @@ impl Bench<'_> {
             LoadPhases { bench: self, name, cluster: &*cluster, expected: &expected, pids: &pids };
         load.run(&mut measured, report).await?;
         self.report_step(format!("{name}: reading back"));
-        let sample = check(&*cluster.target(), &expected).await;
-        report.checked += sample.checked;
-        report.wrong += sample.wrong;
+        self.count_read_back(name, check(&*cluster.target(), &expected).await, report)?;
         if conditions.includes(ComparisonPhase::Kill) {
             self.kill(name, &mut *cluster, &mut measured).await?;
         }

@@ -16,13 +16,14 @@ use super::members::EtcdCluster;
 use super::settings::ComparisonPhase;
 use super::table::{Figure, Measured, PeerReport};
 use crate::fast_load::LoadConnections;
+use crate::fast_load::driver::SampleCheck;
 use crate::fast_load::tetrarch::ClientBehaviour;
 use crate::limits::{
     BENCH_CHECK_CONCURRENCY, BENCH_GAP_WAIT_MAX, BENCH_IN_TIME, BENCH_OP_MAX, BENCH_TAGS_MAX,
 };
 use crate::peer_proxy::{Link, PeerProxies};
 use crate::stats::{LatencyHistogram, per_second, ratio};
-use crate::targets::OperationError;
+use crate::targets::{OperationError, Target};
 use crate::test_cluster::{TestCluster, TestClusterOptions};
 use tetrarch_local_cluster::resume_process;
 
@@ -36,8 +37,9 @@ const SICK_VALUE_BYTES: usize = 128;
 /// A starved node runs for the first time, and is stopped for the second.
 const STARVED: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(475)];
 
-/// The bottleneck of the overload is the network, so that a load generator on the same machine can exceed it.
-const LINK_BYTES_PER_SECOND: u64 = 3_000_000 / 8;
+/// The bottleneck of the overload is the network, so that a load generator on the same machine can exceed it. Each
+/// node adds this much to the bandwidth that all share.
+const NODE_BYTES_PER_SECOND: u64 = 3_000_000 / 8;
 const OVERLOAD_VALUE_BYTES: usize = 30_000;
 
 /// The closed loop that measures the capacity.
@@ -76,8 +78,8 @@ impl Stress {
 /// Returns the remark that explains the rows.
 pub(super) fn remark() -> String {
     format!(
-        "The node that leads the written keys is sick for {} s, while the others get {SICK_RATE} PUTs a second. For the overload, proxies limit \
-         each peer port to 3 Mbit/s, and clients offer three times the store's own capacity in values of 30 kB.",
+        "The node that leads the written keys is sick for {} s, while the others get {SICK_RATE} PUTs a second. For the overload, all traffic \
+         between the nodes shares 3 Mbit/s per node, and clients offer three times the store's own capacity in values of 30 kB.",
         STRESS.as_secs()
     )
 }
@@ -220,7 +222,8 @@ async fn apply(
     let (victim, connections) = (cluster.victim().await?, cluster.site_connections().await?);
     let mut sites: Vec<u64> = (1..=connections.sites()).collect();
     if matches!(stress, Stress::Overload) {
-        sites.iter().for_each(|site| proxies.set(*site, Link::Throttled(LINK_BYTES_PER_SECOND)));
+        let link = Link::Throttled(NODE_BYTES_PER_SECOND * connections.sites());
+        sites.iter().for_each(|site| proxies.set(*site, link));
         let capacity = capacity(&*connections, value).await?;
         let starts =
             starts(Duration::ZERO, capacity * PEAK).chain(starts(STRESS, capacity * AFTER_PEAK));
@@ -252,30 +255,32 @@ async fn apply(
     injected.map(|()| (samples, figures))
 }
 
-/// Reads the acknowledged writes back. A read that fails is repeated while the cluster recovers.
+/// Reads the acknowledged writes back. A read that fails is repeated while the cluster recovers. Every node must serve
+/// some, since the figures would otherwise be those of a dead node too.
 async fn read_back(
-    cluster: &dyn StoreCluster,
+    target: &dyn Target,
     samples: &[Sample],
     value: &[u8],
-    report: &mut PeerReport,
-) -> Result<(), String> {
-    let (target, began) = (cluster.target(), Instant::now());
-    let read = async |sample: &Sample| loop {
-        match target.read_back(1, &sample.key).await {
+) -> Result<SampleCheck, String> {
+    let began = Instant::now();
+    let read = async |(key, site): (&str, u64)| loop {
+        match target.read_back(site, key).await {
             Ok(view) => return Ok(view.values.first().is_some_and(|found| found.value == value)),
             Err(error) if began.elapsed() > 4 * BENCH_GAP_WAIT_MAX => {
-                return Err(format!("{} cannot be read back: {error}", sample.key));
+                return Err(format!("{key} cannot be read back at node {site}: {error}"));
             }
             Err(_) => sleep(super::clusters::POLL_PAUSE).await,
         }
     };
-    let acked = samples.iter().filter(|sample| sample.result.is_ok());
-    let mut reads = stream::iter(acked.map(&read)).buffer_unordered(BENCH_CHECK_CONCURRENCY);
+    let acked = samples.iter().filter(|it| it.result.is_ok()).map(|it| it.key.as_str());
+    let reads = acked.zip((1..=target.sites()).cycle()).map(&read);
+    let mut reads = stream::iter(reads).buffer_unordered(BENCH_CHECK_CONCURRENCY);
+    let mut sample = SampleCheck { checked: 0, wrong: 0 };
     while let Some(is_right) = reads.next().await {
-        report.checked += 1;
-        report.wrong += u64::from(!is_right?);
+        sample.checked += 1;
+        sample.wrong += u64::from(!is_right?);
     }
-    Ok(())
+    Ok(sample)
 }
 
 impl Bench<'_> {
@@ -295,13 +300,15 @@ impl Bench<'_> {
             if !self.settings.conditions.includes(phase) {
                 continue;
             }
-            self.report_step(format!("{name}: {}", stress.name()));
+            let name = format!("{name}: {}", stress.name());
+            self.report_step(name.clone());
             let proxies = PeerProxies::new(&self.env.tasks);
             let cluster = self.start_behind(store, &proxies).await?;
             let value: Vec<u8> =
                 (0..value_bytes).map(|_| self.env.rng.next().to_be_bytes()[0]).collect();
             let (samples, figures) = apply(stress, &*cluster, &proxies, &value).await?;
-            read_back(&*cluster, &samples, &value, report).await?;
+            let read = read_back(&*cluster.target(), &samples, &value).await;
+            self.count_read_back(&name, read, report)?;
             cluster.stop().await;
             measured.stress.extend(figures.into_iter().map(|(what, unit, value)| Figure {
                 what: format!("{}: {what}", stress.name()),

@@ -45,6 +45,15 @@ pub struct PeerReport {
     pub rows: Vec<Row>,
 }
 
+impl PeerReport {
+    /// Counts wrong values, with a remark that names their store and phase.
+    pub(super) fn count_wrong(&mut self, name: &str, wrong: u64) {
+        self.wrong += wrong;
+        self.remarks
+            .extend((wrong > 0).then(|| format!("{name}: {wrong} reads returned a wrong value.")));
+    }
+}
+
 impl ResultsFile for PeerReport {
     const VERSION: u32 = VERSION;
 
