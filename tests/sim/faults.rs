@@ -208,9 +208,15 @@ async fn disk(world: &Arc<World>, fault: &Fault) -> Option<()> {
             let id = world.resolve(*target)?;
             world.allow_stop(id, "failing sync");
             let disk = world.disk(id);
-            disk.fail_sync(disk.syncs() + 1);
+            let failing = disk.syncs() + 1;
+            disk.fail_sync(failing);
             sleep(fault.lasts).await;
             disk.fail_sync(u64::MAX);
+            // A node that is shutting down reports the failure only at its end.
+            let stopping = world.node_run(id).filter(|it| it.stopping.is_cancelled());
+            if let Some(node_run) = stopping.filter(|_| disk.syncs() >= failing) {
+                node_run.ended.cancelled().await;
+            }
             world.forbid_stop(id, "failing sync");
             world.start_node(id);
         }

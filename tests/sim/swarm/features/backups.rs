@@ -18,6 +18,10 @@ use crate::simulation::swarm::ledger::Ledger;
 use crate::simulation::swarm::lost_disks::given_up;
 use crate::simulation::swarm::user::{Dataset, User, Verdict};
 
+/// After this time the operator interrupts a restore, and runs it again. If the only node with its import is lost, it
+/// would give up only after ten timeouts, which is longer than the other features wait.
+const RESTORE_MAX: Duration = Duration::from_secs(40);
+
 struct Backups {
     ledger: Rc<Ledger>,
     repository: Repository,
@@ -50,7 +54,8 @@ impl Backups {
             let (client, env) = (user.client(false), user.env());
             let restore =
                 tetrarch_backup::restore(&self.repository, &parts, &client, &|_, _| {}, &env);
-            match Box::pin(restore).await {
+            let ended = tokio::time::timeout(RESTORE_MAX, Box::pin(restore)).await;
+            match ended.map_err(|_late| format!("the restore of {name} does not end"))? {
                 // The target has keys if only the last response of an earlier run was lost.
                 Ok(_) | Err(BackupError::NotEmpty(_)) => Ok(()),
                 Err(error) => Err(format!("the restore of {name} fails: {}", chain(&error))),
