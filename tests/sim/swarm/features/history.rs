@@ -78,7 +78,12 @@ impl History {
         let page = user.decide(&list).await?.json();
         let (versions, written) = (page["versions"].as_array().unwrap(), self.rare.borrow());
         let is_short = versions.last().is_some_and(|it| it["initial"] == true);
-        ensure!(!is_short || may_miss_changes(user, Duration::ZERO), "versions are lost: {page}");
+        // A node in a later year takes the changes that it has caught up on for expired, and its page must show that.
+        let tomorrow = || time_text(user.env().clock.wall_ms() + 86_400_000);
+        let may_be_short = || {
+            may_miss_changes(user, Duration::ZERO) || page["earliest"].as_str() > Some(&tomorrow())
+        };
+        ensure!(!is_short || may_be_short(), "versions are lost: {page}");
         let expected = written.iter().take(if is_short { versions.len() } else { usize::MAX });
         let listed = versions.iter().map(|it| &it["row"]["value"]);
         ensure!(listed.eq(expected), "the writes {written:?} have the history {page}");
