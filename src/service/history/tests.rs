@@ -185,8 +185,9 @@ async fn versions_end_at_the_writes_of_a_restore() {
             assert_eq!(log.row_at_time(at_ms).await, row, "at {at_ms}");
         }
         assert_versions(&log, &[(140, 140), (139, 120)]).await;
-        for id in [109, 110, 119] {
-            assert_eq!(log.row_of_version(id).await.unwrap_err().code(), "history_trimmed", "{id}");
+        // An id before the first write is refused without reading the later ones.
+        for (id, met_ms) in [(109, 1_100), (110, 1_200), (119, 1_200)] {
+            assert_eq!(log.row_of_version(id).await, too_old(start_ms.max(met_ms)), "{id}");
         }
     }
 }
