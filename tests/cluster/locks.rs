@@ -248,10 +248,10 @@ const WITHOUT_PROC: [&str; 6] = [
     r#"
     cat > ps <<END
 #!/bin/sh
+[ -e slow ] && sleep 1
 echo >> lists
 [ -e broken ] && echo >> failures && exit 1
 [ -e hung ] && exec sleep 1000
-[ -e slow ] && sleep 1
 exec unshare --mount sh -c 'mount -n --rbind real /proc && exec "\$@"' - $(command -v ps) "\$@"
 END
     chmod +x ps && mkdir real && mount --rbind /proc real && mount -t tmpfs none /proc
