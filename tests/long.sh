@@ -25,7 +25,7 @@ cd "$(dirname "$0")/.." || exit 1
 
 readonly DEFAULT_PARTS=(harness sites planted processes upgrades etcd scripts simulation unit)
 # The last one is the older release of the nemesis `upgrade`.
-readonly RELEASES=(0.1.0:f397150 0.2.0:c439987 0.3.0:393ef2cd 0.4.0:f70c6de2)
+readonly RELEASES=(0.1.0:f397150 0.2.0:c439987 0.3.0:393ef2cd 0.4.0:f70c6de2 0.5.0:44d17c26)
 readonly OPTIMIZED=$PWD/target/long
 readonly SERVER=$OPTIMIZED/tetrarch HARNESS=$OPTIMIZED/tetrarch-jepsen
 

@@ -2,7 +2,7 @@
 # Builds the server of a git commit, and prints the path of the binary: an older release for the tests of
 # upgrades. The binary stays in ~/.cache/tetrarch, and is used again.
 #
-#   tests/older_binary.sh f70c6de2
+#   tests/older_binary.sh 44d17c26
 set -euo pipefail
 
 # sections 1|0 MANIFEST: prints the profiles of a manifest, or all but them.

@@ -61,7 +61,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: recover
-          image: YOUR-REGISTRY/tetrarch:0.5.0
+          image: YOUR-REGISTRY/tetrarch:0.6.0
           args: [recover, --from, /old-0, --from, /old-1, --from, /old-2, --data-dir, /data, --yes]
           securityContext:
             allowPrivilegeEscalation: false

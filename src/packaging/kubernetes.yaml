@@ -95,7 +95,7 @@ spec:
           labelSelector: {matchLabels: {app: tetrarch}}
       containers:
         - name: tetrarch
-          image: YOUR-REGISTRY/tetrarch:0.5.0 # upgrading from 0.2.0? See the top of this file
+          image: YOUR-REGISTRY/tetrarch:0.6.0 # upgrading from 0.2.0? See the top of this file
           # A zone from a ConfigMap takes precedence over that of the machine. An empty flag counts as absent.
           args: [serve, "--zone=$(CONFIGURED_ZONE)"]
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.

@@ -34,6 +34,9 @@ const RELEASE_0_3_0: &str = "393ef2cd";
 /// The commit of release 0.4.0.
 pub(crate) const RELEASE_0_4_0: &str = "f70c6de2";
 
+/// The commit of release 0.5.0, whose formats are the present ones.
+const RELEASE_0_5_0: &str = "44d17c26";
+
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;
 
@@ -101,7 +104,13 @@ async fn sum_of_accounts(cluster: &Cluster) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds release 0.4.0; .ci/run runs it"]
+#[ignore = "builds release 0.5.0; .ci/run runs it"]
+async fn rolling_upgrade_from_0_5_0_fails_no_request() {
+    upgrade_beside_transactions_and_reshardings(RELEASE_0_5_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: builds release 0.4.0"]
 async fn rolling_upgrade_from_0_4_0_fails_no_request() {
     upgrade_beside_transactions_and_reshardings(RELEASE_0_4_0).await;
 }
@@ -115,6 +124,7 @@ async fn rolling_upgrade_from_0_3_0_fails_no_request() {
 /// A mixed cluster can do everything that the release of this commit can.
 async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
     let Some(older) = older_binary(commit) else { return };
+    let has_older_format = commit != RELEASE_0_5_0;
     let mut cluster = start(&older).await;
     wait_upgrade(&cluster, "the new cluster has its format", |upgrade| upgrade.is_none()).await;
     let clients = Clients::start(&cluster).await;
@@ -130,8 +140,14 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
             Bank::resume(&cluster).goes_on().await;
             additions.add_and_repeat(&cluster).await;
             println!("  node {node} is {direction}");
+            if has_older_format {
+                refuse_newer_commands(&cluster, node, to.is_none()).await;
+            }
             run_commands_in_mixed_cluster(&cluster, node, to.is_none()).await;
         }
+    }
+    if has_older_format {
+        refused(&cluster, &["drain", "2"], "is not finalized").await;
     }
     finalize_and_drain(&cluster).await;
     crate::resharding::reshard(&cluster, 3).await;
@@ -141,21 +157,28 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
     clients.stop_and_check(&cluster).await;
 }
 
-/// Checks the commands of an operator after `node` was upgraded or downgraded.
-async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded: bool) {
+/// Checks that what needs a newer format is refused after `node` was upgraded or downgraded.
+async fn refuse_newer_commands(cluster: &Cluster, node: u64, is_upgraded: bool) {
     if is_upgraded && node < 3 {
         refused(cluster, &["finalize"], "an older release").await;
-        accepted(cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
     }
     if !is_upgraded && node == 1 {
         refused(cluster, &["drain", "2"], "upgrade all nodes").await;
+    }
+}
+
+/// Checks the commands of an operator after `node` was upgraded or downgraded.
+async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded: bool) {
+    if is_upgraded && node < 3 {
+        accepted(cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
+    }
+    if !is_upgraded && node == 1 {
         crate::resharding::reshard(cluster, 4).await;
     }
 }
 
 /// Finalizes the upgrade, which a drain needs.
 async fn finalize_and_drain(cluster: &Cluster) {
-    refused(cluster, &["drain", "2"], "is not finalized").await;
     accepted(cluster, &["finalize"]).await;
     wait_upgrade(cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
     accepted(cluster, &["drain", "2"]).await;

@@ -6,7 +6,7 @@
 The JSON file has the requests that a later release must answer as the released one did: what differs
 between two nodes, or before and after a restart, is left out. Nodes 1 and 2 are stopped cleanly, node
 3 is killed. A response that the wall clock ends has `until_ms`, after which no test expects it. Needs
-the program zstd, and release 0.4.0 or later.
+the program zstd, and release 0.5.0 or later.
 """
 
 import base64
@@ -262,6 +262,17 @@ def write_commands_3(cluster: Cluster) -> list[str]:
     return paths + [key("etcd-restored", "greeting"), key("etcd", "large"), "/v1/auth"]
 
 
+def write_commands_4(cluster: Cluster) -> list[str]:
+    """Uses the commands of catalog format 5; returns what can be read back. Backups and restores add the rest."""
+    one = cluster.url(1)
+    cluster.run("ns", "create", "switched", "--mode", "eventual", "--type", "lww")
+    done(one, "PUT", key("switched", "before") + "?ack=3", b"eventual")
+    cluster.run("ns", "switch", "switched", "--to", "linearizable", "--wait")
+    done(one, "PUT", key("switched", "after"), b"linearizable")
+    cluster.run("cluster", "drain", "3")
+    return ["/v1/namespaces/switched", key("switched", "before"), key("switched", "after")]
+
+
 def end_of(path: str) -> list[int]:
     """Returns the time until which the response for a path holds; nothing if it always does."""
     ends = "/history?" in path or "/e-ttl" in path
@@ -340,7 +351,7 @@ def main():
             cluster.start()
             one, two = cluster.url(1), cluster.url(2)
             paths = write_linearizable(one, two) + write_eventual(one, two) + write_commands_2(cluster)
-            paths += write_commands_3(cluster)
+            paths += write_commands_3(cluster) + write_commands_4(cluster)
             until("all nodes have the same", lambda: converged(cluster))
             back_up(cluster, paths, name)
             before = [read(one, path) for path in paths]
@@ -361,6 +372,7 @@ def main():
         for pattern in ("manifest", "*.rows", "*.history"):
             assert any(folder.glob(f"*/checkpoints/*/{pattern}")), f"no checkpoint has {pattern}"
         assert any(path.read_bytes()[0] == 2 for path in folder.glob("*/checkpoints/*/manifest")), "no manifest 2"
+        assert all((folder / f"node-{node}" / "starts").exists() for node in NODES), "a node has no file of starts"
         pack(folder, [f"node-{node}" for node in NODES], HERE / f"{name}.tar.zst")
 
 

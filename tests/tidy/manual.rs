@@ -2,7 +2,7 @@
 
 use super::files;
 
-const OLD_RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+const OLD_RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// The tests that run the `console` blocks of pages.
 const RUNNERS: [&str; 3] =
@@ -10,7 +10,11 @@ const RUNNERS: [&str; 3] =
 
 /// Returns what is wrong with a guide or reference page, whose name is relative to `docs`.
 fn faults(name: &str, text: &str, index: &str, runners: &str) -> Vec<String> {
-    let mut numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+    // Measured figures name the release that they are from.
+    let prose: Vec<&str> =
+        text.lines().filter(|line| !line.starts_with("Measured with ")).collect();
+    let prose = prose.join("\n");
+    let mut numbers = prose.split(|c: char| !c.is_ascii_digit() && c != '.');
     let names_old_release = numbers.any(|number| OLD_RELEASES.contains(&number.trim_matches('.')));
     let is_run = runners.contains(&format!("{name}\""));
     let checks = [

@@ -118,7 +118,7 @@ async fn later_restore_leaves_the_history_of_an_earlier_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds release 0.4.0; .ci/run runs it"]
+#[ignore = "long: builds release 0.4.0"]
 async fn history_of_0_4_0_is_rolled_back_between_its_restores() {
     let Some(older) = older_binary(RELEASE_0_4_0) else { return };
     let location = archive_with_changes().await;

@@ -103,7 +103,7 @@ async fn export(client: &Client) -> BTreeMap<Bytes, u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds release 0.4.0; .ci/run runs it"]
+#[ignore = "long: builds release 0.4.0"]
 async fn history_of_0_4_0_is_rolled_back_with_its_deadlines() {
     let Some(older) = older_binary(RELEASE_0_4_0) else { return };
     let mut cluster = start(&older).await;
