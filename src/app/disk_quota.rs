@@ -1,4 +1,7 @@
 //! The quotas of the node's user and group on its file system. Unlike those of a project, `statvfs` does not show them.
+//!
+//! Promises: `quotactl` is not called under a system call filter (seccomp). systemd's `@system-service` lacks the call,
+//! and a filter kills the process unless it is set to return an error. A process cannot ask what its filter allows.
 
 use std::path::Path;
 
@@ -31,6 +34,10 @@ fn quotas(directory: &Path) -> Option<Vec<(Quota, Quota)>> {
     use rustix::process::{getegid, geteuid};
 
     const BLOCK_BYTES: u64 = 1024;
+    let status = std::fs::read_to_string("/proc/thread-self/status").ok()?;
+    if has_system_call_filter(&status) {
+        return None;
+    }
     let number = stat(directory).ok()?.st_dev;
     let link = std::fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)));
     let device = Path::new("/dev").join(link.ok()?.file_name()?);
@@ -49,6 +56,13 @@ fn quotas(directory: &Path) -> Option<Vec<(Quota, Quota)>> {
     Some(owners.into_iter().filter(|(_, id)| *id > 0).filter_map(read).collect())
 }
 
+/// Returns whether a thread's `status` in `/proc` shows a seccomp filter. A kernel without seccomp has no such line.
+#[cfg(target_os = "linux")]
+fn has_system_call_filter(status: &str) -> bool {
+    let mode = status.lines().find_map(|line| line.strip_prefix("Seccomp:"));
+    mode.is_some_and(|mode| mode.trim() != "0")
+}
+
 #[cfg(not(target_os = "linux"))]
 fn quotas(_: &Path) -> Option<Vec<(Quota, Quota)>> {
     None
@@ -64,5 +78,13 @@ mod tests {
         assert_eq!([within(disk, [90, 0, 0]), within(disk, [90, 0, 900])], [disk; 2]);
         assert_eq!(within(disk, [90, 100, 200]), Some((10, 100)));
         assert_eq!(within(None, [120, 0, 100]), Some((0, 100)));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn status_shows_a_system_call_filter() {
+        assert!(has_system_call_filter("NoNewPrivs:\t1\nSeccomp:\t2\nSeccomp_filters:\t9\n"));
+        assert!(!has_system_call_filter("NoNewPrivs:\t1\nSeccomp:\t0\nSeccomp_filters:\t0\n"));
+        assert!(!has_system_call_filter("NoNewPrivs:\t0\n"));
     }
 }
