@@ -20,6 +20,7 @@ use super::{CommandError, print};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_config::units::duration_for_node;
 use tetrarch_placement::{BuiltInRole, token_hash};
+use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_runtime::{Env, random_token};
 use tetrarch_wire::{
     AuthRule, AuthView, Outcome, RoleChange, TokenCreated, TokenRequest, UserChange,
@@ -365,7 +366,8 @@ impl TokenOut {
         let opened = options.write(true).create_new(true).mode(0o600).open(path);
         let written = opened.and_then(|mut file| {
             let written = writeln!(file, "{}", request.token.as_deref().unwrap_or_default());
-            written.and_then(|()| file.sync_all()).inspect_err(|_error| remove(path))
+            let synced = written.and_then(|()| file.sync_all()).and_then(|()| sync_parent(path));
+            synced.inspect_err(|_error| remove(path))
         });
         match written {
             Ok(()) => Ok(Some(TokenFile(path.clone()))),

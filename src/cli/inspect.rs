@@ -17,6 +17,7 @@ use super::{CommandError, print, quote};
 use tetrarch_recovery::{
     EntryReport, InspectReport, KeySelection, NodeDirectory, RecoveryError, StoredKey, VoteReport,
 };
+use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Args)]
@@ -123,6 +124,7 @@ fn export(dir: &Path, ns: &str, target: &Path, env: &Env) -> Result<usize, Comma
     let done = read.map_err(|error| failed(&error)).and_then(|()| {
         written.and_then(|()| file.sync_all()).map_err(unwritten)?;
         std::fs::rename(&part, target)
+            .and_then(|()| sync_parent(target))
             .map_err(|error| CommandError::file("renamed", target, &error))
     });
     done.inspect_err(|_| drop(std::fs::remove_file(&part)))?;

@@ -19,6 +19,7 @@ use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, bridge, print};
 use tetrarch_client::{Client, ClientError, Copy};
 use tetrarch_runtime::Env;
+use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_wire::ImportView;
 
 /// Bytes read from a file at a time.
@@ -118,6 +119,7 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         file.sync_all().await.map_err(failed)?;
         tokio::fs::rename(&part, &target)
             .await
+            .and_then(|()| sync_parent(&target))
             .map_err(|error| CommandError::file("renamed", &target, &error))?;
         bytes
     };

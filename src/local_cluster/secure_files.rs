@@ -7,13 +7,14 @@
 //! Promises: the directory can be read by its owner only. Files that can still be used are kept, so
 //! that clients need no new ones after a restart. Relies on: `tetrarch_tls` for the certificates.
 
-use std::fs::{DirBuilder, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use tetrarch_client::{ClientFiles, ClientTls, ConnectionOptions, TlsError};
 use tetrarch_model::NodeId;
+use tetrarch_runtime::durable_files::{create_dir_all_synced, sync_parent};
 use tetrarch_runtime::{Clock, Instant, causes, random_token};
 use tetrarch_tls::{CertificateDirectory, CreateError, NodeFiles, NodeTls};
 
@@ -88,11 +89,7 @@ impl SecureFiles {
         if protection == Protection::default() {
             return Ok(files);
         }
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&files.dir)
-            .map_err(file_error(&files.dir))?;
+        create_dir_all_synced(&files.dir, 0o700).map_err(file_error(&files.dir))?;
         if protection.tls {
             files.renew_certificates(nodes, clock)?;
         }
@@ -206,7 +203,8 @@ impl SecureFiles {
                 options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
             writeln!(file, "{token}")?;
             file.sync_all()?;
-            std::fs::rename(&new, &path)
+            std::fs::rename(&new, &path)?;
+            sync_parent(&path)
         };
         write().map_err(file_error(&path))
     }

@@ -4,10 +4,11 @@
 //! operating system (`flock`), so it ends with the process, however that ends. Programs that start
 //! nodes must respect the lock as well, so it is in this package and not in storage.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+
+use crate::durable_files::create_dir_all_synced;
 
 const FILE: &str = "LOCK";
 
@@ -26,7 +27,8 @@ impl DirectoryLock {
     /// `ResourceBusy` when another process holds the lock; otherwise the error of the operating
     /// system.
     pub fn take(root: &Path) -> io::Result<Self> {
-        make_private(root)?;
+        // For its owner only: it holds everything that clients store.
+        create_dir_all_synced(root, 0o700)?;
         let file =
             OpenOptions::new().write(true).create(true).truncate(false).open(root.join(FILE))?;
         Self::lock(file)
@@ -58,15 +60,6 @@ impl DirectoryLock {
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
-}
-
-/// Creates the directory if it is missing, for its owner only: it holds everything that clients store.
-/// The access rights of an existing directory stay as somebody has set them.
-fn make_private(root: &Path) -> io::Result<()> {
-    if let Some(parent) = root.parent() {
-        std::fs::create_dir_all(parent)?;
-    }
-    DirBuilder::new().recursive(true).mode(0o700).create(root)
 }
 
 #[cfg(test)]

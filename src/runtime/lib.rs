@@ -18,6 +18,7 @@ mod collect;
 mod cpu_load;
 pub mod descriptors;
 mod directory_lock;
+pub mod durable_files;
 mod effect;
 mod error_chain;
 pub mod limits;

@@ -28,6 +28,7 @@ use super::node_name::node_name;
 use super::owner::is_in_node_domain;
 use super::signing_key::AuthorityKey;
 use tetrarch_runtime::Clock;
+use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced, sync_parent};
 use tetrarch_types::NodeId;
 
 /// Why a certificate was not made. Nothing was changed.
@@ -253,7 +254,7 @@ impl CertificateDirectory {
             key: self.out.join(format!("{name}-key.pem")),
         };
         let failed = |source| CreateError::Write { path: self.out.clone(), source };
-        std::fs::create_dir_all(&self.out).map_err(failed)?;
+        create_dir_all_synced(&self.out, DEFAULT_MODE).map_err(failed)?;
         if files.certificate.exists() {
             return Err(CreateError::Exists(files.certificate));
         }
@@ -277,7 +278,10 @@ fn read(path: &Path) -> Result<Contents, CreateError> {
 fn write_new(path: &Path, mode: u32, text: &str) -> Result<(), CreateError> {
     let written = || {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+        let written = file
+            .write_all(text.as_bytes())
+            .and_then(|()| file.sync_all())
+            .and_then(|()| sync_parent(path));
         written.inspect_err(|_error| drop(std::fs::remove_file(path)))
     };
     written().map_err(|source| match source.kind() {

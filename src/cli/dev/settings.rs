@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::super::CommandError;
 use crate::limits;
 use tetrarch_local_cluster::{NodeCommand, SecureFiles};
+use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced};
 use tetrarch_runtime::limits::GROUPS_MAX;
 
 const FILE: &str = "dev.toml";
@@ -164,7 +165,8 @@ pub(super) fn secure_dir(root: &Path) -> PathBuf {
 
 /// Locks the directory for this process, so that another `dev` cannot use it.
 pub(super) fn lock(dir: &Path) -> Result<std::fs::File, CommandError> {
-    std::fs::create_dir_all(dir).map_err(|error| CommandError::file("created", dir, &error))?;
+    create_dir_all_synced(dir, DEFAULT_MODE)
+        .map_err(|error| CommandError::file("created", dir, &error))?;
     let path = dir.join("dev.lock");
     let mut options = OpenOptions::new();
     let file = options.create(true).truncate(false).write(true).open(&path);

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use crate::CommandError;
+use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced, sync_parent};
 
 /// Returns the path of a directory as settings files can name it.
 pub(super) fn absolute(dir: &Path) -> Result<PathBuf, CommandError> {
@@ -39,7 +40,7 @@ pub(super) fn read(path: &Path) -> Result<String, CommandError> {
 
 /// Creates a temporary directory inside of `dir`, so that its entries can be renamed.
 pub(super) fn stage(dir: &Path) -> Result<TempDir, CommandError> {
-    fs::create_dir_all(dir)
+    create_dir_all_synced(dir, DEFAULT_MODE)
         .and_then(|()| TempDir::with_prefix_in(".init-", dir))
         .map_err(|error| CommandError::file("written", dir, &error))
 }
@@ -47,10 +48,13 @@ pub(super) fn stage(dir: &Path) -> Result<TempDir, CommandError> {
 /// Writes a new file, and creates its directory.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), CommandError> {
     let written = || {
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        if let Some(dir) = path.parent() {
+            create_dir_all_synced(dir, DEFAULT_MODE)?;
+        }
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()
+        file.sync_all()?;
+        sync_parent(path)
     };
     written().map_err(|error| CommandError::file("written", path, &error))
 }
@@ -70,12 +74,18 @@ pub(super) fn publish(staged: &Path, to: &Path) -> Result<(), CommandError> {
     let moved = || {
         if !staged.starts_with(to) {
             // The system refuses this if the name has a file, or a directory with entries.
-            return fs::rename(staged, to);
+            fs::rename(staged, to)?;
+            return sync_parent(to);
         }
         // The CA comes first, which fails in the same way if another `init` was faster.
         let mut entries = fs::read_dir(staged)?.collect::<Result<Vec<_>, _>>()?;
         entries.sort_unstable_by_key(|entry| entry.file_name() != super::CA_DIR);
-        entries.iter().try_for_each(|entry| fs::rename(entry.path(), to.join(entry.file_name())))
+        for entry in entries {
+            let published = to.join(entry.file_name());
+            fs::rename(entry.path(), &published)?;
+            sync_parent(&published)?;
+        }
+        Ok(())
     };
     moved().map_err(|error| CommandError::file("written", to, &error))
 }

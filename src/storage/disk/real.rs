@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Disk, DiskFile, OpenMode};
 use crate::blocking::wait_for_disk;
+use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced};
 
 /// A directory of the file system as a [`Disk`].
 #[derive(Clone, Debug)]
@@ -24,7 +25,7 @@ impl RealDisk {
     /// Uses a directory as the root; creates it if it is missing.
     pub fn new(root: impl Into<PathBuf>) -> io::Result<Self> {
         let root = root.into();
-        fs::create_dir_all(&root)?;
+        create_dir_all_synced(&root, DEFAULT_MODE)?;
         Ok(Self { root })
     }
 
