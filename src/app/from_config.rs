@@ -49,7 +49,11 @@ pub(super) fn http_options(
         cors_origins: security.cors_origins.clone(),
         must_require_auth: security.admin_token_file.is_some(),
         audit: security.audit.as_ref().map(open).transpose()?,
-        candidates: CandidateCheck { security: peers, source: config.peer_source },
+        candidates: CandidateCheck {
+            security: peers,
+            source: config.peer_source,
+            ..CandidateCheck::default()
+        },
         ..HttpOptions::default()
     })
 }

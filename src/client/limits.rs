@@ -12,7 +12,7 @@ pub const ENDPOINT_REST_MS: u64 = 500;
 pub const CLIENT_CONNECT_MS: u64 = 1_000;
 
 /// How long later connection attempts wait for a name lookup that an earlier one has begun.
-pub const CLIENT_LOOKUP_MAX: Duration = Duration::from_secs(30);
+pub const CLIENT_LOOKUP_MAX: Duration = tetrarch_runtime::limits::LOOKUP_KEPT_MAX;
 
 /// The age from which a connection pool is replaced when its address is silent. Calls with very short timeouts would
 /// otherwise open a connection each.

@@ -1,54 +1,28 @@
-//! Looks up host names, so that a slow lookup outlives the connection attempt that began it.
-//!
-//! An attempt to connect has one second, and a dead first name server typically costs five. Each retry would begin the
-//! lookup again and never see its end. Instead it waits for the one that is under way.
-//!
-//! Promises: a result is not kept once an attempt has used it, so a changed DNS record applies to the next connection.
+//! Gives the name lookups of `tetrarch_runtime` to reqwest and hyper. A slow one outlives the connection attempt that
+//! began it, so that a retry can use its result.
 
-use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;
-use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Resolve, Resolving};
-use tokio::time::Instant;
 
-use crate::limits::CLIENT_LOOKUP_MAX;
+use tetrarch_runtime::Lookups;
 
-type Found = Result<std::vec::IntoIter<SocketAddr>, Arc<io::Error>>;
-type Lookup = Shared<BoxFuture<'static, Found>>;
+type Addresses = std::vec::IntoIter<SocketAddr>;
 
-/// The lookups whose results no attempt has used yet, with their starts. Clones share them.
+/// The resolver of a client. Clones share their lookups.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Resolver(Arc<Mutex<HashMap<String, (Lookup, Instant)>>>);
+pub(super) struct Resolver(Lookups);
 
 impl Resolver {
-    fn find(&self, host: &str) -> BoxFuture<'static, Found> {
-        self.find_with(host, |host| async move {
-            let found = tokio::net::lookup_host((host, 0)).await?;
-            Ok(Vec::from_iter(found).into_iter())
-        })
-    }
-
-    fn find_with<F: Future<Output = Found> + Send + 'static>(
-        &self,
-        host: &str,
-        look_up: impl FnOnce(String) -> F,
-    ) -> BoxFuture<'static, Found> {
-        let mut all = self.0.lock();
-        all.retain(|_, (_, began)| began.elapsed() < CLIENT_LOOKUP_MAX);
-        let begin = || (look_up(host.to_owned()).boxed().shared(), Instant::now());
-        let (lookup, began) = all.entry(host.to_owned()).or_insert_with(begin).clone();
-        let (all, host) = (Arc::clone(&self.0), host.to_owned());
-        let forget = move |_: &Found| {
-            all.lock().retain(|other, (_, other_began)| (other, *other_began) != (&host, began));
-        };
-        lookup.inspect(forget).boxed()
+    fn find(&self, host: &str) -> BoxFuture<'static, Result<Addresses, Arc<io::Error>>> {
+        // The connector sets the port.
+        let found = self.0.find(&format!("{host}:0"));
+        Box::pin(async move { Ok(found.await?.into_iter()) })
     }
 }
 
@@ -60,9 +34,9 @@ impl Resolve for Resolver {
 }
 
 impl tower::Service<Name> for Resolver {
-    type Response = std::vec::IntoIter<SocketAddr>;
+    type Response = Addresses;
     type Error = Arc<io::Error>;
-    type Future = BoxFuture<'static, Found>;
+    type Future = BoxFuture<'static, Result<Addresses, Self::Error>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Poll::Ready(Ok(()))
@@ -70,27 +44,5 @@ impl tower::Service<Name> for Resolver {
 
     fn call(&mut self, name: Name) -> Self::Future {
         self.find(name.as_str())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use tokio::time::{sleep, timeout};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn retries_wait_for_one_slow_lookup_and_keep_no_result() {
-        let (resolver, mut lookups, mut are_found) = (Resolver::default(), 0, Vec::new());
-        for _ in 0..4 {
-            let found = resolver.find_with("kv.example", |_| {
-                lookups += 1;
-                sleep(Duration::from_millis(2_500)).map(|()| Ok(Vec::new().into_iter()))
-            });
-            are_found.push(timeout(Duration::from_secs(1), found).await.is_ok());
-        }
-        assert_eq!((are_found, lookups), (vec![false, false, true, false], 2));
     }
 }

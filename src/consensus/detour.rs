@@ -216,6 +216,10 @@ impl Transport for Detours {
         self.direct.connected_since(self.relay_to(to).unwrap_or(to))
     }
 
+    fn obstacle(&self, to: NodeId) -> Option<String> {
+        self.direct.obstacle(to)
+    }
+
     /// Includes the nodes that a relay reaches.
     fn suspects(&self) -> watch::Receiver<Suspects> {
         self.direct.suspects()

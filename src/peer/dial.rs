@@ -9,75 +9,42 @@
 //! starts with another one.
 
 use std::collections::HashMap;
-use std::fmt::Debug;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 
 use crate::limits::{PEER_ADDRESSES_MAX, PEER_CONNECT_TIMEOUT, PEER_DIAL_STAGGER};
 use tetrarch_model::NodeId;
 
-/// Resolves host names.
-#[async_trait]
-pub trait Resolver: Send + Sync + Debug {
-    /// Returns the addresses of `host:port`, the preferred ones first.
-    async fn resolve(&self, host: &str) -> io::Result<Vec<SocketAddr>>;
-}
-
-/// The system's resolver.
-#[derive(Debug)]
-struct SystemResolver;
-
-#[async_trait]
-impl Resolver for SystemResolver {
-    async fn resolve(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
-        Ok(lookup_host(host).await?.collect())
-    }
-}
-
-/// Connects to nodes by their host names.
-#[derive(Debug)]
+/// Connects to one of the IP addresses of a node.
+#[derive(Debug, Default)]
 pub struct Dialer {
-    resolver: Arc<dyn Resolver>,
     /// The position of the address with which the next attempt to reach each node begins.
     next: Mutex<HashMap<NodeId, usize>>,
     /// The size of each socket's send buffer; with `None` the system adapts it to the connection.
     send_buffer_bytes: Option<u32>,
 }
 
-impl Default for Dialer {
-    fn default() -> Self {
-        Self::new(Arc::new(SystemResolver))
-    }
-}
-
 impl Dialer {
-    /// Creates a dialer that uses this resolver.
-    pub fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { resolver, next: Mutex::default(), send_buffer_bytes: None }
-    }
-
     /// Creates a dialer whose sockets have a send buffer of a fixed size.
     #[cfg(test)]
     pub(super) fn with_send_buffer(bytes: u32) -> Self {
         Self { send_buffer_bytes: Some(bytes), ..Self::default() }
     }
 
-    /// Connects to the first address of `host` that answers, from `source` if it is set. Also
+    /// Connects to the first of these addresses that answers, from `source` if it is set. Also
     /// returns the position of that address, for [`Self::record_handshake`].
     pub(super) async fn dial(
         &self,
         to: NodeId,
-        host: &str,
+        addresses: &[SocketAddr],
         source: Option<IpAddr>,
     ) -> io::Result<(TcpStream, usize)> {
-        let mut known = self.resolver.resolve(host).await?;
+        let mut known = addresses.to_vec();
         known.retain(|address| source.is_none_or(|from| from.is_ipv4() == address.is_ipv4()));
         let first = self.next.lock().get(&to).copied().unwrap_or(0);
         let first = first.checked_rem(known.len()).unwrap_or(0);

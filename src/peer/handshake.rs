@@ -4,8 +4,9 @@
 //! the connection on or answers with an HTTP status.
 //!
 //! Promises: no frame is served before both ends have admitted each other. If nodes can prove which
-//! one they are (`security`), what a node says has an effect only after its proof. All steps together
-//! end within the caller's timeout. Relies on `upgrade` for the steps before the handshake, and on a
+//! one they are (`security`), what a node says has an effect only after its proof. After the name lookup,
+//! all steps of a connecting node end within `PEER_CONNECT_TIMEOUT`.
+//! Relies on `upgrade` for the steps before the handshake, and on a
 //! `HandshakePolicy` to admit or reject a node.
 
 pub mod candidate;
@@ -23,9 +24,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{self, CertificateError};
 
+use super::addresses::{LookupError, Resolved};
 use super::frame::{Frame, FrameError, FrameReader, Kind, ReadHalf, WriteHalf};
 use super::security::PeerIdentity;
 use super::{HandshakePolicy, NetworkFaults, PeerOptions, Priority};
+use crate::limits::PEER_CONNECT_TIMEOUT;
 use hello::{Admission, FlushedBatch, HandshakeRejection, Hello, HelloError, PROTOCOL};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Tasks};
@@ -70,6 +73,10 @@ impl ConnectionKind {
 pub(super) enum ConnectError {
     #[error("the node's address is not known")]
     NoAddress,
+    #[error("{0}")]
+    Lookup(#[from] LookupError),
+    #[error("{lookup} (at its last known IP address: {attempt})")]
+    AtLastKnownAddress { lookup: LookupError, attempt: Box<Self> },
     #[error("cannot connect to {address}: {source}")]
     Tcp { address: String, source: io::Error },
     #[error("HTTP upgrade failed: {0}")]
@@ -118,6 +125,22 @@ impl ConnectError {
         match self {
             Self::Tls { .. } | Self::NoProof(_) => true,
             Self::Status(_, status) => !advice(*status).is_empty(),
+            _ => false,
+        }
+    }
+
+    /// Returns whether DNS has not given the node's addresses.
+    pub(super) const fn is_of_lookup(&self) -> bool {
+        matches!(self, Self::Lookup(_) | Self::AtLastKnownAddress { .. })
+    }
+
+    /// Returns whether the attempt got no answer at all, unlike one that was refused or found no such name.
+    pub(super) fn is_timeout(&self) -> bool {
+        match self {
+            Self::TimedOut | Self::Lookup(LookupError::Late { .. }) => true,
+            Self::AtLastKnownAddress { lookup: LookupError::Late { .. }, attempt } => {
+                attempt.is_timeout()
+            }
             _ => false,
         }
     }
@@ -254,7 +277,7 @@ fn check_hello(
     }
 }
 
-/// Connects to a node, upgrades the connection and does the handshake. The caller limits the time.
+/// Connects to a node, upgrades the connection and does the handshake.
 /// `renews` is the end of the connection that the new one is to replace: it is made only if it ends later.
 pub(super) async fn connect(
     env: &Env,
@@ -276,12 +299,37 @@ pub(super) async fn connect_to_process(
     options: &PeerOptions,
     renews: Option<CertificateEnd>,
 ) -> Result<(UpgradedConnection, u64), ConnectError> {
+    let address = policy.address(to).ok_or(ConnectError::NoAddress)?;
+    let Resolved { addresses, lookup_error } = options.addresses.resolve(to, &address).await?;
+    let from = policy.hello().node;
+    let wanted =
+        upgrade::Wanted { kind, from, to, address: &address, resolved: &addresses, renews };
+    let attempt =
+        tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect_resolved(env, policy, wanted, options));
+    let connected = attempt.await.unwrap_or(Err(ConnectError::TimedOut));
+    let Some(lookup) = lookup_error else { return connected };
+    match connected {
+        Ok(connected) => {
+            tracing::warn!(peer = %to, error = %lookup, "reached a peer at its last known IP address");
+            Ok(connected)
+        }
+        Err(attempt) => {
+            Err(ConnectError::AtLastKnownAddress { lookup, attempt: Box::new(attempt) })
+        }
+    }
+}
+
+/// Does the steps after the name lookup.
+async fn connect_resolved(
+    env: &Env,
+    policy: &Arc<dyn HandshakePolicy>,
+    wanted: upgrade::Wanted<'_>,
+    options: &PeerOptions,
+) -> Result<(UpgradedConnection, u64), ConnectError> {
+    let upgrade::Wanted { to, kind, .. } = wanted;
     if let Some(faults) = &options.faults {
         faults.whole(to).await;
     }
-    let address = policy.address(to).ok_or(ConnectError::NoAddress)?;
-    let from = policy.hello().node;
-    let wanted = upgrade::Wanted { kind, from, to, address: &address, renews };
     let (mut upgraded, is_proven, position) = wanted.connect(env, options).await?;
     let is_trusted = options.security.trusts(is_proven);
     if let Some(end) = upgraded.apply_delay(options.faults.as_ref(), &env.tasks) {

@@ -20,6 +20,7 @@
 //! Relies on hyper's HTTP/1.1 upgrade, on tokio, and on `runtime` for time, randomness and tasks.
 //! `docs/internals/peer-protocol.md` describes the bytes on the wire.
 
+mod addresses;
 mod backlog;
 mod bulk;
 mod channels;
@@ -63,9 +64,10 @@ use tokio::sync::{mpsc, watch};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Instant;
 
+pub use addresses::PeerAddresses;
 pub use backlog::{Backlog, limit_unsent_bytes};
 pub use channels::{BulkChannel, CallChannel, Encoded, Encoding, StreamChannel, UNKNOWN_CHANNEL};
-pub use dial::{Dialer, Resolver};
+pub use dial::Dialer;
 pub use dispatcher::Dispatcher;
 pub use fault_injection::{LAB_PATH, NetworkFaults};
 pub use handshake::PEER_PATH;
@@ -224,6 +226,11 @@ pub trait Transport: Send + Sync + Debug {
         None
     }
 
+    /// Returns why no connection to the node can be made, if the cause is a setting or a DNS lookup.
+    fn obstacle(&self, _to: NodeId) -> Option<String> {
+        None
+    }
+
     /// Returns a receiver of the nodes that seem to have failed. A suspicion may be wrong.
     fn suspects(&self) -> watch::Receiver<Suspects> {
         suspicion::nobody()
@@ -265,11 +272,6 @@ pub trait PeerPool: Transport {
 
     /// Starts connecting to all of these nodes.
     fn set_peers(&self, nodes: &[NodeId]);
-
-    /// Returns why no connection to the node can be made until an operator changes a setting.
-    fn obstacle(&self, _to: NodeId) -> Option<String> {
-        None
-    }
 
     /// Closes the connections with a node in both directions, so that the next handshake checks it
     /// again.

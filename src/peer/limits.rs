@@ -92,6 +92,13 @@ pub const SUSPICION_DOUBLED_FOR: Duration = Duration::from_secs(60);
 /// Time limit for connecting: TCP, HTTP upgrade and handshake together.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time that an attempt to connect waits for a name lookup, before its own time limit begins. The lookup goes on, and
+/// the next attempt uses its result.
+pub const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time that it waits instead if it can try the node's last known addresses.
+pub const PEER_LOOKUP_FALLBACK_AFTER: Duration = Duration::from_millis(250);
+
 /// Time that one address of a host name has before the next one is tried in parallel, as RFC 8305
 /// recommends. With many addresses it is shorter, so that all are tried in time.
 pub const PEER_DIAL_STAGGER: Duration = Duration::from_millis(250);

@@ -17,9 +17,7 @@ use super::failure_detector::FailureDetector;
 use super::handshake::{self, ConnectError, ConnectionKind, UpgradedConnection};
 use super::suspicion::Observations;
 use super::{HandshakePolicy, PeerError, PeerMetrics, PeerOptions, renewal};
-use crate::limits::{
-    PEER_BACKOFF_MAX, PEER_BACKOFF_MIN, PEER_CONNECT_TIMEOUT, PEER_CONNECT_WAIT_MAX,
-};
+use crate::limits::{PEER_BACKOFF_MAX, PEER_BACKOFF_MIN, PEER_CONNECT_WAIT_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Backoff;
 use tetrarch_runtime::{Env, Instant};
@@ -46,8 +44,8 @@ pub struct LinkStatus {
     pub lost_since: Option<Instant>,
     /// Why the last attempt or connection ended.
     pub last_error: Option<String>,
-    /// Whether attempts fail until an operator changes a setting.
-    needs_operator: bool,
+    /// Whether the last attempt failed because of a setting or a DNS lookup.
+    has_obstacle: bool,
     /// The number of connections so far, including the present one.
     pub connections: u64,
     /// Queued bytes; set by `TcpPeerPool::statuses`, and not by the watch.
@@ -140,10 +138,10 @@ impl PeerLink {
         })
     }
 
-    /// Returns why no attempt succeeds until an operator changes a setting.
+    /// Returns why the last attempt failed, if the cause is a setting or a DNS lookup.
     pub(super) fn obstacle(&self) -> Option<String> {
         let status = self.status.borrow();
-        if status.needs_operator { status.last_error.clone() } else { None }
+        if status.has_obstacle { status.last_error.clone() } else { None }
     }
 
     async fn keep_connected(self: &Arc<Self>) {
@@ -168,19 +166,19 @@ impl PeerLink {
                     return;
                 }
                 Err(error) => {
-                    match error {
-                        ConnectError::TimedOut => {
-                            detector.record(self.node, Observations::timed_out);
-                        }
-                        _ => detector.record(self.node, Observations::refused),
+                    if error.is_timeout() {
+                        detector.record(self.node, Observations::timed_out);
+                    } else {
+                        detector.record(self.node, Observations::refused);
                     }
+                    let has_obstacle = error.needs_operator() || error.is_of_lookup();
                     let text = error.to_string();
                     // Logged once, and again when the reason changes.
                     let is_new = self.status.borrow().last_error.as_ref() != Some(&text);
-                    if is_new && error.needs_operator() {
+                    if is_new && has_obstacle {
                         tracing::warn!(peer = %self.node, error = text, "cannot connect to a peer");
                     }
-                    self.status.send_modify(|s| s.needs_operator = error.needs_operator());
+                    self.status.send_modify(|s| s.has_obstacle = has_obstacle);
                     text
                 }
             };
@@ -201,9 +199,7 @@ impl PeerLink {
             options,
             None,
         );
-        let (upgraded, process) = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
-            .await
-            .unwrap_or(Err(ConnectError::TimedOut))?;
+        let (upgraded, process) = connect.await?;
         let (mut connection, mut end) = (self.up(&upgraded, Some(process)), upgraded.end);
         tracing::info!(peer = %self.node, "connected to a peer");
         let run = |connection: &Arc<Connection>, upgraded| {
@@ -235,7 +231,7 @@ impl PeerLink {
         metrics.count_connection(self.node);
         self.status.send_modify(|s| {
             s.phase = Phase::Connected;
-            s.needs_operator = false;
+            s.has_obstacle = false;
             s.connected_since = Some(connection.since);
             s.lost_since = None;
             s.connections += 1;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::send_queue::SendQueueLimits;
-use super::{Dialer, NetworkFaults, PeerSecurity};
+use super::{Dialer, NetworkFaults, PeerAddresses, PeerSecurity};
 use crate::limits::{
     PEER_CALLS_RUNNING_MAX, PEER_PING_EVERY, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_FRAMES_MAX,
     PEER_SILENCE_MAX, SUSPICION_SILENCE,
@@ -30,7 +30,9 @@ pub struct PeerOptions {
     /// The local address from which this node connects to others; `None` leaves the choice to the
     /// system.
     pub source: Option<IpAddr>,
-    /// Resolves the nodes' host names and connects to them.
+    /// Resolves the nodes' host names.
+    pub addresses: Arc<PeerAddresses>,
+    /// Connects to one of a node's IP addresses.
     pub dialer: Arc<Dialer>,
     /// How this node recognises others.
     pub security: PeerSecurity,
@@ -48,6 +50,7 @@ impl Default for PeerOptions {
             silence_max: PEER_SILENCE_MAX,
             suspicion_silence: SUSPICION_SILENCE,
             source: None,
+            addresses: Arc::default(),
             dialer: Arc::default(),
             security: PeerSecurity::default(),
             faults: None,

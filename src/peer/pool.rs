@@ -7,11 +7,13 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::body::Body;
+use axum::extract::ConnectInfo;
 use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -173,7 +175,8 @@ impl TcpPeerPool {
         self.inner.links.read().get(&node)?.current()
     }
 
-    /// Handles `GET /internal/peer`: upgrades the connection and serves it until it ends.
+    /// Handles `GET /internal/peer`: upgrades the connection and serves it until it ends. The request's
+    /// [`ConnectInfo`], if it has one, tells where the other node can be tried while DNS is down.
     #[allow(
         clippy::unused_async,
         reason = "a handler is async, and so the router needs no wrapper"
@@ -195,6 +198,7 @@ impl TcpPeerPool {
         };
         let end = self.end_of(&request);
         let is_renewal = end.is_some() && request.headers().contains_key(RENEWS);
+        let source = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.0.ip());
         let upgrade = hyper::upgrade::on(&mut request);
         let peers = self.clone();
         self.inner.shared.env.tasks.spawn("peer-accept", async move {
@@ -215,6 +219,9 @@ impl TcpPeerPool {
                     is_proven,
                 );
                 let node = accepted.await?;
+                if let Some(source) = source.filter(|_| is_trusted) {
+                    options.addresses.record_caller(node, source);
+                }
                 if let Some(end) = line {
                     end.get_or_init(|| node);
                 }
@@ -374,10 +381,7 @@ impl Transport for TcpPeerPool {
     ) -> Result<Bytes, PeerError> {
         let Shared { env, policy, options, .. } = &*self.inner.shared;
         let connect = handshake::connect(env, policy, to, ConnectionKind::Bulk, options, None);
-        let upgraded = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
-            .await
-            .unwrap_or(Err(ConnectError::TimedOut))
-            .map_err(|error| PeerError::not_sent(error.to_string()))?;
+        let upgraded = connect.await.map_err(|error| PeerError::not_sent(error.to_string()))?;
         tokio::select! {
             () = renewal::ended(upgraded.end, &*env.clock) => Err(PeerError::unknown(renewal::ENDED)),
             sent = bulk::send(upgraded, options, channel, header, body) => sent,
@@ -394,6 +398,10 @@ impl Transport for TcpPeerPool {
 
     fn lost_since(&self, to: NodeId) -> Option<Instant> {
         self.inner.links.read().get(&to)?.status().lost_since
+    }
+
+    fn obstacle(&self, to: NodeId) -> Option<String> {
+        self.inner.links.read().get(&to)?.obstacle()
     }
 
     fn suspects(&self) -> watch::Receiver<Suspects> {
@@ -420,10 +428,6 @@ impl PeerPool for TcpPeerPool {
 
     fn set_peers(&self, nodes: &[NodeId]) {
         Self::set_peers(self, nodes);
-    }
-
-    fn obstacle(&self, to: NodeId) -> Option<String> {
-        self.inner.links.read().get(&to)?.obstacle()
     }
 
     fn disconnect(&self, node: NodeId) {

@@ -17,10 +17,10 @@ use std::future::pending;
 use std::sync::Arc;
 
 use super::connection::Connection;
-use super::handshake::{self, ConnectError, ConnectionKind, UpgradedConnection};
+use super::handshake::{self, ConnectionKind, UpgradedConnection};
 use super::link::Shared;
 use super::serve::RequestServer;
-use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_RENEW_PAUSE_MIN, PEER_REPLACED_CHECK};
+use crate::limits::{PEER_RENEW_PAUSE_MIN, PEER_REPLACED_CHECK};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Clock;
 use tetrarch_tls::CertificateEnd;
@@ -66,8 +66,7 @@ pub(super) async fn renewed(
         tokio::join!(end.wait(half, &*env.clock), tokio::time::sleep(PEER_RENEW_PAUSE_MIN));
         let connect =
             handshake::connect(env, policy, node, ConnectionKind::Frames, options, Some(end));
-        let connected = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect).await;
-        match connected.unwrap_or(Err(ConnectError::TimedOut)) {
+        match connect.await {
             Ok(upgraded) => return upgraded,
             Err(error) => tracing::debug!(peer = %node, %error, "connection to a peer not renewed"),
         }

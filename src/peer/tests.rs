@@ -5,6 +5,7 @@ mod bulk;
 mod contract;
 mod dial;
 mod in_memory;
+mod name_server;
 mod one_end;
 mod renewal;
 mod security;

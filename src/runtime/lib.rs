@@ -22,6 +22,7 @@ pub mod durable_files;
 mod effect;
 mod error_chain;
 pub mod limits;
+pub mod lookups;
 pub mod machine;
 #[cfg(feature = "metrics")]
 pub mod metrics;
@@ -50,6 +51,7 @@ pub use cpu_load::CpuLoad;
 pub use directory_lock::DirectoryLock;
 pub use effect::{CONTROL_KIND_MIN, Effect, Recorded};
 pub use error_chain::causes;
+pub use lookups::Lookups;
 pub use progress::Progress;
 pub use rng::Rng;
 pub use secret::{SecretFile, SecretFileError, random_token, read_secret};

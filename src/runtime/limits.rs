@@ -84,3 +84,7 @@ pub const BUFFER_POOL_BUDGET_PART: usize = 4;
 
 /// The ticks after which such a buffer is freed.
 pub const BUFFER_POOL_TICKS: u64 = 5;
+
+/// How long after its start a name lookup can serve a later connection attempt. With the defaults of glibc, each silent
+/// name server costs 5 s for each search domain.
+pub const LOOKUP_KEPT_MAX: Duration = Duration::from_secs(60);

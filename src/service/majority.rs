@@ -29,11 +29,16 @@ impl Coordinator {
 
     /// Returns a sentence that names the unreachable voters and the remedy.
     pub fn describe_unreachable(&self, silent: &[&NodeId]) -> String {
+        let obstacle =
+            silent.iter().find_map(|node| Some((node, self.transport.obstacle(**node)?)));
+        let cause =
+            obstacle.map(|(node, obstacle)| format!("for node {node}, {obstacle}; otherwise "));
         format!(
-            "node {} does not reach {}: start what is stopped, or restore the network between the nodes; if their \
+            "node {} does not reach {}: {}start what is stopped, or restore the network between the nodes; if their \
              disks are permanently lost, see `tetrarch recover`",
             self.node,
             names(silent),
+            cause.unwrap_or_default(),
         )
     }
 }

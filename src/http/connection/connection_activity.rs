@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::{Request, Response};
+use axum::extract::ConnectInfo;
 use futures_util::task::AtomicWaker;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
@@ -41,6 +42,7 @@ use crate::request::error::HttpError;
 use crate::request::{audit, trace};
 use protocol::FirstBytes;
 use tetrarch_runtime::{Clock, Instant};
+use tetrarch_peer::PEER_PATH;
 
 pub(crate) use protocol::{BegunStream, Http2Start};
 
@@ -439,6 +441,9 @@ impl hyper::service::Service<Request<Incoming>> for ActivityService {
             request.extensions_mut().insert(trace::RequestOrigin(self.from));
         }
         let (service, activity) = (self.service.current().clone(), Arc::clone(&self.activity));
+        if request.uri().path() == PEER_PATH {
+            request.extensions_mut().insert(ConnectInfo(self.from));
+        }
         Box::pin(async move {
             let mut response = match host::fault(&request) {
                 None => service.handle(request).await,

@@ -11,9 +11,9 @@ use std::net::IpAddr;
 use super::ConnectionKind;
 use super::upgrade::Wanted;
 use crate::limits::PEER_CONNECT_TIMEOUT;
-use crate::{PeerOptions, PeerSecurity};
+use crate::{PeerAddresses, PeerOptions, PeerSecurity};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, Lookups};
 
 /// Why a candidate has not passed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +33,8 @@ pub struct CandidateCheck {
     pub security: PeerSecurity,
     /// The local address of its connections; `None` leaves the choice to the system.
     pub source: Option<IpAddr>,
+    /// The lookups of candidates' host names. A late result serves the candidate's next request.
+    pub lookups: Lookups,
 }
 
 impl CandidateCheck {
@@ -53,11 +55,21 @@ impl CandidateCheck {
         candidate: NodeId,
         address: &str,
     ) -> Result<(), CandidateError> {
-        // With a dialer of its own, so that nothing is remembered of a candidate.
+        // With addresses and a dialer of its own, so that nothing is remembered of a candidate.
+        let addresses = PeerAddresses::new(self.lookups.clone());
+        let resolved = addresses.resolve(candidate, address).await;
+        let resolved = resolved.map_err(|error| CandidateError::Unreachable(error.to_string()))?;
         let (security, source) = (self.security.clone(), self.source);
         let options = PeerOptions { source, security, ..PeerOptions::default() };
         let kind = ConnectionKind::Frames;
-        let wanted = Wanted { kind, from: member, to: candidate, address, renews: None };
+        let wanted = Wanted {
+            kind,
+            from: member,
+            to: candidate,
+            address,
+            resolved: &resolved.addresses,
+            renews: None,
+        };
         match tokio::time::timeout(PEER_CONNECT_TIMEOUT, wanted.connect(env, &options)).await {
             Ok(Ok(_closed_here)) => Ok(()),
             Ok(Err(error)) if error.needs_operator() => {

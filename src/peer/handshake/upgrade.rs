@@ -4,6 +4,7 @@
 //! reached without TLS only if the settings accept that, and if the TLS handshake ends without an answer in TLS.
 
 use std::io;
+use std::net::SocketAddr;
 
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
@@ -34,7 +35,10 @@ pub(super) struct Wanted<'a> {
     pub(super) kind: ConnectionKind,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
+    /// Its `HOST:PORT`.
     pub(super) address: &'a str,
+    /// The IP addresses of that host.
+    pub(super) resolved: &'a [SocketAddr],
     /// The end of the connection that this one is to replace.
     pub(super) renews: Option<CertificateEnd>,
 }
@@ -78,7 +82,7 @@ impl Wanted<'_> {
     }
 
     async fn dial(&self, options: &PeerOptions) -> Result<(TcpStream, usize), ConnectError> {
-        let dialed = options.dialer.dial(self.to, self.address, options.source).await;
+        let dialed = options.dialer.dial(self.to, self.resolved, options.source).await;
         dialed.map_err(|source| ConnectError::Tcp { address: self.address.to_owned(), source })
     }
 

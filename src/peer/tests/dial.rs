@@ -1,35 +1,24 @@
 //! Tests of host names with several addresses, some of them unreachable.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::support::{A, B, ECHO, TIME, eventually, node};
-use crate::{Dialer, PeerOptions, Priority, Resolver, Transport};
+use crate::{PeerAddresses, PeerOptions, Priority, Transport};
 use tetrarch_model::NodeId;
-
-/// A resolver that returns these addresses for every host.
-#[derive(Debug)]
-struct Addresses(Vec<SocketAddr>);
-
-#[async_trait]
-impl Resolver for Addresses {
-    async fn resolve(&self, _host: &str) -> io::Result<Vec<SocketAddr>> {
-        Ok(self.0.clone())
-    }
-}
+use tetrarch_runtime::Lookups;
 
 /// Connects node A to node B by a host name that has these addresses and then B's.
 async fn reach_behind(others: &[SocketAddr]) {
     let b = node(B, PeerOptions::default()).await;
     let mut addresses = others.to_vec();
     addresses.push(b.address.parse().unwrap());
-    let dialer = Arc::new(Dialer::new(Arc::new(Addresses(addresses))));
-    let a = node(A, PeerOptions { dialer, ..PeerOptions::default() }).await;
+    let lookups = Lookups::with_resolver(move |_| std::future::ready(Ok(addresses.clone())));
+    let addresses = Arc::new(PeerAddresses::new(lookups));
+    let a = node(A, PeerOptions { addresses, ..PeerOptions::default() }).await;
     a.policy.addresses.lock().insert(B, "several.example:7101".to_owned());
     a.peers.ensure(B);
     eventually("A is connected to B", || a.peers.is_connected(B)).await;

@@ -160,8 +160,8 @@ async fn simulated_link_shares_its_bandwidth() {
 #[tokio::test]
 async fn socket_to_a_peer_holds_few_unsent_bytes() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let (stream, _) = crate::Dialer::default().dial(B, &address, None).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (stream, _) = crate::Dialer::default().dial(B, &[address], None).await.unwrap();
     let limit = socket2::SockRef::from(&stream).tcp_notsent_lowat().unwrap();
     assert_eq!(limit, PEER_SOCKET_UNSENT_BYTES);
 }

@@ -223,7 +223,8 @@ pub(super) async fn node_in(env: Env, id: NodeId, options: PeerOptions) -> Node 
     let accepting = peers.clone();
     let accept = axum::routing::get(move |request| async move { accepting.accept(request).await });
     let router = axum::Router::new().route(PEER_PATH, accept);
-    env.tasks.spawn("test-http", async move { axum::serve(listener, router).await.unwrap() });
+    let service = router.into_make_service_with_connect_info::<std::net::SocketAddr>();
+    env.tasks.spawn("test-http", async move { axum::serve(listener, service).await.unwrap() });
     Node { peers, policy, handler, address, env }
 }
 
