@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the README's build, cluster, harness and comparison as they are printed, and shows the seconds until each has
+# Runs the README's cluster, harness and comparison as they are printed, and shows the seconds until each has
 # ended. It works in the checkout, as a reader does, and needs ports 7101 to 7103. It also runs on macOS.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -10,21 +10,20 @@ done
 # printed TEXT: prints the first command of the README that begins with this text.
 printed() { sed 's/^\$ //' README.md | grep -m1 "^$1"; }
 
-eval "$(printed 'cargo build')"
-echo "RESULT: $SECONDS s: built"
-
 log=$(mktemp)
-bash -c "exec $(printed 'tetrarch dev')" >"$log" 2>&1 &
+bash -c "exec $(printed 'cargo run')" >"$log" 2>&1 &
 dev=$!
 trap 'kill "$dev" 2>/dev/null || true' EXIT
 until grep -q 'The cluster is ready' "$log"; do
   kill -0 "$dev" 2>/dev/null || { cat "$log" >&2 && exit 1; }
   sleep 1
 done
+eval "$(printed 'export PATH')"
 eval "$(printed 'curl -sS -X PUT')"
 [ "$(eval "$(printed 'tetrarch kv get')")" = hello ]
 echo "RESULT: $SECONDS s: the cluster runs"
 
+eval "$(printed 'cargo build --workspace')"
 eval "$(printed 'tetrarch-jepsen test')"
 test -s store/latest/index.html
 echo "RESULT: $SECONDS s: store/latest/index.html"

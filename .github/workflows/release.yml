@@ -45,7 +45,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: cargo build --release --locked --no-default-features
+      - run: cargo build --release --locked
       - run: tar -czf "tetrarch-${GITHUB_REF_NAME#v}-aarch64-macos.tar.gz" LICENSE -C target/release tetrarch
       - uses: actions/upload-artifact@v4
         with:
