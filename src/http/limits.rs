@@ -208,6 +208,9 @@ pub const TCP_KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 /// The time between two such questions. Linux gives up after nine.
 pub const TCP_KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 
+/// How long sent data may stay unacknowledged before the connection is closed: as long as keepalive takes to give up.
+pub const TCP_USER_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The time between two pings of a gRPC connection. It is closed if one is not answered when the next is due.
 pub const GRPC_PING_EVERY: Duration = Duration::from_secs(300);
 
@@ -287,8 +290,7 @@ pub const HTTP_HEAD_BYTES_MAX: usize = 64 * 1024;
 /// How long requests in progress may take when the node stops.
 pub const HTTP_DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// Pause after a failed accept: the process is out of file descriptors, and retrying at once frees
-/// none.
+/// Pause after a failed accept: a cause such as a lack of file descriptors does not end at once.
 pub const HTTP_ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 const _: () = assert!(HTTP_HEAD_BYTES_MAX > 4 * KEY_BYTES_MAX, "an encoded key fits into the head");

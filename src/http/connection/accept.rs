@@ -26,7 +26,7 @@ mod tls;
 
 use std::future::{Future, poll_fn};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -76,6 +77,10 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // A restarted node gets its address even while old connections are still closing.
     socket.set_reuseaddr(true)?;
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        // `[::]` serves IPv4 too, whatever `net.ipv6.bindv6only` says.
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
     socket.bind(address)?;
     socket.listen(HTTP_BACKLOG_MAX)
 }
@@ -208,13 +213,7 @@ pub async fn serve_sharing(
                 };
                 drop(env.tasks.spawn_to_end("http connection", connection));
             }
-            Err(error) => {
-                // The likely cause is that the process is out of file descriptors: idle connections
-                // hold some.
-                tracker.close_idlest(HTTP_EVICT_AT_ONCE);
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(HTTP_ACCEPT_PAUSE).await;
-            }
+            Err(error) => recover_from_failed_accept(&error, &tracker).await,
         }
     }
     drop(listener);
@@ -222,6 +221,20 @@ pub async fn serve_sharing(
     if tokio::time::timeout(HTTP_DRAIN_MAX, permits.acquire_many(all)).await.is_err() {
         tracing::warn!("stopped with requests still in progress");
     }
+}
+
+/// Makes room for the next connection if the process lacks file descriptors or memory: idle connections hold both.
+async fn recover_from_failed_accept(error: &io::Error, tracker: &ConnectionTracker) {
+    match Errno::from_io_error(error) {
+        // The client has given up before its connection was accepted.
+        Some(Errno::CONNABORTED | Errno::CONNRESET) => return,
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => {
+            tracker.close_idlest(HTTP_EVICT_AT_ONCE);
+        }
+        _ => {}
+    }
+    tracing::warn!(%error, "cannot accept a connection");
+    tokio::time::sleep(HTTP_ACCEPT_PAUSE).await;
 }
 
 /// Returns the next connection, with a permit unless all are in use by busy connections.
@@ -240,6 +253,9 @@ async fn accept(
     let keepalive =
         TcpKeepalive::new().with_time(TCP_KEEPALIVE_AFTER).with_interval(TCP_KEEPALIVE_EVERY);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive).ok();
+    // TCP sends no keepalive while data is unacknowledged, as the bookmarks of a watch are.
+    #[cfg(target_os = "linux")]
+    SockRef::from(&stream).set_tcp_user_timeout(Some(crate::limits::TCP_USER_TIMEOUT)).ok();
     loop {
         let permit = Arc::clone(permits).acquire_owned();
         match tokio::time::timeout(Duration::ZERO, permit).await {

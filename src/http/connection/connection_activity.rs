@@ -14,6 +14,7 @@ mod http2_response;
 mod http2_upload;
 mod protocol;
 mod request;
+mod transfer_coding;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -26,8 +27,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::http::{Request, Response};
 use axum::extract::ConnectInfo;
+use axum::http::{Request, Response};
 use futures_util::task::AtomicWaker;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
@@ -41,8 +42,8 @@ use crate::request::client_certificate::ClientIdentity;
 use crate::request::error::HttpError;
 use crate::request::{audit, trace};
 use protocol::FirstBytes;
-use tetrarch_runtime::{Clock, Instant};
 use tetrarch_peer::PEER_PATH;
+use tetrarch_runtime::{Clock, Instant};
 
 pub(crate) use protocol::{BegunStream, Http2Start};
 
@@ -440,16 +441,16 @@ impl hyper::service::Service<Request<Incoming>> for ActivityService {
         if trace::is_on() || audit::is_on() {
             request.extensions_mut().insert(trace::RequestOrigin(self.from));
         }
-        let (service, activity) = (self.service.current().clone(), Arc::clone(&self.activity));
         if request.uri().path() == PEER_PATH {
             request.extensions_mut().insert(ConnectInfo(self.from));
         }
+        let (service, activity) = (self.service.current().clone(), Arc::clone(&self.activity));
         Box::pin(async move {
-            let mut response = match host::fault(&request) {
+            let invalid_host = host::fault(&request).map(HttpError::invalid);
+            let refusal = invalid_host.or_else(|| transfer_coding::refusal(request.headers()));
+            let mut response = match refusal.map(Box::new) {
                 None => service.handle(request).await,
-                Some(fault) => {
-                    Box::pin(service.refuse(request, Box::new(HttpError::invalid(fault)))).await
-                }
+                Some(refusal) => Box::pin(service.refuse(request, refusal)).await,
             };
             if let Some(body_end) = body_end {
                 body_end.precede(&mut response, &activity).await;

@@ -101,6 +101,8 @@ error_codes! {
     CopyDamaged = "copy_damaged", 422, "The export is damaged, or has an unknown format";
     ConfirmationMissing = "confirmation_missing", 428, "The request needs a confirmation";
     Internal = "internal", 500, "The node had an internal error";
+    UnsupportedTransferEncoding = "unsupported_transfer_encoding", 501,
+        "The transfer encoding of the body is not supported";
     SessionBehind = "session_behind", 503,
         "No replica has reached the index that the session requires";
     TooStale = "too_stale", 503, "No replica can meet the staleness bound";

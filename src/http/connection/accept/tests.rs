@@ -61,6 +61,35 @@ async fn an_accepted_socket_has_tcp_keepalive() {
     let (stream, ..) = accept(&listener, &all.permits, &all.tracker).await.unwrap();
     assert!(SockRef::from(&stream).keepalive().unwrap());
     assert_eq!(SockRef::from(&stream).tcp_keepalive_time().unwrap(), TCP_KEEPALIVE_AFTER);
+    #[cfg(target_os = "linux")]
+    assert_eq!(
+        SockRef::from(&stream).tcp_user_timeout().unwrap(),
+        Some(crate::limits::TCP_USER_TIMEOUT)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_accept_closes_idle_connections_only_for_lack_of_resources() {
+    for (errno, closes) in
+        [(Errno::CONNABORTED, false), (Errno::PROTO, false), (Errno::MFILE, true)]
+    {
+        let clock = Arc::new(ManualClock::default());
+        let tracker = ConnectionTracker::default();
+        let idle = tracker.track(clock.clone());
+        clock.advance(HTTP_FIRST_REQUEST_MIN * 2);
+        recover_from_failed_accept(&errno.into(), &tracker).await;
+        let closed = tokio::time::timeout(Duration::ZERO, idle.must_close()).await;
+        assert_eq!(closed.is_ok(), closes, "{errno}");
+    }
+}
+
+#[tokio::test]
+async fn compressed_transfer_encoding_is_refused() {
+    let router = Router::new().route("/", axum::routing::put(|| async { "done" }));
+    let server = TestServer::start(router, ConnectionLimits::default()).await;
+    let request = "PUT / HTTP/1.1\r\nhost: x\r\nconnection: close\r\ntransfer-encoding: gzip, chunked\r\n\r\n0\r\n\r\n";
+    let response = server.send_until_closed(request.as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 501"), "{response}");
 }
 
 /// A server on a socket, for tests of accepting and of TLS. It needs the real clock, so a limit of
