@@ -120,19 +120,6 @@ impl LockWaitArgs {
 }
 
 pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
-    // Ctrl-C and SIGTERM end a process by default, but not the first process of a container.
-    let needs_handler = std::process::id() == 1 && !matches!(command, BackupCommand::Archive(_));
-    tokio::select! {
-        biased;
-        () = super::stopped(), if needs_handler => {
-            let text = "the command was interrupted: run it again".to_owned();
-            Err(CommandError { code: CommandError::UNKNOWN, text })
-        }
-        ended = Box::pin(run_to_end(command, env)) => ended,
-    }
-}
-
-async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         BackupCommand::Create {
             cluster,

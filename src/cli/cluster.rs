@@ -377,7 +377,7 @@ async fn watch_status(client: &Client, json: bool) -> Result<(), CommandError> {
     let mut second = tokio::time::interval(Duration::from_secs(1));
     loop {
         tokio::select! {
-            _ = tokio::signal::ctrl_c() => return Ok(()),
+            () = super::signals::interrupted() => return Ok(()),
             _ = second.tick() => {}
         }
         // While no node answers, the error is shown instead.

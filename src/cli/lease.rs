@@ -110,7 +110,7 @@ pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandE
             print::note(format!("renewing lease {id}; after Ctrl-C it expires"));
             tokio::select! {
                 lost = keeper.lost() => return Err(CommandError::failed(lost.to_string())),
-                _ = tokio::signal::ctrl_c() => {}
+                () = super::signals::interrupted() => {}
             }
         }
         LeaseCommand::Revoke { cluster, id } => {

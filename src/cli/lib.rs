@@ -56,6 +56,7 @@ mod recover;
 mod rollback;
 mod scan;
 mod serve;
+mod signals;
 mod source;
 mod survey;
 mod syntax;
@@ -72,6 +73,7 @@ use clap::{FromArgMatches, Parser, Subcommand};
 
 use self::connection::ConnectionArgs;
 use self::error::{CommandError, advice};
+use self::signals::stopped;
 use tetrarch_config::Config;
 use tetrarch_config::units::duration;
 use tetrarch_runtime::{Env, planted};
@@ -249,6 +251,7 @@ pub fn run(serve: ServeNode, check: CheckNode) -> ExitCode {
         match (cli.command, config) {
             (Command::Serve(args), Some(config)) => serve::run(&args, config, serve, check).await,
             (command, _) => {
+                signals::end_process_1_on_signals(&env.tasks, wants_json(&matches));
                 let purpose = output::Purpose::of(&matches);
                 Box::pin(purpose.run(run_client(command, &env))).await
             }
@@ -334,21 +337,6 @@ fn report(error: &CommandError, as_json: bool) -> ExitCode {
         }
     }
     ExitCode::from(error.code)
-}
-
-/// Completes on Ctrl-C or SIGTERM, for commands that must clean up before they end.
-async fn stopped() {
-    use tokio::signal::unix::{SignalKind, signal};
-    let terminated = async {
-        match signal(SignalKind::terminate()) {
-            Ok(mut signals) => drop(signals.recv().await),
-            Err(_) => std::future::pending().await,
-        }
-    };
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => {}
-        () = terminated => {}
-    }
 }
 
 #[cfg(test)]

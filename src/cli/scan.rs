@@ -277,7 +277,7 @@ pub(super) async fn watch(mut args: WatchArgs, env: &Env) -> Result<(), CommandE
     };
     tokio::select! {
         ended = shown => ended,
-        _ = tokio::signal::ctrl_c() => Ok(()),
+        () = super::signals::interrupted() => Ok(()),
     }
 }
 

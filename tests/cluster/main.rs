@@ -39,6 +39,7 @@ mod cluster_secret;
 mod command_line;
 mod compare;
 mod conformance;
+mod containers;
 mod copies;
 mod drain;
 mod drill;

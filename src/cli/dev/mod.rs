@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::{join_all, select_all};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind};
 
 use self::etcd::EtcdArgs;
 use self::settings::{DevSettings, GivenSettings};
@@ -107,7 +107,7 @@ struct Stop {
 impl Stop {
     fn listen() -> Result<Self, CommandError> {
         let on = |kind| {
-            signal(kind)
+            crate::signals::listen(kind)
                 .map_err(|e| CommandError::failed(format!("cannot listen for signals: {e}")))
         };
         Ok(Self {

@@ -63,7 +63,7 @@ impl Signals {
 
     fn add(&mut self, signal: Signal, action: SignalAction) -> std::io::Result<()> {
         if !is_ignored(signal) {
-            self.0.push((action, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+            self.0.push((action, crate::signals::listen(SignalKind::from_raw(signal.as_raw()))?));
         }
         Ok(())
     }
