@@ -45,17 +45,20 @@ fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { continue };
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
+        // Beyond `memory.high` the kernel does not kill a process, but throttles it heavily.
+        let (root, files): (_, &[&str]) = match controllers {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
         // A container may see only its own group, as the root. A group without a limit says `max`.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let text = read(&Path::new(root).join(group).join(file));
-            limits.extend(text.and_then(|text| text.trim().parse::<u64>().ok()));
+            for file in files {
+                let text = read(&Path::new(root).join(group).join(file));
+                limits.extend(text.and_then(|text| text.trim().parse::<u64>().ok()));
+            }
         }
     }
     limits.into_iter().min()
@@ -91,6 +94,8 @@ mod tests {
             ("/sys/fs/cgroup/pod/memory.max", "4096\n"),
         ];
         assert_eq!(limit(&nested), Some(4096));
+        let throttled = [("/sys/fs/cgroup/pod/node/memory.high", "1024\n")];
+        assert_eq!(limit(&[&nested[..], &throttled].concat()), Some(1024));
         let version_1 = [
             ("/proc/self/cgroup", "5:cpu:/\n4:memory:/docker/1\n"),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "2048\n"),
