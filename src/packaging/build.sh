@@ -29,6 +29,20 @@ if [ -z "${SOURCE_DATE_EPOCH-}" ]; then
 fi
 export SOURCE_DATE_EPOCH
 
+# Prints an llvm-profdata of the same major version as the LLVM of rustc; another cannot read or write its profiles.
+find_profdata() {
+  local major candidate
+  major=$(rustc -vV | sed -nE 's/^LLVM version: ([0-9]+).*/\1/p')
+  for candidate in "$(rustc --print sysroot)/lib/rustlib/$target/bin/llvm-profdata" "llvm-profdata-$major" llvm-profdata; do
+    if "$candidate" merge --version 2>/dev/null | grep "LLVM version $major\\." >/dev/null; then
+      command -v "$candidate"
+      return
+    fi
+  done
+  echo "warning: there is no llvm-profdata of LLVM $major, which rustc uses, so the server is built without a profile" \
+    "and will need more CPU: run rustup component add llvm-tools" >&2
+}
+
 if [ -z "$binary" ]; then
   # Static with the C library of this machine: since glibc 2.34 it looks up names in /etc/hosts and DNS without
   # other files; lookup.c keeps it to that. With --target, build scripts and macros stay dynamic, as they must.
@@ -41,13 +55,12 @@ if [ -z "$binary" ]; then
   build() {
     local all=("${flags[@]}" "$@")
     (cd "$root" && CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${all[*]}") cargo build --locked --release \
-      --no-default-features --target "$target" --target-dir target/static -p tetrarch --bin tetrarch)
+      --target "$target" --target-dir target/static -p tetrarch --bin tetrarch)
   }
   binary=$root/target/static/$target/release/tetrarch
-  profdata=$(PATH=$(rustc --print sysroot)/lib/rustlib/$target/bin:$PATH command -v llvm-profdata || true)
-  if [ -z "$profile" ] && [ "$trains" = 1 ] && [ -z "$profdata" ]; then
-    echo "warning: llvm-profdata is missing, so the server will need more CPU: run rustup component add llvm-tools" >&2
-  elif [ -z "$profile" ] && [ "$trains" = 1 ]; then
+  profdata=''
+  if [ -z "$profile" ] && [ "$trains" = 1 ]; then profdata=$(find_profdata); fi
+  if [ -n "$profdata" ]; then
     raw=$root/target/static/raw-profiles profile=$root/target/static/tetrarch.profdata
     build "-Cprofile-generate=$raw"
     rm -rf "$raw" && mkdir "$raw"
