@@ -238,12 +238,12 @@ impl Admin {
         for (node, answer) in join_all(nodes.into_iter().map(ask)).await {
             let reason = match answer {
                 Some(Ok(true)) => format!(
-                    "node {node} runs with admin-token-file, so the cluster requires tokens: restart all \
-                     nodes without that setting first"
+                    "node {node} runs with admin-token-file or admin-token-sha256, so the cluster requires \
+                     tokens: restart all nodes without that setting first"
                 ),
                 None if was_used => format!(
-                    "node {node} does not respond, and may run with admin-token-file: start it without that \
-                     setting, or revoke the tokens with the label {TOKEN_FILE_LABEL} first"
+                    "node {node} does not respond, and may run with admin-token-file or admin-token-sha256: \
+                     start it without that setting, or revoke the tokens with the label {TOKEN_FILE_LABEL} first"
                 ),
                 Some(Err(error)) => return Err(internal(GroupId::SYSTEM, &error.to_string())),
                 Some(Ok(false)) | None => continue,

@@ -1,4 +1,4 @@
-//! The administrator whose token a file has: founds authentication, and is the way back for an owner of
+//! The administrator whose token or its hash the settings give: founds authentication, and is the way back for an owner of
 //! the machines who has lost every other token.
 //!
 //! Promises: the cluster requires tokens and accepts this one, for as long as a node runs with the
@@ -14,16 +14,22 @@ use tetrarch_config::Config;
 use tetrarch_http::HttpService;
 use tetrarch_http::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
 use tetrarch_http::request::access::is_token;
-use tetrarch_placement::{AccessCommand, Feature, RejectionCode, TokenEntry};
+use tetrarch_placement::{
+    AccessCommand, AccessState, Feature, RejectionCode, TokenEntry, TokenHash,
+};
 use tetrarch_runtime::{causes, read_secret};
-use tetrarch_service::{Access, Context, Credentials, ErrorKind, Outcome, token_hash};
+use tetrarch_service::{Context, ErrorKind, Outcome, token_hash};
 
 /// The user whom the token proves.
 const USER: &str = "admin";
 
 /// The token of the administrator.
 #[derive(Clone)]
-pub struct AdminToken(String);
+pub struct AdminToken {
+    hash: TokenHash,
+    /// The token itself; `None` if the settings give only its hash.
+    text: Option<String>,
+}
 
 impl fmt::Debug for AdminToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -34,12 +40,15 @@ impl fmt::Debug for AdminToken {
 impl AdminToken {
     /// Reads the token that the settings name.
     pub(super) fn load(config: &Config) -> Result<Option<Self>, AppError> {
-        let Some(file) = &config.security.admin_token_file else { return Ok(None) };
-        Ok(Some(Self(read_token(file, "admin-token-file")?)))
+        let Some(file) = &config.security.admin_token_file else {
+            return Ok(config.security.admin_token_hash.map(|hash| Self { hash, text: None }));
+        };
+        let text = read_token(file, "admin-token-file")?;
+        Ok(Some(Self { hash: token_hash(text.as_bytes()), text: Some(text) }))
     }
 
-    pub(super) fn text(&self) -> &str {
-        &self.0
+    pub(super) fn text(&self) -> Option<&str> {
+        self.text.as_deref()
     }
 }
 
@@ -57,15 +66,21 @@ pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, A
     }
 }
 
+/// Returns whether tokens are required, and the one with this hash proves an administrator.
+fn accepts(access: &AccessState, hash: TokenHash, now_ms: u64) -> bool {
+    let token = access.tokens.get(&hash).filter(|token| !token.has_expired(now_ms));
+    let grant = token.and_then(|token| access.grant(&token.user));
+    access.is_required && grant.is_some_and(|grant| grant.allows_cluster())
+}
+
 /// Lets the cluster require tokens and accept this one, now and after every change.
-pub(super) async fn keep(admin: Admin, api: HttpService, AdminToken(token): AdminToken) {
+pub(super) async fn keep(admin: Admin, api: HttpService, token: AdminToken) {
     let service = admin.service();
     let (mut last_refusal, mut audited) = (None, None);
-    let hash = token_hash(token.as_bytes());
+    let hash = token.hash;
     loop {
-        let known = service.access(|| Credentials::Token(token.as_bytes()));
-        let is_accepted = matches!(&known, Some(Ok(Access::Of(grant))) if grant.allows_cluster());
-        if known.is_some() && !is_accepted {
+        let now_ms = service.env().clock.wall_ms();
+        if service.catalog().is_some_and(|catalog| !accepts(&catalog.access, hash, now_ms)) {
             if audited.is_none() {
                 audited = api.audit_token_file(USER, &hash.id()).await;
             }

@@ -4,7 +4,7 @@
 
 use std::future::Future;
 
-use super::administrator::read_token;
+use super::administrator::{AdminToken, read_token};
 use super::error::AppError;
 use super::node::Node;
 use super::security;
@@ -54,7 +54,7 @@ impl Backups {
         connections.source = config.peer_source;
         connections.tls = security::client(config)?.map(|tls| tls.for_node(config.node));
         let scheme = if connections.tls.is_some() { "https" } else { "http" };
-        let admin = node.admin_token.as_ref().map(|token| token.text().to_owned());
+        let admin = node.admin_token.as_ref().and_then(AdminToken::text).map(str::to_owned);
         let token = self.token.clone().or(admin);
         let (own, env) = (node.address.clone(), node.env.clone());
         let catalog = node.groups.catalog();

@@ -35,7 +35,7 @@ pub async fn check(config: Config) -> Findings {
         }
     }
     warnings.extend(super::etcd::shared_ca_warning(&config));
-    if config.etcd.requires_client_cert && security.admin_token_file.is_none() {
+    if config.etcd.requires_client_cert && !security.requires_tokens() {
         warnings.push(format!(
             "unless the cluster requires authentication, {}",
             super::etcd::OPEN_WARNING

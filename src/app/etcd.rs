@@ -81,8 +81,8 @@ impl EtcdListeners {
         if let Some(warning) = shared_ca_warning(config) {
             tracing::warn!("{warning}");
         }
-        // A node with that file serves nobody while the cluster is open.
-        if config.etcd.requires_client_cert && config.security.admin_token_file.is_none() {
+        // A node with an admin token serves nobody while the cluster is open.
+        if config.etcd.requires_client_cert && !config.security.requires_tokens() {
             tasks.spawn("etcd access", report_open_cluster(service.clone()));
         }
         let api = node.router.other_api().expect("the node is built");

@@ -47,7 +47,7 @@ pub(super) fn http_options(
         has_open_metrics: security.has_open_metrics,
         host_names: security.host_names.clone(),
         cors_origins: security.cors_origins.clone(),
-        must_require_auth: security.admin_token_file.is_some(),
+        must_require_auth: security.requires_tokens(),
         audit: security.audit.as_ref().map(open).transpose()?,
         candidates: CandidateCheck {
             security: peers,

@@ -48,8 +48,8 @@ pub(super) async fn ask(
 ) -> Result<BootstrapRecord, AppError> {
     let endpoint = client.endpoints().join(", ");
     let failed = |reason: String| AppError::Join { endpoint: endpoint.clone(), reason };
-    if let Some(token) = token {
-        client = client.with_token(token.text()).map_err(|error| failed(error.to_string()))?;
+    if let Some(token) = token.and_then(AdminToken::text) {
+        client = client.with_token(token).map_err(|error| failed(error.to_string()))?;
     }
     let progress = env.tasks.progress();
     progress.set(format!("it asks {endpoint} to add it to the cluster"));

@@ -35,6 +35,7 @@ use std::time::Duration;
 use crate::limits::QUIESCE_HEARTBEAT;
 use tetrarch_backup::Schedule;
 use tetrarch_model::NodeId;
+use tetrarch_placement::TokenHash;
 use tetrarch_tls::NodeFiles;
 
 pub use checks::Findings;
@@ -114,6 +115,8 @@ pub struct SecuritySettings {
     pub is_insecure: bool,
     /// The file with the token of an administrator: the cluster must require tokens.
     pub admin_token_file: Option<PathBuf>,
+    /// The hash of such a token, for a node that must not know the token.
+    pub admin_token_hash: Option<TokenHash>,
     /// Whether `/metrics` answers without a token.
     pub has_open_metrics: bool,
     /// Names by which web pages reach this node, besides its own.
@@ -122,6 +125,13 @@ pub struct SecuritySettings {
     pub cors_origins: Vec<String>,
     /// The audit log, if the node writes one.
     pub audit: Option<AuditSettings>,
+}
+
+impl SecuritySettings {
+    /// Returns whether the node lets the cluster require tokens, and serves no client until it does.
+    pub fn requires_tokens(&self) -> bool {
+        self.admin_token_file.is_some() || self.admin_token_hash.is_some()
+    }
 }
 
 /// The settings of etcd's API.

@@ -15,6 +15,7 @@ use crate::units::{self, BYTES, MIB, MS, ValueError};
 use tetrarch_backup::Location;
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::zone::check_node_zone;
+use tetrarch_placement::{TokenHash, token_hash};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_units::parse_duration;
 
@@ -52,6 +53,31 @@ pub(super) fn number(range: RangeInclusive<u64>) -> impl Fn(&str) -> Parsed<u64>
 /// Returns a parser like [`number`], for a `usize`.
 pub(super) fn count(range: RangeInclusive<u64>) -> impl Fn(&str) -> Parsed<usize> {
     move |text| Ok(usize::try_from(units::number(text, &range)?).unwrap_or(usize::MAX))
+}
+
+/// Parses the SHA-256 of a token, as `sha256sum` prints it.
+pub(super) fn token_sha256(text: &str) -> Parsed<TokenHash> {
+    let remedy = "give the 64 digits that `tr -d '\\n' <admin.token | sha256sum` prints";
+    let Some(hash) = sha256(text).map(TokenHash) else {
+        return Err(ValueError::new("it is not a SHA-256 in hexadecimal", remedy));
+    };
+    // The command prints this hash if the file is missing, and every client knows that token.
+    if hash == token_hash(b"") {
+        return Err(ValueError::new("it is the SHA-256 of an empty token", remedy));
+    }
+    Ok(hash)
+}
+
+/// Parses 64 hexadecimal digits.
+fn sha256(text: &str) -> Option<[u8; 32]> {
+    if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    let mut hash = [0; 32];
+    for (byte, digits) in hash.iter_mut().zip(text.as_bytes().chunks(2)) {
+        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
+    }
+    Some(hash)
 }
 
 pub(super) fn requirement(text: &str) -> Parsed<Requirement> {

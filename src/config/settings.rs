@@ -24,7 +24,7 @@ use super::parsers::{
     Requirement, backup_interval, backup_place, count, duration_or_never, etcd_age, etcd_interval,
     etcd_listeners, etcd_request_size, etcd_urls, host_names, idle_time, log_filter, log_format,
     number, origins, path, requirement, segment_size, socket_address, source_address, switch, text,
-    zone,
+    token_sha256, zone,
 };
 use crate::units::{KIB, MIB, MS, duration_in, size_in};
 use tetrarch_backup::Location;
@@ -32,6 +32,7 @@ use tetrarch_model::Slot;
 use tetrarch_model::limits::{
     ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_DEFAULT, ETCD_TXN_OPS_MAX, REPLICAS_DEFAULT,
 };
+use tetrarch_placement::TokenHash;
 use tetrarch_runtime::limits::EVENTUAL_LOG_BYTES;
 
 declare_settings! {
@@ -98,6 +99,11 @@ declare_settings! {
     /// A file with the token of an administrator: the cluster then requires tokens, and a node that
     /// joins presents this one.
     admin_token_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/admin.token";
+
+    /// The SHA-256 of an administrator's token, in place of --admin-token-file: the cluster then
+    /// requires tokens, and the node does not know the token.
+    admin_token_sha256: Option<TokenHash> = token_sha256, "HEX",
+        example "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
     /// Serves `/metrics` without a token.
     open_metrics: bool = switch, "BOOL", default false;

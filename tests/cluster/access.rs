@@ -92,6 +92,29 @@ async fn revoked_token_is_refused_at_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn hash_of_the_admin_token_protects_a_cluster_from_its_start() {
+    const TOKEN: &str = "the-token-that-no-node-is-ever-given";
+    const HASH: &str = "4784cac2efafa8d32d77103465aa5d8eb0e23d9625f477b003a631f82b3e040d";
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.kill(1);
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    cluster.node_mut(1).data_dir = dir.path().join("new");
+    let founders = format!("--founders=1={}", cluster.node(1).address());
+    cluster.node_mut(1).set_flags(vec![founders, format!("--admin-token-sha256={HASH}")]);
+    cluster.restart(1);
+    let url = format!("{}/v1/ns/default/keys/eu/1", cluster.url(1));
+    wait_until("the node asks for a token", async || {
+        let request = cluster.api.request(Method::PUT, &url).body("v");
+        let status = cluster.api.send(request).await.map_or(0, |answer| answer.status);
+        assert!([0, 401, 503].contains(&status), "a write without a token got {status}");
+        if status == 401 { Ok(()) } else { Err(format!("{status}")) }
+    })
+    .await;
+    wait_status(&cluster, 1, 404, TOKEN).await;
+    assert_eq!(status(&cluster, 1, Method::GET, "/v1/cluster", HASH).await, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn admin_token_file_sets_and_resets_access() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let file = |name: &str, text: &str| {

@@ -1,9 +1,10 @@
-//! The check of the settings for TLS, the cluster secret, and nodes without both.
+//! The check of the settings for TLS, the cluster secret, the admin token and the audit log.
 
 use super::SettingsResolver;
 use crate::parsers::Requirement;
 use crate::settings::Values;
 use crate::{AuditSettings, SecretSettings, SecuritySettings, TlsSettings};
+use tetrarch_placement::TokenHash;
 use tetrarch_tls::NodeFiles;
 
 impl SettingsResolver {
@@ -13,11 +14,25 @@ impl SettingsResolver {
             secret: self.secret(values),
             is_insecure: values.insecure,
             admin_token_file: values.admin_token_file.clone(),
+            admin_token_hash: self.admin_token_hash(values),
             has_open_metrics: values.open_metrics,
             host_names: values.host_names.clone().unwrap_or_default(),
             cors_origins: values.cors_origins.clone().unwrap_or_default(),
             audit: self.audit(values),
         }
+    }
+
+    fn admin_token_hash(&mut self, values: &Values) -> Option<TokenHash> {
+        let hash = values.admin_token_sha256?;
+        if values.admin_token_file.is_some() {
+            let remedy = "remove one of the two settings";
+            self.problem("admin-token-sha256", "admin-token-file is given too", remedy);
+        } else if values.backup_to.is_some() && values.backup_token_file.is_none() {
+            let remedy =
+                "give --backup-token-file FILE, with the token of a user with the role backup";
+            self.problem("backup-to", "scheduled backups have no token", remedy);
+        }
+        Some(hash)
     }
 
     fn secret(&mut self, values: &Values) -> Option<SecretSettings> {
