@@ -3,8 +3,10 @@
 //! Promises: a command whose endpoints all refuse connections ends after a second, unless `--timeout`
 //! is given. A command that takes long prints the reason.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
@@ -62,6 +64,19 @@ pub(super) struct CredentialArgs {
     /// A file with the token to authenticate with [default: the token in TETRARCH_TOKEN].
     #[arg(long, env = "TETRARCH_TOKEN_FILE", value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
+    /// The token in that file. A command may create several clients, but can read a pipe only once.
+    #[arg(skip)]
+    pub(super) token_of_file: ReadToken,
+}
+
+/// A token that has been read, shared by all copies of the arguments.
+#[derive(Clone, Default)]
+pub(super) struct ReadToken(Arc<OnceLock<String>>);
+
+impl fmt::Debug for ReadToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReadToken")
+    }
 }
 
 impl CredentialArgs {
@@ -89,7 +104,11 @@ impl CredentialArgs {
     /// its processes.
     fn token(&self) -> Result<Option<String>, CommandError> {
         if let Some(path) = &self.token_file {
-            return read_token(path).map(Some);
+            if let Some(token) = self.token_of_file.0.get() {
+                return Ok(Some(token.clone()));
+            }
+            let token = read_token(path)?;
+            return Ok(Some(self.token_of_file.0.get_or_init(|| token).clone()));
         }
         // The variable may have been filled from a file with a byte-order mark.
         let token = std::env::var("TETRARCH_TOKEN").ok().filter(|token| !token.is_empty());
@@ -169,7 +188,7 @@ pub(super) fn print_warning(text: &str) {
 }
 
 /// Prints why a command takes long.
-pub(super) fn print_waiting<T: std::fmt::Display>(cause: &T) {
+pub(super) fn print_waiting<T: fmt::Display>(cause: &T) {
     if HAS_JSON_NOTES.load(Ordering::Relaxed) {
         print::note(serde_json::json!({"waiting": cause.to_string()}));
     } else {

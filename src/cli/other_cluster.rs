@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::CommandError;
-use super::connection::{ConnectionArgs, CredentialArgs, print_warning, read_token};
+use super::connection::{ConnectionArgs, CredentialArgs, ReadToken, print_warning, read_token};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_local_cluster::{Credentials, plain_address};
 use tetrarch_runtime::Env;
@@ -69,6 +69,7 @@ impl OtherClusterArgs {
             cert_file: self.other_cert_file.clone(),
             key_file: self.other_key_file.clone(),
             token_file: None,
+            token_of_file: ReadToken::default(),
         };
         let token = self.other_token_file.as_deref().map(read_token).transpose()?;
         Ok(Credentials { connections: files.connections()?, token })

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::support::cluster::{Cluster, Shape};
-use super::support::command::{ProgramOutput, tetrarch};
+use super::support::command::{ProgramOutput, tetrarch, tool};
+use super::support::node::binary_path;
 use super::support::wait::wait_until;
 
 async fn run(args: &[&str]) -> ProgramOutput {
@@ -112,6 +113,20 @@ async fn hash_of_the_admin_token_protects_a_cluster_from_its_start() {
     .await;
     wait_status(&cluster, 1, 404, TOKEN).await;
     assert_eq!(status(&cluster, 1, Method::GET, "/v1/cluster", HASH).await, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_with_several_clients_takes_its_token_from_a_pipe() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let file = dir.path().join("admin.token").display().to_string();
+    run(&["auth", "require", "--out", &file, "--endpoint", &cluster.url(1)]).await;
+    let script =
+        r#"cat "$1" | "$0" cluster check-scale pod 1 --token-file /dev/stdin --endpoint "$2""#;
+    let binary = binary_path().display().to_string();
+    let error = tool("sh", &["-c", script, &binary, &file, &cluster.url(1)]).unwrap_err();
+    // The command finds that out only after the cluster has accepted the token.
+    assert!(error.contains("no node has the address of a pod"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
