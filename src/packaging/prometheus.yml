@@ -12,6 +12,8 @@ scrape_configs:
   # The alert rules need one job for each cluster, with a name that begins with "tetrarch".
   - job_name: tetrarch
     scrape_interval: 15s
+    # Keeps Tetrarch's labels `namespace` and `node` if the targets have such labels too.
+    honor_labels: true
     scheme: https
     tls_config:
       ca_file: tetrarch-ca.pem

@@ -114,6 +114,27 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="TetrarchQuotaRefusesWrites", job="tetrarch-a"}', value: 1}]
 
+  - name: one burst of refusals is the first sample of its series
+    interval: 1m
+    input_series:
+      # The node has run for long.
+      - {series: 'up{job="tetrarch-a", instance="n1"}', values: "1x30"}
+      - {series: 'process_start_time_seconds{job="tetrarch-a", instance="n1"}', values: "0x30"}
+      - {series: 'tetrarch_http_requests_total{job="tetrarch-a", instance="n1", status="507"}', values: "_x10 40x20"}
+      # The node starts, and refuses before its first scrape.
+      - {series: 'up{job="tetrarch-b", instance="n1"}', values: "_x10 1x20"}
+      - {series: 'process_start_time_seconds{job="tetrarch-b", instance="n1"}', values: "_x10 590x20"}
+      - {series: 'tetrarch_http_requests_total{job="tetrarch-b", instance="n1", status="507"}', values: "_x10 40x20"}
+      # Prometheus begins to scrape a node whose refusals may be old.
+      - {series: 'up{job="tetrarch-c", instance="n1"}', values: "0x9 1x20"}
+      - {series: 'process_start_time_seconds{job="tetrarch-c", instance="n1"}', values: "_x10 0x20"}
+      - {series: 'tetrarch_http_requests_total{job="tetrarch-c", instance="n1", status="507"}', values: "_x10 40x20"}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="TetrarchQuotaRefusesWrites", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{job="tetrarch-a"}', value: 1}, {labels: '{job="tetrarch-b"}', value: 1}]
+      - {expr: 'ALERTS{alertname="TetrarchQuotaRefusesWrites"}', eval_time: 17m, exp_samples: []}
+
   - name: two of three nodes are cut off, so group 2 has no leader; group 1 is elected again in time
     interval: 1m
     input_series:
@@ -374,8 +395,12 @@ tests:
       - *monitored
       - {series: 'tetrarch_audit_records_lost_total{instance="n1", kind="admin"}', values: "0x5 1x5"}
       - {series: 'tetrarch_audit_records_lost_total{instance="n2", kind="refusal"}', values: "0+9x10"}
+      # This node loses a record before its first scrape.
+      - {series: 'process_start_time_seconds{instance="n3"}', values: "_x5 290x5"}
+      - {series: 'tetrarch_audit_records_lost_total{instance="n3", kind="admin"}', values: "_x5 1x5"}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 9m
         exp_samples:
           - {labels: '{alertname="TetrarchAuditRecordsLost", instance="n1"}', value: 1}
+          - {labels: '{alertname="TetrarchAuditRecordsLost", instance="n3"}', value: 1}

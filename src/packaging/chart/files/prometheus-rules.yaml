@@ -1,6 +1,7 @@
 # Alerts for Tetrarch: copy this file beside prometheus.yml and list it there under rule_files.
 #
 # Scrape each cluster in a job of its own whose name begins with "tetrarch", such as tetrarch-orders.
+# If its targets have a label `namespace` or `node`, as is usual on Kubernetes, give the job `honor_labels: true`.
 # Severity critical: requests fail or return wrong data, or soon will. Severity warning: the cluster
 # works, but needs attention. docs/guides/troubleshooting.md has a runbook for each alert.
 
@@ -344,7 +345,17 @@ groups:
 
       # A write that would cross a quota is refused too, so the usage may never reach it.
       - alert: TetrarchQuotaRefusesWrites
-        expr: sum by (job) (increase(tetrarch_http_requests_total{status="507"}[5m])) > 0
+        # A series begins with its first refusals, which `increase` does not see. So the alert also counts the series
+        # that a scrape five minutes ago did not have, and those of nodes that have started since.
+        expr: >-
+          sum by (job) (
+            increase(tetrarch_http_requests_total{status="507"}[5m]) > 0
+            or (
+              tetrarch_http_requests_total{status="507"} unless tetrarch_http_requests_total{status="507"} offset 5m
+              and on (job, instance) up offset 5m == 1
+            )
+            or (tetrarch_http_requests_total{status="507"} and on (job, instance) time() - process_start_time_seconds < 300)
+          ) > 0
         for: 1m
         labels:
           severity: critical
@@ -467,7 +478,10 @@ groups:
           runbook: docs/guides/troubleshooting.md#tetrarchtokenexpires
 
       - alert: TetrarchAuditRecordsLost
-        expr: increase(tetrarch_audit_records_lost_total{kind="admin"}[10m]) > 0
+        # `increase` does not see a loss between the start of a node and its first scrape.
+        expr: >-
+          increase(tetrarch_audit_records_lost_total{kind="admin"}[10m]) > 0
+          or (tetrarch_audit_records_lost_total{kind="admin"} > 0 and on (job, instance) time() - process_start_time_seconds < 600)
         labels:
           severity: warning
         annotations:
