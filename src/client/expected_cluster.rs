@@ -150,8 +150,12 @@ impl Client {
         Ok(view.ok().and_then(|view| view.cluster))
     }
 
-    /// Sends one request without the token.
-    pub(super) async fn probe(
+    /// Sends one GET request without the token, and returns the response whatever its status.
+    ///
+    /// # Errors
+    ///
+    /// When the node did not answer in time.
+    pub async fn probe(
         &self,
         url: &str,
         path: &str,

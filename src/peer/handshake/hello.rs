@@ -65,7 +65,7 @@ pub struct NodeLineage {
 pub type Admission = Arc<()>;
 
 /// What to do about a refused directory.
-const REPLACE_OR_RECOVER: &str = "If the other nodes have a quorum, start a node with a new id and a new, empty \
+pub const REPLACE_OR_RECOVER: &str = "If the other nodes have a quorum, start a node with a new id and a new, empty \
     --data-dir (`tetrarch serve --node NEW --data-dir DIR --join URL`, or `tetrarch init --add`), then run \
     `tetrarch cluster replace OLD --with NEW`. If no quorum is left, as after disk snapshots of different times, stop \
     all nodes and run `tetrarch recover --from DIR_1 --from DIR_2 --from DIR_3 --data-dir NEW_DIR` with each \
