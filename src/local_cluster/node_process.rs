@@ -131,6 +131,8 @@ impl NodeProcess {
         for setting in SECURITY_SETTINGS.iter().chain(unset) {
             command.env_remove(format!("TETRARCH_{setting}"));
         }
+        // A local cluster has no members but its founders. Older releases would refuse a flag.
+        command.env("TETRARCH_FOUNDING_WAIT", "0s");
         let variable = format!("TETRARCH_{WORKER_THREADS}");
         // An empty variable counts as absent.
         let is_set = std::env::var_os(&variable).is_some_and(|threads| !threads.is_empty());

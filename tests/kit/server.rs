@@ -28,6 +28,8 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
 pub fn add_serve(command: &mut Command, id: u64, listen: &str, data_dir: &Path) {
     command.args(["serve", "--node", &id.to_string(), "--listen", listen]);
     command.arg("--data-dir").arg(data_dir);
+    // A new cluster starts at once. Older releases would refuse a flag.
+    command.env("TETRARCH_FOUNDING_WAIT", "0s");
 }
 
 /// Makes a command append its output to a log; returns the offset at which the output begins.
