@@ -19,6 +19,7 @@ mod last_backup;
 mod machines;
 mod namespaces;
 mod nodes;
+mod other_clusters;
 mod overload;
 pub(crate) mod report;
 mod shared_limits;
@@ -216,6 +217,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     let groups = groups::Assessment::of(facts);
     let mut found = divergence::problems(facts);
     found.extend(forks::problems(facts, &groups));
+    found.extend(other_clusters::problems(facts));
     found.extend(groups::problems(facts, &groups));
     found.extend(nodes::problems(facts, &groups));
     found.extend(sick::problems(facts));
