@@ -176,12 +176,15 @@ impl AppError {
         matches!(
             self,
             Self::Identity(IdentityError::Barred { .. })
-                | Self::Founding(BootstrapError::Rejected {
-                    rejection: HandshakeRejection::Removed
-                        | HandshakeRejection::UnknownDirectory { .. }
-                        | HandshakeRejection::RolledBack { .. },
-                    ..
-                })
+                | Self::Founding(
+                    BootstrapError::ClusterExists { .. }
+                        | BootstrapError::Rejected {
+                            rejection: HandshakeRejection::Removed
+                                | HandshakeRejection::UnknownDirectory { .. }
+                                | HandshakeRejection::RolledBack { .. },
+                            ..
+                        }
+                )
         )
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::error::AppError;
 use tetrarch_config::{AuditSettings, ClusterEntry, Config};
@@ -96,10 +97,14 @@ pub(super) fn plan(config: &Config) -> BootstrapPlan {
             founders: settings.members.iter().cloned().collect_btree(),
             groups: settings.groups,
             replicas: settings.replicas,
+            wait: settings.wait,
         },
-        ClusterEntry::Join(_) | ClusterEntry::Recover => {
-            BootstrapPlan { founders: BTreeMap::new(), groups: 0, replicas: 0 }
-        }
+        ClusterEntry::Join(_) | ClusterEntry::Recover => BootstrapPlan {
+            founders: BTreeMap::new(),
+            groups: 0,
+            replicas: 0,
+            wait: Duration::ZERO,
+        },
     }
 }
 

@@ -3,10 +3,13 @@
 //! Promises: the request may be repeated after any failure or crash. A reader does not join a cluster that
 //! would give it votes.
 
+use futures_util::future::join_all;
+
 use super::administrator::AdminToken;
+use super::cluster_probe::cluster_at;
 use super::error::AppError;
 use super::security;
-use crate::app::limits::{ANNOUNCE_RETRY, JOIN_RETRIES};
+use crate::app::limits::{ANNOUNCE_RETRY, JOIN_PROBE_MAX, JOIN_RETRIES};
 use tetrarch_admin::cluster::READER_WOULD_VOTE;
 use tetrarch_client::{Client, ClientError, ClientOptions, ConnectionOptions};
 use tetrarch_config::Config;
@@ -15,6 +18,9 @@ use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, 
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{ChangeReply, KnownNode, NewNode, NodeView, Outcome};
+
+/// How the progress of a node begins after its request has failed.
+const RETRYING: &str = "it is trying again to join the cluster";
 
 /// Returns a client of these members, which connects as this node does.
 pub(super) fn client(config: &Config, endpoints: &[String], env: &Env) -> Result<Client, AppError> {
@@ -39,11 +45,13 @@ pub(super) fn request(config: &Config, identity: &Identity, address: &str) -> Ne
     request
 }
 
-/// Sends the request until a member decides; returns the record of the cluster.
+/// Sends the request until a member decides; returns the record of the cluster. The node waits without a limit for
+/// founders that have not created the cluster yet.
 pub(super) async fn ask(
     mut client: Client,
     token: Option<&AdminToken>,
     request: &NewNode,
+    node_offset: u64,
     env: &Env,
 ) -> Result<BootstrapRecord, AppError> {
     let endpoint = client.endpoints().join(", ");
@@ -53,29 +61,69 @@ pub(super) async fn ask(
     }
     let progress = env.tasks.progress();
     progress.set(format!("it asks {endpoint} to add it to the cluster"));
-    let mut tries = 0;
+    let mut failures = 0;
     let joined = loop {
-        tries += 1;
         let result = match would_vote_as_reader(&client, request).await {
             Ok(true) => return Err(failed(READER_WOULD_VOTE.to_owned())),
             Ok(false) => client.add_node(request).await,
             Err(error) => Err(error),
         };
-        match result {
+        let error = match result {
             Ok(joined) => break joined,
             // Adding the same directory again changes nothing, so a retry also settles an unknown outcome.
-            Err(error)
-                if tries < JOIN_RETRIES
-                    && (error.is_retryable() || error.outcome() == Outcome::Unknown) =>
-            {
-                tracing::info!(%error, "cannot join the cluster, retrying");
-                progress.set(format!("it is trying again to join the cluster: {error}"));
-                tokio::time::sleep(ANNOUNCE_RETRY).await;
-            }
+            Err(error) if error.is_retryable() || error.outcome() == Outcome::Unknown => error,
             Err(error) => return Err(failed(error.to_string())),
+        };
+        if has_no_cluster(&client).await {
+            let reason = no_cluster_reason(&endpoint, request.id, node_offset);
+            if progress.set(format!("{RETRYING}: {reason}")) {
+                tracing::warn!(reason, "cannot join the cluster, retrying");
+            }
+        } else {
+            let reason = without_nested_retry(&error.to_string());
+            failures += 1;
+            if failures == JOIN_RETRIES {
+                return Err(failed(reason));
+            }
+            tracing::info!(error = reason, "cannot join the cluster, retrying");
+            progress.set(format!("{RETRYING}: {reason}"));
         }
+        tokio::time::sleep(ANNOUNCE_RETRY).await;
     };
     record(&joined).ok_or_else(|| failed("the member's response cannot be decoded".to_owned()))
+}
+
+/// Returns whether some endpoints of the client answer, and none of these belongs to a cluster.
+async fn has_no_cluster(client: &Client) -> bool {
+    let probes = client.endpoints().iter().map(|url| cluster_at(client, url, JOIN_PROBE_MAX));
+    let answers: Vec<Option<String>> = join_all(probes).await.into_iter().flatten().collect();
+    !answers.is_empty() && answers.iter().all(Option::is_none)
+}
+
+/// Returns why a node cannot join nodes that have no cluster, and what to do.
+fn no_cluster_reason(endpoint: &str, node: u64, node_offset: u64) -> String {
+    let advice = if node_offset == 0 {
+        "For a new cluster, start all nodes that `founders` lists, under those ids".to_owned()
+    } else {
+        format!(
+            "Its id has the offset {node_offset}, so it is no founder. For a new cluster, set the \
+             offset to 0 (`node = \"from-hostname+N\"`; on Kubernetes nodeIdOffset or NODE_ID_OFFSET), \
+             and restart all nodes"
+        )
+    };
+    format!(
+        "none of the nodes that answer at {endpoint} belongs to a cluster, and node {node} only \
+         joins one. {advice}. For an existing cluster, start its members"
+    )
+}
+
+/// Removes from an error why the node that has answered cannot join. Nodes that ask each other would otherwise quote
+/// each other without end.
+fn without_nested_retry(error: &str) -> String {
+    match error.split_once(RETRYING) {
+        Some((before, _nested)) => format!("{before}the node that answered has not joined either"),
+        None => error.to_owned(),
+    }
 }
 
 /// Returns whether a member of an older release, which ignores the role in the request, could give this
@@ -118,4 +166,29 @@ fn record(joined: &ChangeReply) -> Option<BootstrapRecord> {
         groups: joined.groups,
         replicas: 0,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offset_is_named_only_if_there_is_one() {
+        let reason = no_cluster_reason("http://a:1", 101, 100);
+        assert!(reason.contains("offset 100") && reason.contains("nodeIdOffset"), "{reason}");
+        assert!(!no_cluster_reason("http://a:1", 4, 0).contains("offset"));
+    }
+
+    #[test]
+    fn nodes_that_ask_each_other_repeat_one_text() {
+        let progress_after_asking = |other: &str| {
+            let error = format!("this node knows no catalog yet: {other} (unavailable, HTTP 503)");
+            format!("{RETRYING}: {}", without_nested_retry(&error))
+        };
+        let first = progress_after_asking("it waits until all founding members are up");
+        assert!(first.contains("it waits until all founding members are up"), "{first}");
+        let second = progress_after_asking(&first);
+        assert_eq!(second.matches(RETRYING).count(), 1, "{second}");
+        assert_eq!(progress_after_asking(&second), second);
+    }
 }

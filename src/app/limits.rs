@@ -14,8 +14,12 @@ pub const JOIN_RETRIES: u32 = 20;
 /// How often a joining node checks whether it has all that it will get.
 pub const ACTIVATION_CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// How long the only node of a cluster waits at its start for the nodes that `join` names.
+/// How long the nodes that `join` names may take to say which cluster they belong to.
 pub const JOIN_PROBE_MAX: Duration = Duration::from_secs(2);
+
+/// How long the lookup of a name in `founding-probe` may take, and each request to that node. A resolver asks its second
+/// name server after 5 s.
+pub const FOUNDING_PROBE_MAX: Duration = Duration::from_secs(8);
 
 /// How long a planned stop waits for the transfer of its leaderships.
 pub const STOP_LEADER_TRANSFER_MAX: Duration = Duration::from_secs(2);

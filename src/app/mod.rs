@@ -13,6 +13,7 @@ mod address;
 mod administrator;
 mod backups;
 mod check;
+mod cluster_probe;
 mod damage;
 mod disk_quota;
 mod error;

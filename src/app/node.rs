@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::administrator::AdminToken;
 use super::backups::Backups;
+use super::cluster_probe::FoundingProbe;
 use super::error::AppError;
 use super::from_config::{
     about, http_options, plan, raft_timing, size_memory_budget, warn_of_other_settings,
@@ -180,9 +181,10 @@ impl Node {
                 record
             }
             None => match &config.entry {
-                ClusterEntry::Found(_) => {
+                ClusterEntry::Found(settings) => {
+                    let mut probe = FoundingProbe::new(config, &settings.probe_urls, &self.env)?;
                     self.peers.set_peers(&self.verifier.other_members());
-                    self.bootstrap.bootstrap_record(&plan(config), &*self.peers).await?
+                    self.bootstrap.bootstrap_record(&plan(config), &*self.peers, &mut probe).await?
                 }
                 ClusterEntry::Join(endpoints) => self.join(endpoints, config).await?,
                 ClusterEntry::Recover => return Err(no_cluster_error(config)),
@@ -213,7 +215,8 @@ impl Node {
     ) -> Result<BootstrapRecord, AppError> {
         let request = join::request(config, &self.verifier.identity(), &self.address);
         let client = join::client(config, endpoints, &self.env)?;
-        let record = join::ask(client, self.admin_token.as_ref(), &request, &self.env).await?;
+        let token = self.admin_token.as_ref();
+        let record = join::ask(client, token, &request, config.node_offset, &self.env).await?;
         self.bootstrap.store(record.clone())?;
         Ok(record)
     }

@@ -23,6 +23,7 @@ use crate::app::limits::JOIN_PROBE_MAX;
 use tetrarch_config::{ClusterEntry, Config};
 use tetrarch_consensus::membership::identity::Identity;
 use tetrarch_consensus::membership::own_cluster::Standing;
+use tetrarch_model::Incarnation;
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Env;
 use tetrarch_storage::Disk;
@@ -40,7 +41,7 @@ pub(super) fn naming_others(config: &Config, address: &str) -> Option<&'static s
     }
 }
 
-fn address_of(url: &str) -> &str {
+pub(super) fn address_of(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
@@ -59,14 +60,28 @@ pub(super) fn open_identity(
         Some(found) if found.rejection.is_none() && names_others && found.has_founded_alone() => {
             Ok(found)
         }
-        // The cluster has refused the earlier id, or has never answered.
-        Some(Identity { node, bootstrap_record: None, rejection: None, .. })
-            if node != config.node && matches!(config.entry, ClusterEntry::Join(_)) =>
-        {
-            Ok(Identity::create(disk, config.node, &env.rng)?)
-        }
+        Some(found) if found.is_unused() => reuse(config, disk, found, env),
         _ => Ok(Identity::open(disk, config.node, &env.rng)?),
     }
+}
+
+/// Gives a directory that has never been in a cluster the id of the settings. If it has met a member of a cluster, it
+/// may only join, under any id.
+fn reuse(
+    config: &Config,
+    disk: &dyn Disk,
+    mut identity: Identity,
+    env: &Env,
+) -> Result<Identity, AppError> {
+    if !matches!(config.entry, ClusterEntry::Join(_)) {
+        identity.check_not_refused()?;
+    }
+    if identity.node != config.node {
+        identity.node = config.node;
+        identity.incarnation = Incarnation(env.rng.next());
+        identity.save(disk)?;
+    }
+    Ok(identity)
 }
 
 /// Deletes the closed files of an untouched node; returns the new identity of the directory.

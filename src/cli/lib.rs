@@ -144,7 +144,7 @@ enum Command {
     /// It first reports which writes may be missing, and asks for confirmation. The old directories are
     /// never changed.
     Recover(recover::RecoverArgs),
-    /// Lets a node that was wrongly refused as an old copy start again. Its peers check it anew.
+    /// Lets a node whose data directory was wrongly refused start again. Its peers check it anew.
     Readmit(readmit::ReadmitArgs),
     /// Manages authentication: users, roles, permissions and tokens.
     #[command(subcommand)]

@@ -23,11 +23,11 @@ pub(super) fn run(args: &ReadmitArgs) -> Result<(), CommandError> {
     match was_refused {
         _ if args.json => print::json(&json!({ "readmitted": was_refused })),
         true => print::line(
-            "The refusal is removed. Stop the copy, and any member that has run with it. Start the \
-             node while all others run, so that each can check it: an old copy that votes can lose \
-             acknowledged writes.",
+            "The refusal is removed. Stop the copy or the old cluster that has caused it, and any \
+             member that has run with a copy. Start the node while all others run, so that each can \
+             check it: an old copy that votes can lose acknowledged writes.",
         ),
-        false => print::line("The directory is not refused as an old copy: nothing was changed."),
+        false => print::line("The directory is not refused: nothing was changed."),
     }
     Ok(())
 }

@@ -180,6 +180,7 @@ impl SettingsResolver {
             backup,
             etcd,
             node: identity.node,
+            node_offset: identity.node_offset,
             entry: identity.entry,
             zone: values.zone.unwrap_or_default(),
             is_reader: values.reader,

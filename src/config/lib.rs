@@ -73,6 +73,8 @@ pub struct Config {
     pub etcd: EtcdSettings,
     /// The node's id, at least 1.
     pub node: NodeId,
+    /// The N of `node = "from-hostname+N"`; 0 for any other form.
+    pub node_offset: u64,
     /// How the node enters its cluster.
     pub entry: ClusterEntry,
     /// The node's zone, such as `north/rack-2`; empty if it has none.
@@ -216,6 +218,10 @@ pub struct BootstrapSettings {
     pub is_groups_given: bool,
     /// Whether `replicas` was given explicitly.
     pub is_replicas_given: bool,
+    /// How long all founding members must be connected before they create the cluster.
+    pub wait: Duration,
+    /// The base URLs of other nodes, none of which may belong to a cluster.
+    pub probe_urls: Vec<String>,
 }
 
 /// The limits of the Raft log.

@@ -13,6 +13,13 @@ pub const QUIESCE_AFTER: Duration = Duration::from_secs(2);
 /// The interval of the quiesce heartbeats, unless a heartbeat interval is set.
 pub const QUIESCE_HEARTBEAT: Duration = Duration::from_millis(300);
 
+/// The default of `founding-wait`. A member calls an absent node again within about 3 s: an attempt to connect that
+/// times out, and the pause after it.
+pub const FOUNDING_WAIT: Duration = Duration::from_secs(5);
+
+/// The same for founders on loopback addresses, where an attempt fails at once and only the pause of 1 s remains.
+pub(crate) const FOUNDING_WAIT_LOOPBACK: Duration = Duration::from_secs(2);
+
 /// Shortest time from one scheduled backup to the next.
 pub const BACKUP_EVERY_MIN: Duration = Duration::from_secs(1);
 

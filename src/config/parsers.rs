@@ -223,6 +223,11 @@ pub(super) fn zone(text: &str) -> Parsed<String> {
     }
 }
 
+pub(super) fn duration_or_zero(text: &str) -> Parsed<Duration> {
+    let error = |_| ValueError::new("it is not a time", "give a time such as 5s, or 0s");
+    units::duration_or_zero(text).map_err(error)
+}
+
 pub(super) fn duration_or_never(text: &str) -> Parsed<Option<Duration>> {
     if text == "never" {
         return Ok(None);

@@ -21,10 +21,10 @@ use super::LogFormat;
 use super::checks::SettingsResolver;
 use super::declaration::{Declaration, declare_settings, name_of_key};
 use super::parsers::{
-    Requirement, backup_interval, backup_place, count, duration_or_never, etcd_age, etcd_interval,
-    etcd_listeners, etcd_request_size, etcd_urls, host_names, idle_time, log_filter, log_format,
-    number, origins, path, requirement, segment_size, socket_address, source_address, switch, text,
-    token_sha256, zone,
+    Requirement, backup_interval, backup_place, count, duration_or_never, duration_or_zero,
+    etcd_age, etcd_interval, etcd_listeners, etcd_request_size, etcd_urls, host_names, idle_time,
+    log_filter, log_format, number, origins, path, requirement, segment_size, socket_address,
+    source_address, switch, text, token_sha256, zone,
 };
 use crate::units::{KIB, MIB, MS, duration_in, size_in};
 use tetrarch_backup::Location;
@@ -143,6 +143,14 @@ declare_settings! {
     /// --node and --join, a new directory gets a cluster of one node].
     founders: Option<String> = text, "ID=HOST:PORT,...",
         example "1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101";
+
+    /// How long all founders must be connected before they create a cluster, so that the members of
+    /// an existing one can refuse them [default: 5s; 2s on loopback addresses; 0s for one founder].
+    founding_wait: Option<Duration> = duration_or_zero, "TIME", example "5s";
+
+    /// Other nodes that may belong to an existing cluster. The founders create a cluster only after
+    /// each of these whose name resolves has answered that it has none.
+    founding_probe: Option<String> = text, "URL,...", example "http://10.0.0.4:7101";
 
     /// Joins the cluster of these members instead. With --founders, only a node that is not among
     /// those joins, so that all nodes can have the same settings.

@@ -388,3 +388,19 @@ fn etcd_settings_are_checked() {
         assert!(error.contains(problem), "{error}");
     }
 }
+
+#[test]
+fn founders_wait_as_long_as_a_member_needs_to_call() {
+    let wait = |more: &[(&'static str, &'static str)]| {
+        let entry = with(more).unwrap().entry;
+        let ClusterEntry::Found(settings) = entry else { panic!("{entry:?}") };
+        settings.wait.as_secs()
+    };
+    assert_eq!(wait(&[("founders", "1=a:1,2=127.0.0.1:7102")]), 5);
+    assert_eq!(wait(&[("founders", "1=localhost:1,2=[::1]:2,3=127.0.0.1:3")]), 2);
+    assert_eq!(wait(&[("founders", "2=a:1")]), 0);
+    assert_eq!(wait(&[("founding-wait", "0s")]), 0);
+    assert_eq!(wait(&[("founding-wait", "1m")]), 60);
+    let error = with(&[("founding-probe", "a:1")]).unwrap_err().to_string();
+    assert!(error.contains("founding-probe") && error.contains("has no http://"), "{error}");
+}

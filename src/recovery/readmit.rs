@@ -1,4 +1,4 @@
-//! Lets a data directory that was refused as an old copy ask its peers again.
+//! Lets a data directory that a peer has refused ask its peers again.
 
 use std::path::Path;
 

@@ -48,6 +48,7 @@ mod eventual;
 mod everyone_dies;
 mod exports;
 mod forgetful;
+mod founders;
 mod full_disk;
 mod full_output;
 mod grow;

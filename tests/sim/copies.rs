@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tetrarch::storage::disk::SimDisk;
 
@@ -50,6 +51,18 @@ impl Snapshots {
         let disks: BTreeMap<_, _> = (1..=world.plan.nodes).map(|id| (id, SimDisk::new())).collect();
         disks.iter().for_each(|(id, disk)| disk.copy_from(world.disk(*id)));
         Self(disks)
+    }
+
+    /// Returns empty disks.
+    pub fn empty() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Returns machines with these disks at the addresses of the founders, on a network of their own. No node runs.
+    pub fn at_same_addresses(&self, original: &World, founding_wait: Duration) -> Arc<World> {
+        let mut world = self.world(original, Moved::default());
+        Arc::get_mut(&mut world).unwrap().founding_wait = founding_wait;
+        world
     }
 
     /// Starts copies on a network of their own. They may be refused.

@@ -125,7 +125,7 @@ pub fn address(node: u64) -> String {
     format!("node-{node}:7000")
 }
 
-fn config(World { plan, moved, .. }: &World, node: u64) -> Config {
+fn config(World { plan, moved, founding_wait, .. }: &World, node: u64) -> Config {
     let members = (1..=plan.nodes).map(|id| (NodeId(id), moved.listed(node, id))).collect();
     let founders = BootstrapSettings {
         members,
@@ -133,6 +133,8 @@ fn config(World { plan, moved, .. }: &World, node: u64) -> Config {
         replicas: plan.replicas,
         is_groups_given: plan.has_fixed_groups,
         is_replicas_given: false,
+        wait: *founding_wait,
+        probe_urls: Vec::new(),
     };
     // A node that joins has the record of its cluster before it is built, and asks no address.
     let is_founder = node <= plan.nodes;
@@ -142,6 +144,7 @@ fn config(World { plan, moved, .. }: &World, node: u64) -> Config {
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: Some(moved.address(node)),
         node: NodeId(node),
+        node_offset: 0,
         peer_source: None,
         security: SecuritySettings::default(),
         entry: if is_founder { ClusterEntry::Found(founders) } else { joins() },

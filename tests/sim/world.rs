@@ -47,6 +47,8 @@ pub struct World {
     pub lost_disk: Mutex<LostDisk>,
     /// The nodes that have new addresses, in a copy of a cluster.
     pub moved: Moved,
+    /// The setting `founding-wait`; zero unless members of an earlier cluster may be left.
+    pub founding_wait: Duration,
     machines: BTreeMap<u64, Machine>,
     node_runs: Mutex<BTreeMap<u64, Arc<NodeRun>>>,
     mirrors: Mutex<(BTreeMap<u64, Mirror>, Voters)>,
@@ -101,6 +103,7 @@ impl World {
             activity: Mutex::default(),
             lost_disk: Mutex::default(),
             moved: Moved::default(),
+            founding_wait: Duration::ZERO,
             node_runs: Mutex::default(),
             mirrors: Mutex::default(),
             members: Mutex::default(),

@@ -7,8 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::{SettingsResolver, check_host_port};
+use crate::limits::{FOUNDING_WAIT, FOUNDING_WAIT_LOOPBACK};
 use crate::settings::Values;
 use crate::units::number;
 use crate::{BootstrapSettings, ClusterEntry};
@@ -26,6 +28,7 @@ const FOUNDERS_FORMAT: &str = "write ID=HOST:PORT,ID=HOST:PORT,...";
 pub(super) struct Identity {
     pub(super) data_dir: PathBuf,
     pub(super) node: NodeId,
+    pub(super) node_offset: u64,
     pub(super) entry: ClusterEntry,
     pub(super) advertise: Option<String>,
 }
@@ -51,7 +54,9 @@ impl SettingsResolver {
         let entry =
             if is_alone { self.entry_alone(values, owner) } else { self.entry(values, node) };
         let advertise = self.advertise(values, node, &entry, &data_dir);
-        Identity { data_dir, node, entry, advertise }
+        let offset = values.node.as_ref().and_then(|text| text.strip_prefix(FROM_HOST_NAME));
+        let node_offset = offset.and_then(parse_offset).unwrap_or(0);
+        Identity { data_dir, node, node_offset, entry, advertise }
     }
 
     /// Reports a node that shall continue in its cluster, and has none.
@@ -114,8 +119,9 @@ impl SettingsResolver {
         let Some(more) = text.strip_prefix(FROM_HOST_NAME) else {
             return NodeId(self.accept("node", number(text, &range)).unwrap_or(0));
         };
-        if let Some(owner) = owner {
-            return owner.node;
+        // A directory that has never been in a cluster takes the id of the present settings.
+        if let Some(DirectoryOwner { node, origin: Some(_) }) = owner {
+            return node;
         }
         let more = if more.is_empty() { Some(0) } else { parse_offset(more) };
         let Some(more) = more else {
@@ -182,7 +188,9 @@ impl SettingsResolver {
             }
             (None, join) => {
                 self.refuse_bootstrap_settings();
-                join.map_or(ClusterEntry::Recover, |text| ClusterEntry::Join(self.join(text)))
+                join.map_or(ClusterEntry::Recover, |text| {
+                    ClusterEntry::Join(self.urls("join", text))
+                })
             }
         }
     }
@@ -198,7 +206,7 @@ impl SettingsResolver {
         join: &str,
     ) -> ClusterEntry {
         let members = self.founders(founders);
-        let urls = self.join(join);
+        let urls = self.urls("join", join);
         let is_founder = |url: &String| {
             let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
             members.values().any(|member| member == address)
@@ -274,7 +282,11 @@ impl SettingsResolver {
         let range = 1..=REPLICAS_MAX.max(nodes);
         let replicas =
             values.replicas.as_ref().and_then(|text| self.accept("replicas", number(text, &range)));
+        let probe_urls =
+            values.founding_probe.as_ref().map(|text| self.urls("founding-probe", text));
         BootstrapSettings {
+            wait: values.founding_wait.unwrap_or_else(|| default_founding_wait(&members)),
+            probe_urls: probe_urls.unwrap_or_default(),
             members: members.into_iter().collect(),
             groups: groups.unwrap_or_else(|| nodes.min(groups_max)),
             replicas: replicas.unwrap_or(REPLICAS_DEFAULT),
@@ -283,17 +295,17 @@ impl SettingsResolver {
         }
     }
 
-    fn join(&mut self, text: &str) -> Vec<String> {
+    fn urls(&mut self, setting: &str, text: &str) -> Vec<String> {
         let remedy = "give http://HOST:PORT of a member, or https://HOST:PORT";
         let mut urls = Vec::new();
         for url in text.split(',').map(|u| u.trim().trim_end_matches('/')) {
             let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
             match address.map(check_host_port) {
                 Some(Ok(())) => urls.push(url.to_owned()),
-                Some(Err(problem)) => self.problem("join", format!("\"{url}\" {problem}"), remedy),
+                Some(Err(problem)) => self.problem(setting, format!("\"{url}\" {problem}"), remedy),
                 None => {
                     let problem = format!("\"{url}\" has no http:// or https://");
-                    self.problem("join", problem, remedy);
+                    self.problem(setting, problem, remedy);
                 }
             }
         }
@@ -339,7 +351,10 @@ impl SettingsResolver {
                 "give a HOST:PORT that other nodes can reach",
             );
         }
-        if let Some(founder) = founder.filter(|f| *f != text) {
+        // A member uses `founders` only to find other nodes. After a recovery it may run at another one's address.
+        if let Some(founder) = founder.filter(|f| *f != text)
+            && !stays_in_its_cluster(data_dir, entry)
+        {
             self.problem(
                 "advertise",
                 format!("founders says {founder} for node {node}"),
@@ -348,6 +363,22 @@ impl SettingsResolver {
         }
         Some(text)
     }
+}
+
+/// Returns the time within which the members of an existing cluster would call these founders.
+fn default_founding_wait(founders: &BTreeMap<NodeId, String>) -> Duration {
+    if founders.len() == 1 {
+        Duration::ZERO
+    } else if founders.values().all(|address| is_loopback(address)) {
+        FOUNDING_WAIT_LOOPBACK
+    } else {
+        FOUNDING_WAIT
+    }
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 /// Returns whether the node continues in the cluster of its directory, which knows its address.

@@ -1,8 +1,8 @@
 //! Bootstraps a cluster, and checks at every start that the peers still accept this node.
 //!
-//! The founding member with the lowest id waits until it has verified all others, stores a
+//! The founding member with the lowest id decides that there is no cluster yet (`founding`), stores a
 //! bootstrap record (cluster id, members with their data directories, number of groups) durably,
-//! and sends it to each of them. Each node that has the record starts the system group with the
+//! and sends it to each of the others. Each node that has the record starts the system group with the
 //! same members. The record is created once and sent again unchanged after any crash, so that an
 //! interrupted bootstrap continues.
 //!
@@ -10,6 +10,8 @@
 //! that answer, and by a majority of the members in any case. The peers reject a data directory
 //! that was wiped or restored from an old copy, and the node stops with an explanation. Once it takes part,
 //! it stops only if it is rejected and no majority accepts it.
+
+mod founding;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,15 +24,19 @@ use super::founding_format::FoundingFormatFile;
 use super::identity::{BootstrapRecord, FoundingMember, Identity};
 use super::member_list;
 use super::peer_verifier::PeerVerifier;
+use super::refusal_code::RefusalCode;
 use crate::limits::{
     FOUND_CALL_TIMEOUT, FOUND_RETRY, MEMBER_LIST_PAUSE, PEER_ABSENT_AFTER, REFUSAL_REPEATED_WITHIN,
 };
 use crate::refusals::Refusal;
 use crate::rpc_channels::BOOTSTRAP;
-use tetrarch_model::{ClusterId, NodeId};
+use tetrarch_model::NodeId;
+use tetrarch_peer::handshake::hello::REPLACE_OR_RECOVER;
 use tetrarch_peer::{HandshakeRejection, PeerPool, Rejected, Transport};
 use tetrarch_runtime::{Env, boxed};
 use tetrarch_storage::{Disk, StorageError};
+
+pub use founding::{ClusterProbe, ProbeResult};
 
 /// Why a node may not take part in the cluster.
 #[derive(Debug, thiserror::Error)]
@@ -43,8 +49,20 @@ pub enum BootstrapError {
         /// The reason, and what to do.
         rejection: HandshakeRejection,
     },
-    /// The bootstrap record could not be stored.
-    #[error("cannot store the bootstrap record")]
+    /// This node would create a cluster, and has found a member of an existing one.
+    #[error(
+        "this node creates no cluster, because {url} is a member of cluster {cluster}: check first that \
+         this node's volume is mounted and --data-dir is right. Otherwise its directory is lost. \
+         {REPLACE_OR_RECOVER}"
+    )]
+    ClusterExists {
+        /// The URL of the member.
+        url: String,
+        /// The id of its cluster.
+        cluster: String,
+    },
+    /// The bootstrap record or a refusal could not be stored.
+    #[error("cannot store the identity of the data directory")]
     Storage(#[from] StorageError),
     /// The node is stopping.
     #[error("stopped while waiting for the other members")]
@@ -60,6 +78,8 @@ pub struct BootstrapPlan {
     pub groups: u64,
     /// Requested replicas per group.
     pub replicas: u64,
+    /// How long all founding members must be connected before the cluster is created.
+    pub wait: Duration,
 }
 
 /// The bootstrap of this node's cluster.
@@ -96,7 +116,7 @@ impl Bootstrap {
     /// # Errors
     ///
     /// When the record does not name this node and this data directory, or differs from the stored
-    /// one.
+    /// one, or a member of another cluster has refused this node.
     pub fn receive(&self, record: BootstrapRecord) -> Result<(), Rejected> {
         // Two concurrent records must not both find that none is stored.
         let _one_at_a_time = self.receiving.lock();
@@ -107,6 +127,9 @@ impl Bootstrap {
             } else {
                 Err(Rejected::new(format!("this node belongs to cluster {}", ours.cluster)))
             };
+        }
+        if identity.rejection.is_some() || self.verifier.has_objections() {
+            return Err(Rejected::new("a member of an existing cluster has refused this node"));
         }
         let names_us =
             |m: &FoundingMember| m.node == identity.node && m.incarnation == identity.incarnation;
@@ -128,8 +151,9 @@ impl Bootstrap {
         if record.is_founders() {
             self.founding_format().write(record.cluster)?;
         }
-        let identity =
-            Identity { bootstrap_record: Some(record.clone()), ..self.verifier.identity() };
+        // A directory that may create no cluster can still join one, which ends its refusal.
+        let bootstrap_record = Some(record.clone());
+        let identity = Identity { bootstrap_record, rejection: None, ..self.verifier.identity() };
         identity.save(&*self.disk)?;
         self.verifier.set_identity(identity);
         tracing::info!(
@@ -141,19 +165,34 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Fails if there is an objection. An old copy records that durably: a later start could otherwise meet only peers
-    /// that do not know it.
+    /// Fails if there is an objection. An old copy and a directory without a cluster record that durably: a later start
+    /// could otherwise meet only peers that know nothing against it.
     fn stop_for(&self, objections: Vec<Refusal>) -> Result<(), BootstrapError> {
         let Some(Refusal { node: by, rejection, .. }) = objections.into_iter().next() else {
             return Ok(());
         };
-        if matches!(rejection, HandshakeRejection::RolledBack { .. }) {
-            let identity =
-                Identity { rejection: Some(rejection.to_string()), ..self.verifier.identity() };
-            identity.save(&*self.disk)?;
-            self.verifier.set_identity(identity);
+        let has_cluster = self.verifier.identity().bootstrap_record.is_some();
+        let code = match rejection {
+            HandshakeRejection::RolledBack { .. } => Some(RefusalCode::OldCopy),
+            HandshakeRejection::UnknownDirectory { .. } | HandshakeRejection::Removed
+                if !has_cluster =>
+            {
+                Some(RefusalCode::ClusterExists)
+            }
+            _ => None,
+        };
+        if let Some(code) = code {
+            self.store_refusal(code, &rejection.to_string())?;
         }
         Err(BootstrapError::Rejected { by, rejection })
+    }
+
+    fn store_refusal(&self, code: RefusalCode, reason: &str) -> Result<(), StorageError> {
+        let rejection = Some(code.append_to(reason));
+        let identity = Identity { rejection, ..self.verifier.identity() };
+        identity.save(&*self.disk)?;
+        self.verifier.set_identity(identity);
+        Ok(())
     }
 
     /// Returns whether this node and the voters that meet a condition are a majority of the system group. A node that
@@ -191,70 +230,6 @@ impl Bootstrap {
         }
     }
 
-    /// Waits until this node has a bootstrap record; creates the record if this node is the one to
-    /// do so.
-    ///
-    /// # Errors
-    ///
-    /// See [`BootstrapError`].
-    #[boxed]
-    pub async fn bootstrap_record(
-        &self,
-        plan: &BootstrapPlan,
-        transport: &dyn Transport,
-    ) -> Result<BootstrapRecord, BootstrapError> {
-        let node = self.verifier.identity().node;
-        let mut stored = self.stored_record.subscribe();
-        loop {
-            if let Some(record) = stored.borrow_and_update().clone() {
-                return Ok(record);
-            }
-            self.stop_for(self.verifier.objections(transport))?;
-            if plan.founders.keys().next() == Some(&node)
-                && let Some(members) = self.members(plan, transport)
-            {
-                let cluster = ClusterId(self.env.rng.next());
-                let (groups, replicas) = (plan.groups, plan.replicas);
-                self.store(BootstrapRecord { cluster, members, groups, replicas })?;
-                continue;
-            }
-            self.waits_for(plan, transport);
-            tokio::select! {
-                changed = stored.changed() => if changed.is_err() { return Err(BootstrapError::Stopping) },
-                () = tokio::time::sleep(FOUND_RETRY) => {}
-                () = self.env.tasks.stopping() => return Err(BootstrapError::Stopping),
-            }
-        }
-    }
-
-    /// Reports which nodes the bootstrap waits for, in the log only when that has changed.
-    fn waits_for(&self, plan: &BootstrapPlan, transport: &dyn Transport) {
-        let node = self.verifier.identity().node;
-        let absent = plan.founders.iter().filter(|(other, _)| {
-            **other != node
-                && !(transport.is_connected(**other)
-                    && self.verifier.verified_incarnation(**other).is_some())
-        });
-        let absent: Vec<String> =
-            absent.map(|(other, address)| format!("{other} ({address})")).collect();
-        let waiting = if absent.is_empty() {
-            "it waits for the first founding member to create the cluster".to_owned()
-        } else {
-            format!(
-                "it waits until all founding members are up; not connected: {}",
-                absent.join(", ")
-            )
-        };
-        let refusals = self.refusals(&plan.founders, transport);
-        if self.env.tasks.progress().set(format!("{waiting}{refusals}")) {
-            if refusals.is_empty() {
-                tracing::info!("{waiting}");
-            } else {
-                tracing::warn!("{waiting}{refusals}");
-            }
-        }
-    }
-
     /// Returns the reasons why other nodes reject this one, as the end of a sentence.
     fn refusals(&self, addresses: &BTreeMap<NodeId, String>, transport: &dyn Transport) -> String {
         let refusals = self.verifier.refusals().into_iter().map(|it| (it.node, it.rejection));
@@ -272,29 +247,6 @@ impl Bootstrap {
             (rejection, _) => format!("; node {by} refuses this node: {rejection}"),
         });
         sentences.collect()
-    }
-
-    /// Returns all founding members with their data directories, once all are verified.
-    fn members(
-        &self,
-        plan: &BootstrapPlan,
-        transport: &dyn Transport,
-    ) -> Option<Vec<FoundingMember>> {
-        let identity = self.verifier.identity();
-        plan.founders
-            .iter()
-            .map(|(node, address)| {
-                let incarnation = if *node == identity.node {
-                    identity.incarnation
-                } else {
-                    transport
-                        .is_connected(*node)
-                        .then(|| self.verifier.verified_incarnation(*node))
-                        .flatten()?
-                };
-                Some(FoundingMember { node: *node, address: address.clone(), incarnation })
-            })
-            .collect()
     }
 
     /// Sends the bootstrap record to every other founding member, until each has stored it.

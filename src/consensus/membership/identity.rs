@@ -10,14 +10,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::checked_file;
+use super::refusal_code::RefusalCode;
 use crate::raft::codec;
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
-use tetrarch_peer::handshake::hello::OLD_COPY;
 use tetrarch_runtime::Rng;
 use tetrarch_storage::{Disk, StorageError};
-
-const READMIT: &str = ". If it was a copy of the cluster that refused it, stop that copy, run \
-                       `tetrarch readmit DIR`, and start the node again";
 
 const FILE: &str = "identity";
 
@@ -61,7 +58,7 @@ pub struct Identity {
     pub incarnation: Incarnation,
     /// `None` until the cluster is bootstrapped or joined.
     pub bootstrap_record: Option<BootstrapRecord>,
-    /// Why this directory may no longer take part, once a peer has recognised it as an old copy.
+    /// Why this directory may not be used. The refusal of a peer has a [`RefusalCode`].
     pub rejection: Option<String>,
 }
 
@@ -79,10 +76,10 @@ pub enum IdentityError {
         /// The node id in the settings.
         asked: NodeId,
     },
-    /// A peer has recognised the directory as an old copy.
+    /// A peer has refused the directory, or it is incomplete.
     #[error(
         "this data directory was refused before and stays refused: {reason}{}",
-        if reason.starts_with(OLD_COPY) { READMIT } else { "" }
+        RefusalCode::of(reason).map_or("", RefusalCode::advice)
     )]
     Barred {
         /// The reason that the peer gave.
@@ -106,10 +103,8 @@ impl Identity {
     /// When the directory belongs to another node, or cannot be read or written.
     pub fn open(disk: &dyn Disk, node: NodeId, rng: &Rng) -> Result<Self, IdentityError> {
         if let Some(found) = Self::read(disk)? {
+            found.check_not_refused()?;
             found.check_node(node)?;
-            if let Some(reason) = found.rejection {
-                return Err(IdentityError::Barred { reason });
-            }
             return Ok(found);
         }
         Ok(Self::create(disk, node, rng)?)
@@ -140,9 +135,36 @@ impl Identity {
         }
     }
 
-    /// Forgets that a peer has taken the directory for an old copy; returns whether one has.
+    /// Checks that the directory may be used.
+    ///
+    /// # Errors
+    ///
+    /// When a peer has refused it, or it is incomplete.
+    pub fn check_not_refused(&self) -> Result<(), IdentityError> {
+        match &self.rejection {
+            Some(reason) => Err(IdentityError::Barred { reason: reason.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    fn refusal_code(&self) -> Option<RefusalCode> {
+        self.rejection.as_deref().and_then(RefusalCode::of)
+    }
+
+    /// Forgets that a peer has refused the directory; returns whether one has.
     pub fn readmit(&mut self) -> bool {
-        self.rejection.take_if(|reason| reason.starts_with(OLD_COPY)).is_some()
+        let was_refused = self.refusal_code().is_some();
+        if was_refused {
+            self.rejection = None;
+        }
+        was_refused
+    }
+
+    /// Returns whether the directory has never been in a cluster, so that it may join one under any id.
+    pub fn is_unused(&self) -> bool {
+        let may_join =
+            self.rejection.is_none() || self.refusal_code() == Some(RefusalCode::ClusterExists);
+        self.bootstrap_record.is_none() && may_join
     }
 
     /// Returns whether the node has created its cluster without other nodes.

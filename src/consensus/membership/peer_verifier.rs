@@ -127,12 +127,22 @@ impl PeerVerifier {
         *self.identity.write() = identity;
     }
 
-    /// Returns the rejections of this node that no waiting ends. One in the name of a connected node came from a copy
-    /// of that node, and is forgotten.
+    /// Returns the rejections of this node that no waiting ends. Within a cluster, one in the name of a connected node
+    /// came from a copy of that node, and is forgotten. Before the bootstrap, a connected founder proves nothing about
+    /// the member that has its id.
     pub(super) fn objections(&self, transport: &dyn Transport) -> Vec<Refusal> {
-        let void = self.objections.all().into_iter().filter(|it| transport.is_connected(it.node));
-        void.for_each(|objection| self.objections.forget(objection.node));
+        let has_cluster = self.identity.read().bootstrap_record.is_some();
+        for objection in self.objections.all() {
+            if has_cluster && transport.is_connected(objection.node) {
+                self.objections.forget(objection.node);
+            }
+        }
         self.objections.all()
+    }
+
+    /// Returns whether there is a rejection of this node that no waiting ends.
+    pub(super) fn has_objections(&self) -> bool {
+        !self.objections.all().is_empty()
     }
 
     /// Returns the last rejection of each node that has not been accepted since.

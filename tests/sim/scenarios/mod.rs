@@ -30,6 +30,7 @@ mod failover;
 mod feeds;
 mod fencing;
 mod follower_commit;
+mod founders;
 mod full_disks;
 mod gray_failures;
 mod increments;
