@@ -71,9 +71,6 @@ pub const REPLACE_OR_RECOVER: &str = "If the other nodes have a quorum, start a 
     all nodes and run `tetrarch recover --from DIR_1 --from DIR_2 --from DIR_3 --data-dir NEW_DIR` with each \
     directory that has data";
 
-/// The beginning of [`HandshakeRejection::RolledBack`] as text, which refused directories of all releases store.
-pub const OLD_COPY: &str = "the node's data directory is an old copy";
-
 /// A durable log batch of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlushedBatch {
@@ -111,8 +108,9 @@ pub enum HandshakeRejection {
     },
     /// Its data directory is an old copy: it lacks data that the node had made durable.
     #[error(
-        "{OLD_COPY} (the node has written batch {seen_lsn} in another one; this one ends at {found_lsn}). If it is a \
-         clone, give it a cluster id of its own with `tetrarch recover`. {REPLACE_OR_RECOVER}. \
+        "the node's data directory is an old copy (the node has written batch {seen_lsn} in another one; this one \
+         ends at {found_lsn}). If it is a clone, give it a cluster id of its own with `tetrarch recover`. \
+         {REPLACE_OR_RECOVER}. \
          Keep the directory until you have saved the eventual writes that only it has: for each eventual \
          namespace, run `tetrarch inspect OLD_DIR --ns NAME --export FILE` and `tetrarch ns import NAME FILE`"
     )]
