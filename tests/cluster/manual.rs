@@ -6,8 +6,10 @@
 //! `TETRARCH_MANUAL_BIN` names another program, and `TETRARCH_MANUAL_DOCS` another directory with
 //! the pages, such as those of a package.
 
+mod filtered;
 mod output;
 mod page;
+mod sandbox;
 mod terminal;
 
 use std::path::PathBuf;
@@ -72,9 +74,7 @@ async fn check(
 
 pub(super) async fn run_page(name: &str, start: Start<'_>) {
     let Some(()) = require_tool("curl", "curl") else { return };
-    let examples = read(name);
-    assert!(!examples.is_empty(), "{name} has no examples");
-    let (mut terminal, mut values) = (Terminal::open(), Values::default());
+    let mut terminal = Terminal::open_in(None);
     let before = match start {
         Start::Nothing => "true".to_owned(),
         Start::Dev | Start::StoppedDev => "tetrarch dev".to_owned(),
@@ -87,6 +87,14 @@ pub(super) async fn run_page(name: &str, start: Start<'_>) {
         assert!(terminal.run("tetrarch kv get --endpoints-only greeting").await.0);
         terminal.stop_dev().await;
     }
+    type_page(&mut terminal, name).await;
+}
+
+/// Runs the examples of a page in a terminal that is open already.
+async fn type_page(terminal: &mut Terminal, name: &str) {
+    let examples = read(name);
+    assert!(!examples.is_empty(), "{name} has no examples");
+    let mut values = Values::default();
     let mut faults = Vec::new();
     for example in &examples {
         let place = format!("{name}:{}: `{}`", example.line, example.command);
@@ -94,8 +102,8 @@ pub(super) async fn run_page(name: &str, start: Start<'_>) {
         // After a fault the state of the page may never be reached.
         if is_observing && faults.is_empty() {
             let what = format!("{place} prints what the page shows");
-            wait_until(&what, async || check(&mut terminal, &mut values, example).await).await;
-        } else if let Err(fault) = check(&mut terminal, &mut values, example).await {
+            wait_until(&what, async || check(terminal, &mut values, example).await).await;
+        } else if let Err(fault) = check(terminal, &mut values, example).await {
             faults.push(format!("{place}: {fault}"));
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Promises: commands get free ports in place of the printed ones, and their output has the printed
 //! ones again. No variable of the test's environment reaches them but `PATH`. All processes end with
-//! the value.
+//! the value. In a [`Sandbox`], a command fails the test as soon as a node has been killed.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -13,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
+use super::sandbox::{self, Sandbox};
 use crate::support::node::binary_path;
 use crate::support::ports;
 use crate::support::wait::wait_until;
@@ -48,6 +49,8 @@ pub(super) struct Terminal {
     dir: TempDir,
     /// The number of commands so far.
     commands: usize,
+    /// The last field, since its disk has `dir`.
+    sandbox: Option<Sandbox>,
 }
 
 /// Returns a shell with the environment of the reader, as the leader of a process group.
@@ -62,23 +65,35 @@ fn bash(dir: &TempDir, first_port: u16) -> Command {
 }
 
 impl Terminal {
-    pub(super) fn open() -> Self {
-        let dir = TempDir::with_prefix("tetrarch-manual-").unwrap();
+    /// Opens a terminal as the user of a sandbox and on its disk, or else as the user of the test.
+    pub(super) fn open_in(sandbox: Option<Sandbox>) -> Self {
+        let parent =
+            sandbox.as_ref().map_or_else(std::env::temp_dir, |sandbox| sandbox.disk().into());
+        let dir = TempDir::with_prefix_in("tetrarch-manual-", parent).unwrap();
         for name in ["home", "bin"] {
             fs::create_dir(dir.path().join(name)).unwrap();
         }
         let program =
             std::env::var_os("TETRARCH_MANUAL_BIN").map_or_else(binary_path, PathBuf::from);
         let program = program.canonicalize().expect("the program exists");
-        std::os::unix::fs::symlink(program, dir.path().join("bin/tetrarch")).unwrap();
         let first_port = ports::consecutive(PRINTED.len());
         let mut shell = bash(&dir, first_port);
+        if let Some(sandbox) = &sandbox {
+            sandbox.install(&program, dir.path());
+            shell.uid(sandbox::USER).gid(sandbox::USER);
+        } else {
+            std::os::unix::fs::symlink(program, dir.path().join("bin/tetrarch")).unwrap();
+        }
         // The shell's own messages are those about jobs that have ended.
         let mut shell = shell.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         // The input also ends if the test is killed.
         let prelude = "set -o pipefail; trap 'kill -9 $(jobs -p)' EXIT";
         writeln!(shell.stdin.as_mut().unwrap(), "{prelude}").unwrap();
-        Self { shell, dev: None, first_port, dir, commands: 0 }
+        Self { shell, dev: None, first_port, dir, commands: 0, sandbox }
+    }
+
+    pub(super) fn sandbox(&self) -> Option<&Sandbox> {
+        self.sandbox.as_ref()
     }
 
     /// Runs a command; returns whether its exit code is 0, and its output.
@@ -105,6 +120,9 @@ impl Terminal {
             .unwrap();
         wait_until(&format!("`{command}` ends"), async || {
             assert_eq!(self.shell.try_wait().unwrap(), None, "the shell has ended at `{command}`");
+            if let Some(sandbox) = &self.sandbox {
+                sandbox.assert_none_killed(command);
+            }
             match fs::read_to_string(&code) {
                 Ok(code) if code.ends_with('\n') => Ok(code == "0\n"),
                 _ => Err(fs::read_to_string(output).unwrap_or_default()),
