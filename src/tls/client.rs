@@ -6,10 +6,13 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
+use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 
 use super::error::TlsError;
 use super::files::Contents;
@@ -109,6 +112,8 @@ struct Loaded {
     /// The states of the files from which it was read.
     versions: [Option<FileVersion>; 3],
     verifier: Arc<WebPkiServerVerifier>,
+    /// The certificates of the authorities.
+    trusted: Vec<CertificateDer<'static>>,
     certificate: Option<Arc<CertifiedKey>>,
 }
 
@@ -176,9 +181,15 @@ fn versions(files: &ClientFiles) -> [Option<FileVersion>; 3] {
 }
 
 fn configure(files: &ClientFiles, versions: [Option<FileVersion>; 3]) -> Result<Loaded, TlsError> {
-    let roots = match &files.authority {
-        Some(path) => Contents::read(path)?.authorities(path)?,
-        None => system_authorities()?,
+    let (roots, trusted) = match &files.authority {
+        Some(path) => {
+            let contents = Contents::read(path)?;
+            (contents.authorities(path)?, contents.certificates(path)?)
+        }
+        None => {
+            let certificates = rustls_native_certs::load_native_certs().certs;
+            (system_authorities(&certificates)?, certificates)
+        }
     };
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
         .build()
@@ -190,7 +201,7 @@ fn configure(files: &ClientFiles, versions: [Option<FileVersion>; 3]) -> Result<
         }
         _ => None,
     };
-    Ok(Loaded { versions, verifier, certificate })
+    Ok(Loaded { versions, verifier, trusted, certificate })
 }
 
 impl ResolvesClientCert for ClientSource {
@@ -213,7 +224,16 @@ impl ServerCertVerifier for ClientSource {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.current().verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)
+        let loaded = self.current();
+        match loaded.verifier.verify_server_cert(certificate, intermediates, name, ocsp, now) {
+            // `openssl req -x509` marks a self-signed certificate as a CA. One that is itself trusted needs no chain.
+            // The verifier has checked its dates before it looked at that mark, and the handshake proves its key.
+            Err(error) if is_authority(&error) && loaded.trusted.contains(certificate) => {
+                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            verified => verified,
+        }
     }
 
     fn verify_tls12_signature(
@@ -241,9 +261,17 @@ impl ServerCertVerifier for ClientSource {
     }
 }
 
-fn system_authorities() -> Result<RootCertStore, TlsError> {
+/// Returns whether the certificate of a server was refused for being that of a CA.
+fn is_authority(error: &rustls::Error) -> bool {
+    let rustls::Error::InvalidCertificate(CertificateError::Other(other)) = error else {
+        return false;
+    };
+    matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+}
+
+fn system_authorities(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     // Systems have some certificates that no library accepts.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots.add_parsable_certificates(certificates.iter().cloned());
     if roots.is_empty() { Err(TlsError::NoAuthority) } else { Ok(roots) }
 }

@@ -5,6 +5,7 @@ use rcgen::{
     ExtendedKeyUsagePurpose as Purpose, IsCa, KeyPair,
 };
 use rustls::pki_types::CertificateDer;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tempfile::TempDir;
 use time::OffsetDateTime;
 
@@ -139,5 +140,53 @@ fn no_certificate_is_signed_beyond_its_authority() {
             }
             Err(error) => assert!(days < 0 && matches!(error, CreateError::Expired(_)), "{error}"),
         }
+    }
+}
+
+/// Returns why a client that trusts one certificate does not connect to a server with another, and with some key.
+async fn refusal(trusted: &Made, shown: &Made, key: &KeyPair, name: &str) -> Option<String> {
+    let root = TempDir::new().unwrap();
+    let file = root.path().join("trusted.pem");
+    fs::write(&file, trusted.pem()).unwrap();
+    let client = ClientTls::load(&ClientFiles::default().authority(file)).unwrap();
+    let key = provider().key_provider.load_private_key(key.serialize_der().try_into().unwrap());
+    let certified = CertifiedKey::new(vec![shown.der().clone()], key.unwrap());
+    let server = rustls::ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    let (near, far) = tokio::io::duplex(64 * 1024);
+    let name = ServerName::try_from(name.to_owned()).unwrap();
+    let (_, connected) = tokio::join!(
+        TlsAcceptor::from(Arc::new(server)).accept(far),
+        TlsConnector::from(Arc::new(client.config(&[]))).connect(name, near),
+    );
+    connected.err().map(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn a_trusted_self_signed_server_needs_its_name_dates_and_key() {
+    let valid = authority("store", 5, None);
+    assert_eq!(refusal(&valid, &valid, valid.key(), NODE).await, None);
+
+    let expired = authority("store", -1, None);
+    let mut of_future = params(Some("store"), &[NODE], 9);
+    of_future.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    of_future.not_before = of_future.not_after - DAY;
+    let of_future = made(of_future, None);
+    let other = authority("store", 5, None);
+    for (trusted, shown, key, name, reason) in [
+        (&valid, &valid, valid.key(), "other.example", "not valid for name"),
+        (&expired, &expired, expired.key(), NODE, "expired"),
+        (&of_future, &of_future, of_future.key(), NODE, "not valid yet"),
+        (&valid, &other, other.key(), NODE, "CaUsedAsEndEntity"),
+        (&valid, &valid, other.key(), NODE, "BadSignature"),
+    ] {
+        let refused = refusal(trusted, shown, key, name).await;
+        assert!(
+            refused.as_ref().is_some_and(|text| text.contains(reason)),
+            "{reason}: {refused:?}"
+        );
     }
 }
