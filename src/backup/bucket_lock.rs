@@ -25,28 +25,28 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutOptions, PutPayload};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::http::StoreTime;
 use super::limits::{
     LOCK_EXPIRES, LOCK_HELD_MAX, LOCK_RELEASE_PAUSE, LOCK_RELEASE_WAIT_MAX, LOCK_REMOVALS_MAX,
     LOCK_RENEW,
 };
 use super::location::Change;
 use super::names::{self, LOCKS};
+use super::store_errors::{is_full, is_refusal};
+use super::uploads::put_once;
 use tetrarch_runtime::{CollectBTree, Env, Instant, causes};
 
 /// The ending of the object that says that a lock has ended.
 const RELEASED: &str = "released";
-
-/// For a person who finds the object.
-const TEXT: &str = "A process changes the backups here. It writes this object again each minute; without \
-                    that the lock ends after 10 minutes.\n";
 
 /// The lock of a bucket; dropping it ends its renewal.
 pub(super) struct BucketLock {
@@ -74,7 +74,7 @@ impl Drop for BucketLock {
 fn kind(change: Change) -> &'static str {
     match change {
         Change::Add => "add",
-        Change::Remove => "remove",
+        Change::Archive | Change::Remove => "remove",
     }
 }
 
@@ -110,8 +110,8 @@ impl BucketLock {
     ) -> object_store::Result<Option<Self>> {
         let name = Path::from(format!("{LOCKS}/{}-{:016x}", kind(change), env.rng.next()));
         let renewed = Arc::new(Mutex::new(env.clock.now()));
-        if let Err(error) = store.put(&name, TEXT.into()).await {
-            if !is_refusal(&error) {
+        if let Err(error) = create(&*store, &name).await {
+            if !is_refusal(&error) && !is_full(&error) {
                 // The store may have the object although its answer was lost.
                 drop(release(store, name, env));
             }
@@ -129,8 +129,7 @@ impl BucketLock {
 
     /// Returns whether no other process excludes this one. Removes the locks of killed processes.
     async fn is_free(&self, change: Change) -> object_store::Result<bool> {
-        let objects = self.store.list(Some(&Path::from(LOCKS)));
-        let objects: Vec<ObjectMeta> = objects.try_collect().await?;
+        let objects = list(&*self.store).await?;
         let Some(own) = objects.iter().find(|object| object.location == self.name) else {
             let source = "it does not list an object that was just written".into();
             return Err(object_store::Error::Generic { store: "the object store", source });
@@ -149,10 +148,7 @@ impl BucketLock {
         let removals = self.store.delete_stream(stream::iter(names.collect::<Vec<_>>()).boxed());
         timeout(LOCK_RELEASE_WAIT_MAX, removals.count()).await.ok();
 
-        let released: BTreeSet<_> =
-            recent.iter().filter(|part| part.is_release).map(|part| part.lock).collect_btree();
-        let mut held = recent.iter().filter(|part| !released.contains(part.lock));
-        Ok(held.all(|part| part.change == Change::Add && change == Change::Add))
+        Ok(held(recent).iter().all(|part| part.change == Change::Add && change == Change::Add))
     }
 
     /// Returns whether the lock is still held, and will be until a request that begins now has ended.
@@ -170,10 +166,40 @@ impl BucketLock {
     }
 }
 
-/// Returns whether the store has refused a request for good, as it does for an object that it retains.
-pub(super) fn is_refusal(error: &object_store::Error) -> bool {
-    use object_store::Error::{AlreadyExists, PermissionDenied, Unauthenticated};
-    matches!(error, PermissionDenied { .. } | Unauthenticated { .. } | AlreadyExists { .. })
+/// Returns whether no process has a lock. Writes nothing.
+pub(super) async fn is_unlocked(store: &dyn ObjectStore) -> object_store::Result<bool> {
+    let earlier = list(store).await?;
+    let Some(any) = earlier.iter().find_map(Part::of) else { return Ok(true) };
+    let head = GetOptions { head: true, ..GetOptions::default() };
+    let found = store.get_opts(&any.object.location, head).await.ok();
+    let now = found.and_then(|found| found.extensions.get::<StoreTime>().copied());
+    // Without the time of the store, no lock is known to have expired.
+    let is_recent = |part: &Part<'_>| {
+        now.is_none_or(|StoreTime(now)| {
+            let age = now - part.object.last_modified.timestamp();
+            age <= LOCK_EXPIRES.as_secs().cast_signed()
+        })
+    };
+    // Listed after that time, so that no renewal is missed.
+    let objects = list(store).await?;
+    Ok(held(objects.iter().filter_map(Part::of).filter(is_recent).collect()).is_empty())
+}
+
+async fn list(store: &dyn ObjectStore) -> object_store::Result<Vec<ObjectMeta>> {
+    store.list(Some(&Path::from(LOCKS))).try_collect().await
+}
+
+/// Returns the parts of the locks that were not released.
+fn held(mut parts: Vec<Part<'_>>) -> Vec<Part<'_>> {
+    let released: BTreeSet<_> =
+        parts.iter().filter(|part| part.is_release).map(|part| part.lock).collect_btree();
+    parts.retain(|part| !released.contains(part.lock));
+    parts
+}
+
+/// Writes a new object of a lock. It is empty, so that it fits into most buckets that take no chunk any more.
+async fn create(store: &dyn ObjectStore, name: &Path) -> object_store::Result<()> {
+    put_once(store, name, Bytes::new(), PutOptions::default()).await
 }
 
 /// Runs a task of a lock. A panic of the library ends only this task, and the lock expires.
@@ -207,10 +233,7 @@ fn release(
 async fn end(store: &dyn ObjectStore, name: &Path) -> object_store::Result<()> {
     match store.delete(name).await {
         Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-        Err(_) => {
-            let release = Path::from(format!("{name}.{RELEASED}"));
-            store.put(&release, "The lock has ended.\n".into()).await.map(drop)
-        }
+        Err(_) => create(store, &Path::from(format!("{name}.{RELEASED}"))).await,
     }
 }
 
@@ -231,9 +254,10 @@ fn renew(
             if is_lost() {
                 return;
             }
-            let mut written = store.put(&name, TEXT.into()).await;
+            // Not `create`: that the object is there does not show that it was renewed.
+            let mut written = store.put(&name, PutPayload::new()).await.map(drop);
             if written.as_ref().is_err_and(is_refusal) && !is_lost() {
-                written = store.put(&Path::from(format!("{name}.{number}")), TEXT.into()).await;
+                written = create(&*store, &Path::from(format!("{name}.{number}"))).await;
             }
             if written.is_ok() {
                 *renewed.lock() = now;

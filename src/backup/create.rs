@@ -69,7 +69,8 @@ impl fmt::Debug for Source<'_> {
 ///
 /// # Errors
 ///
-/// When the cluster does not answer, or the backup cannot be stored. Nothing that was there changes.
+/// When the cluster does not answer, or the backup cannot be stored. Nothing that was there changes, and
+/// [`Repository::clean_up_after`] removes what was stored.
 pub async fn create(
     repository: &Repository,
     source: Source<'_>,
@@ -90,6 +91,7 @@ pub async fn create(
         reader.nodes.refresh().await;
         restarts += 1;
         if ids(&reader) == groups || restarts > RESHARDED_RESTARTS_MAX {
+            reader.drain_uploads().await;
             return Err(error);
         }
         reader.finish_uploads().await?;

@@ -7,6 +7,7 @@ use tetrarch_model::codec::CodecError;
 use tetrarch_storage::checkpoint::RowStreamError;
 
 use super::limits::LOCK_EXPIRES;
+use super::store_errors::{is_certificate_refused, is_full, is_kept_by_bulk_delete};
 use choice::ChoiceError;
 
 /// Why a backup was not made, read or restored.
@@ -70,7 +71,7 @@ pub enum BackupError {
     )]
     Archived(String),
     /// The location for backups cannot be used.
-    #[error("cannot use {location}: {}", location_advice(location))]
+    #[error("cannot use {location}: {}", location_advice(location, source))]
     Location {
         /// The location.
         location: String,
@@ -118,6 +119,9 @@ pub enum BackupError {
     /// A clean-up was refused or not completed.
     #[error(transparent)]
     Prune(#[from] PruneError),
+    /// The clean-up after a failed backup has not removed all unused chunks.
+    #[error("unused chunks stay in the backup location until the next clean-up")]
+    NotCleanedUp(#[source] Box<Self>),
     /// There is no such backup.
     #[error("there is no backup {0}: `tetrarch backup list` shows all")]
     Missing(String),
@@ -319,9 +323,21 @@ fn emptying_command(namespace: &str) -> String {
     }
 }
 
+/// What to do about a lack of space. The cluster's health knows the failure of a schedule by the first words.
+const FULL_ADVICE: &str = "the backup location is full; give it more space, or remove old backups with `tetrarch \
+                           backup prune --keep N LOCATION`";
+
+const CERTIFICATE_ADVICE: &str = "its TLS certificate is refused; set SSL_CERT_FILE to a file with the CA of the store \
+                                  or its self-signed certificate, and check that the certificate has not expired and \
+                                  has the host of the endpoint as a subjectAltName";
+
 /// Returns what to do about a location that cannot be used.
-fn location_advice(location: &str) -> &'static str {
-    if location.contains("://") {
+fn location_advice(location: &str, error: &object_store::Error) -> &'static str {
+    if is_full(error) {
+        FULL_ADVICE
+    } else if is_certificate_refused(error) {
+        CERTIFICATE_ADVICE
+    } else if location.contains("://") {
         "check the environment variables with its address and credentials"
     } else {
         "give a directory that this user may write to"
@@ -334,6 +350,8 @@ fn object_advice(location: &str, error: &object_store::Error) -> &'static str {
     let text = error.to_string();
     let names = |codes: &[&str]| codes.iter().any(|code| text.contains(code));
     match error {
+        _ if is_full(error) => FULL_ADVICE,
+        _ if is_certificate_refused(error) => CERTIFICATE_ADVICE,
         _ if names(&["InvalidObjectState", "BlobArchived"]) => {
             "it is in an archive class; bring it back with the tools of the store, or use a newer backup"
         }
@@ -342,6 +360,9 @@ fn object_advice(location: &str, error: &object_store::Error) -> &'static str {
         }
         _ if names(&["SlowDown", "ServerBusy", "Too Many Requests"]) => {
             "the store asks for fewer requests; run the command again later"
+        }
+        _ if is_kept_by_bulk_delete(error) => {
+            "the store refuses to delete it; check the permissions, and keep backups for longer than any retention period"
         }
         Error::NotFound { .. } => "check that the backup location exists, or use another backup",
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
@@ -359,6 +380,16 @@ impl BackupError {
     /// Returns whether another process keeps this one from its change, which may be repeated later.
     pub fn is_locked(&self) -> bool {
         matches!(self, Self::Busy(_) | Self::Locked { .. })
+    }
+
+    /// Returns whether the location lacks space.
+    pub fn is_full(&self) -> bool {
+        match self {
+            Self::NodeNeedsDiskSpace => true,
+            Self::Location { source, .. } => is_full(source),
+            Self::Object { source, .. } => is_full(source),
+            _ => false,
+        }
     }
 }
 
@@ -403,4 +434,27 @@ pub enum PruneError {
          working locks, and run the command again"
     )]
     Added(String),
+    /// The backups changed while a full bucket had no lock.
+    #[error(
+        "another process has added or removed {0} while the bucket had no space for the lock, so nothing more was \
+         removed: run the command again"
+    )]
+    Changed(String),
+    /// Objects that were deleted without the lock could not be written back.
+    #[error(
+        "objects were deleted while the bucket had no space for the lock, another backup may have begun to use them, \
+         and they cannot be written back ({0}): check each new backup with `tetrarch backup verify`"
+    )]
+    NotWrittenBack(String),
+    /// A manifest or a point may still appear.
+    #[error(
+        "the store may still complete the failed write, which would need them: `tetrarch backup list` shows whether it has"
+    )]
+    Uncertain,
+    /// The location has chunks of other processes, and no manifest.
+    #[error(
+        "the location has {0} chunks from earlier runs, and no backup: put its folder `backups` back if that was \
+         moved, or else delete its folder `chunks` while no backup runs"
+    )]
+    NoManifests(usize),
 }

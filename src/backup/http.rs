@@ -4,8 +4,9 @@
 //! be built with gcc alone.
 //!
 //! Promises: a request ends when it makes no progress, and within [`REQUEST_MAX`] if it may rely on the lock. A
-//! response is complete, or an error that the store's retries handle. Relies on: requests that can all be
-//! repeated, since the name of an object determines its content.
+//! response is complete, or an error that the store's retries handle. A write into a full store is not retried.
+//! Relies on: requests that can all be repeated, since the name of an object determines its content. A store may
+//! reject the retry of a write that it has made: see `uploads::put_once`.
 
 mod progress;
 mod redirects;
@@ -24,7 +25,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header::{HeaderMap, HeaderValue};
+use hyper::header::{DATE, HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode, Uri};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
@@ -36,14 +37,17 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
     HttpResponseBody, HttpService,
 };
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc2822;
 use tokio::time::Instant;
 
 use super::limits::{
     CONNECT_MAX, CONNECTIONS_IDLE_MAX, REDIRECTS_MAX, REQUEST_MAX, TRANSFER_LATE, TRANSFER_MAX,
     TRANSFER_RETRY_FOR, TRANSFER_TRIES,
 };
+use super::store_errors::CertificateRefused;
 use progress::WatchedBody;
-use tetrarch_tls::{ClientFiles, ClientTls};
+use tetrarch_tls::{ClientFiles, ClientTls, refusal_reason};
 
 type Request = hyper::Request<Bytes>;
 type Response = hyper::Response<Bytes>;
@@ -56,6 +60,10 @@ const CONTENT_MD5: &str = "content-md5";
 /// Marks the response about an object that exists, but cannot be read because of its storage class.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InArchive;
+
+/// The time of a response by the clock of the store, in seconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoreTime(pub i64);
 
 /// Creates the clients of an object store: one for its objects, and some for its credentials.
 #[derive(Debug, Default)]
@@ -107,6 +115,14 @@ impl HttpService for Requests {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let mut response = within_limits(&request, || self.send_with_checksum(&request)).await?;
+        if request.method() == Method::PUT && is_full(&response) {
+            let text =
+                format!("{}: {}", response.status(), String::from_utf8_lossy(response.body()));
+            return Err(fatal(io::Error::new(io::ErrorKind::StorageFull, text)));
+        }
+        if let Some(time) = store_time(response.headers()) {
+            response.extensions_mut().insert(time);
+        }
         if is_in_archive(response.headers()) {
             response.extensions_mut().insert(InArchive);
         }
@@ -172,9 +188,12 @@ impl Requests {
                 Some(client) => client.request(request),
                 None => self.plain.request(request),
             };
-            sent.await.map_err(|error| match error.is_connect() && is_refused_by_tls(&error) {
-                true => fatal(error),
-                false => transient(error),
+            sent.await.map_err(|error| match tls_error(&error).filter(|_| error.is_connect()) {
+                Some(refused @ rustls::Error::InvalidCertificate(_)) => {
+                    fatal(CertificateRefused(refusal_reason(refused)))
+                }
+                Some(_) => fatal(error),
+                None => transient(error),
             })
         };
         progress::exchange(request, send).await
@@ -252,13 +271,28 @@ fn is_in_archive(headers: &HeaderMap) -> bool {
         || is("x-ms-access-tier", &["Archive"])
 }
 
-/// Returns whether a connection failed in its TLS handshake, as with an unknown certificate.
-fn is_refused_by_tls(error: &(dyn Error + 'static)) -> bool {
-    let Some(io) = error.downcast_ref::<io::Error>() else {
-        return error.source().is_some_and(is_refused_by_tls);
-    };
-    io.kind() == io::ErrorKind::InvalidData
-        || io.get_ref().is_some_and(|inner| is_refused_by_tls(inner))
+/// Returns whether a response says that the store has no space for an object, or that a quota is used up.
+fn is_full(response: &Response) -> bool {
+    let status = response.status();
+    let text = String::from_utf8_lossy(response.body());
+    // MinIO's limit of the request rate is a quota too.
+    let is_quota = text.contains("QuotaExceeded</Code>") && !text.contains("Throttle");
+    status == StatusCode::INSUFFICIENT_STORAGE
+        || (!status.is_success() && (is_quota || text.contains("XMinioStorageFull")))
+}
+
+/// Returns the time in the header `Date`.
+fn store_time(headers: &HeaderMap) -> Option<StoreTime> {
+    let date = OffsetDateTime::parse(headers.get(DATE)?.to_str().ok()?, &Rfc2822).ok()?;
+    Some(StoreTime(date.unix_timestamp()))
+}
+
+/// Returns why a connection failed in its TLS handshake, as with an unknown certificate.
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    match error.downcast_ref::<io::Error>() {
+        Some(io) => tls_error(io.get_ref()?),
+        None => error.downcast_ref().or_else(|| tls_error(error.source()?)),
+    }
 }
 
 /// Returns an error after which the library repeats a request, whatever its method.

@@ -27,6 +27,9 @@ pub const STORE_BYTES_FIRST: usize = 4 * CHUNK_BYTES_MAX;
 /// that is not read for 30 seconds.
 pub const STORE_TIME_WANTED: Duration = Duration::from_secs(10);
 
+/// Longest time that a failed backup waits for its uploads, which would otherwise end after its clean-up.
+pub const STORE_END_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// Chunks that a check reads at the same time.
 pub const READ_PARALLEL_MAX: usize = 8;
 
@@ -195,6 +198,12 @@ pub const LOCK_RELEASE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Most objects of ended locks that a process removes when it takes a lock.
 pub const LOCK_REMOVALS_MAX: usize = 16;
+
+/// Bytes from which on no further object joins a deletion without the lock. They are in memory meanwhile.
+pub const UNLOCKED_DELETE_BYTES: usize = 4 * CHUNK_BYTES_MAX;
+
+/// Most objects of such a deletion: what one request to Azure takes.
+pub const UNLOCKED_DELETE_OBJECTS_MAX: usize = 256;
 
 /// Time after which a node reports a call on the location of its backups that has not returned.
 pub const SCHEDULE_CALL_MAX: Duration = Duration::from_secs(60);

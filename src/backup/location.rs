@@ -98,7 +98,9 @@ impl fmt::Display for Location {
 pub enum Change {
     /// It adds a backup.
     Add,
-    /// It removes backups, or goes on with an archive: no other process may make a change.
+    /// It goes on with an archive: no other process may make a change.
+    Archive,
+    /// It only removes objects, also from a full location: no other process may make a change.
     Remove,
 }
 

@@ -136,7 +136,10 @@ impl Archive {
             }
         };
         if let Some(known) = known {
-            match known.add_point(repository, source.clone(), env).await {
+            let mut reader = BackupReader::open(repository, source.clone(), env).await?;
+            let added = known.add_point(repository, &mut reader, env).await;
+            reader.drain_uploads().await;
+            match added {
                 Err(BackupError::Gone(_)) => {}
                 added => return added,
             }
@@ -271,10 +274,9 @@ impl Archive {
     async fn add_point(
         mut self,
         repository: &Repository,
-        source: Source<'_>,
+        reader: &mut BackupReader<'_>,
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
-        let mut reader = BackupReader::open(repository, source, env).await?;
         let members = reader.nodes.first.clone();
         let is_continued = match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
             _ if planted::active(Bug::ArchiveIgnoresLineage) => true,

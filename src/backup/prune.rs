@@ -49,6 +49,8 @@ pub struct PrunePlan {
     survey: Survey,
     /// In the order of the survey.
     backups: Vec<Planned>,
+    /// The chunks that a failed backup of this process has added.
+    own: BTreeSet<Path>,
 }
 
 impl PrunePlan {
@@ -123,6 +125,12 @@ impl PrunePlan {
         chunks.iter().filter(|chunk| chunk.is_linked).count()
     }
 
+    /// Returns the number of the chunks that stay because the location has no manifest.
+    pub(super) fn chunks_of_unknown_use(&self) -> usize {
+        let foreign = self.survey.chunks.iter().filter(|chunk| !self.own.contains(&chunk.name));
+        if self.backups.is_empty() { foreign.count() } else { 0 }
+    }
+
     fn with(&self, reason: fn(&Option<KeptFor>) -> bool) -> Vec<&Stored> {
         let all = self.survey.backups.iter().zip(&self.backups);
         all.filter(|(_, planned)| reason(&planned.reason)).map(|(backup, _)| backup).collect()
@@ -130,15 +138,19 @@ impl PrunePlan {
 
     /// Returns the points and the chunks that none of some backups needs.
     fn unused(&self, staying: &[&Stored]) -> (Vec<&Object>, Vec<&Object>) {
+        let Survey { points, chunks, .. } = &self.survey;
         // Without any manifest, their folder may only have been moved or not be mounted.
-        if staying.is_empty() || staying.iter().any(|one| one.condition == Condition::Damaged) {
+        if staying.is_empty() {
+            let own = chunks.iter().filter(|chunk| self.own.contains(&chunk.name));
+            return (Vec::new(), own.collect());
+        }
+        if staying.iter().any(|one| one.condition == Condition::Damaged) {
             return (Vec::new(), Vec::new());
         }
         let ids: BTreeSet<_> =
             staying.iter().map(|backup| Some(backup.id.as_str())).collect_btree();
         let used: BTreeSet<_> =
             staying.iter().flat_map(|backup| backup.chunks.keys()).collect_btree();
-        let Survey { points, chunks, .. } = &self.survey;
         (
             points.iter().filter(|point| !ids.contains(&backup_id(&point.name))).collect(),
             chunks.iter().filter(|chunk| !used.contains(&chunk.name)).collect(),
@@ -191,7 +203,24 @@ impl Repository {
                 reason,
             });
         }
-        Ok(PrunePlan { survey, backups })
+        Ok(PrunePlan { survey, backups, own: BTreeSet::new() })
+    }
+
+    /// Returns the plan of a clean-up that removes no backup. A failed backup of this process has added `own`.
+    pub(super) async fn plan_keeping_all(
+        &self,
+        own: BTreeSet<Path>,
+    ) -> Result<PrunePlan, BackupError> {
+        let survey = self.survey().await?;
+        let mut backups = Vec::new();
+        for Stored { id, cluster, condition, .. } in &survey.backups {
+            if *condition == Condition::Damaged {
+                return Err(PruneError::Damaged(id.clone()).into());
+            }
+            let reason = Some(KeptFor::NotSelected);
+            backups.push(Planned { id: id.clone(), cluster: cluster.clone(), reason });
+        }
+        Ok(PrunePlan { survey, backups, own })
     }
 
     /// Removes what a plan says. The location must have been open to remove backups since before the plan was made.
@@ -232,7 +261,11 @@ impl Repository {
         let Location::Directory(directory) = &self.location else { return Ok(()) };
         let folder = directory.join(BACKUPS);
         #[allow(clippy::disallowed_methods, reason = "backups are no files of the node")]
-        let synced = on_disk(move || std::fs::File::open(folder)?.sync_all());
+        let synced = on_disk(move || match std::fs::File::open(folder) {
+            // The first backup has not come that far.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            opened => opened?.sync_all(),
+        });
         let synced = self.waits.during("sync", &BACKUPS, synced).await;
         synced.map_err(|source| self.error("sync", &Path::from(BACKUPS), source))
     }

@@ -10,6 +10,7 @@
 //! after all its chunks, so a backup that was cut off is in no list. What is read has the content that was
 //! written, or is refused. No clean-up runs beside another change.
 
+use std::collections::BTreeSet;
 use std::path::Path as FilePath;
 use std::sync::Arc;
 
@@ -17,17 +18,23 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt, PutOptions};
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
-use super::bucket_lock::{BucketLock, is_refusal};
+use super::bucket_lock::BucketLock;
 use super::buckets;
 use super::directory::{io_error, on_disk, remove_partial_files};
 use super::error::BackupError;
+use super::failed::Written;
+use super::full_bucket::FullBucket;
 use super::limits::{CHUNK_READ_BYTES_MAX, COMPRESSION_LEVEL, OBJECT_BYTES_MAX};
+use super::listing::is_absent;
 use super::location::{Change, Location};
 use super::manifest::{Chunk, FORMAT, Manifest};
 use super::names::{BACKUPS, CHUNKS};
+use super::store_errors::{is_kept_by_bulk_delete, is_refusal, may_take_effect};
+use super::uploads::put_once;
 use super::waits::Waits;
 use tetrarch_runtime::{DirectoryLock, Env, boxed};
 use tetrarch_storage::checkpoint::{KeyChange, decode_changes, decode_rows};
@@ -41,6 +48,7 @@ pub struct Repository {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) location: Location,
     pub(super) waits: Waits,
+    pub(super) written: Arc<Mutex<Written>>,
     lock: Lock,
 }
 
@@ -52,6 +60,8 @@ enum Lock {
     /// Released when the last clone of the repository is dropped.
     Directory(#[allow(dead_code, reason = "it is only held")] Arc<DirectoryLock>),
     Bucket(Arc<BucketLock>),
+    /// The bucket had no space for the lock of a clean-up.
+    FullBucket(Arc<FullBucket>),
 }
 
 impl Repository {
@@ -75,7 +85,13 @@ impl Repository {
     /// Uses a given store for a location, and takes no lock. Tests pass a store that fails.
     #[doc(hidden)]
     pub fn with_store(location: &Location, store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, location: location.clone(), waits: Waits::default(), lock: Lock::None }
+        Self {
+            store,
+            location: location.clone(),
+            waits: Waits::default(),
+            written: Arc::default(),
+            lock: Lock::None,
+        }
     }
 
     /// Reports the further calls that take long.
@@ -102,11 +118,64 @@ impl Repository {
             let directory = directory.clone();
             return env.tasks.blocking(move || Self::open_directory(&directory)).await;
         }
-        let repository = Self::open(location)?;
-        let taken = BucketLock::take(Arc::clone(&repository.store), change, env).await;
-        let taken = taken.map_err(|source| location_error(location, source))?;
-        let lock = taken.ok_or_else(|| BackupError::Locked { location: location.to_string() })?;
-        Ok(Self { lock: Lock::Bucket(Arc::new(lock)), ..repository })
+        Self::open(location)?.lock_bucket(change, env).await
+    }
+
+    /// Begins a change of a bucket. Tests pass one in memory.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn lock_bucket(&self, change: Change, env: &Env) -> Result<Self, BackupError> {
+        let mut bucket = Self { lock: Lock::None, written: Arc::default(), ..self.clone() };
+        if change == Change::Remove {
+            bucket.lock_to_remove(env).await?;
+            return Ok(bucket);
+        }
+        let lock = match bucket.take_bucket_lock(change, env).await {
+            Err(full) if full.is_full() => {
+                // The chunks of a killed backup may fill it. If they stay, the `prune` that the error advises says why.
+                let mut cleaning = bucket.clone();
+                let removed = cleaning.remove_unused(BTreeSet::new(), env).await;
+                cleaning.close().await;
+                if !matches!(removed, Ok(1..)) {
+                    return Err(full);
+                }
+                bucket.take_bucket_lock(change, env).await?
+            }
+            taken => taken?,
+        };
+        Ok(bucket.with_bucket_lock(lock))
+    }
+
+    /// Exchanges the lock of a bucket for that of a clean-up. The lock of a directory excludes all others already.
+    pub(super) async fn lock_to_remove(&mut self, env: &Env) -> Result<(), BackupError> {
+        if matches!(self.location, Location::Directory(_)) {
+            return Ok(());
+        }
+        if let Lock::Bucket(lock) = std::mem::replace(&mut self.lock, Lock::None) {
+            self.release(&lock).await?;
+        }
+        self.lock = match self.take_bucket_lock(Change::Remove, env).await {
+            Err(error) if error.is_full() => {
+                Lock::FullBucket(Arc::new(FullBucket::open(self.clone(), env).await?))
+            }
+            taken => Lock::Bucket(taken?),
+        };
+        Ok(())
+    }
+
+    pub(super) async fn take_bucket_lock(
+        &self,
+        change: Change,
+        env: &Env,
+    ) -> Result<Arc<BucketLock>, BackupError> {
+        let taken = BucketLock::take(Arc::clone(&self.store), change, env).await;
+        let taken = taken.map_err(|source| location_error(&self.location, source))?;
+        let locked = || BackupError::Locked { location: self.location.to_string() };
+        taken.map(Arc::new).ok_or_else(locked)
+    }
+
+    pub(super) fn with_bucket_lock(&self, lock: Arc<BucketLock>) -> Self {
+        Self { lock: Lock::Bucket(lock), ..self.clone() }
     }
 
     /// Opens a directory for a change. Blocks for as long as its file system does.
@@ -125,18 +194,26 @@ impl Repository {
     /// wait; the change itself is not affected.
     #[boxed]
     pub async fn close(self) -> Option<BackupError> {
-        let Lock::Bucket(lock) = &self.lock else {
-            // At a node, this call comes after those of a change that was given up.
-            let waits = self.waits.clone();
-            let released = on_disk(move || {
-                drop(self);
-                Ok(())
-            });
-            waits.during("release", &"its lock", released).await.ok();
-            return None;
-        };
-        let reason = lock.release().await.err()?;
-        Some(BackupError::NotReleased { location: self.location.to_string(), reason })
+        match &self.lock {
+            Lock::Bucket(lock) => self.release(lock).await.err(),
+            Lock::FullBucket(full) => self.release(&*full.lock().await?).await.err(),
+            Lock::None => None,
+            Lock::Directory(_) => {
+                // At a node, this call comes after those of a change that was given up.
+                let waits = self.waits.clone();
+                let released = on_disk(move || {
+                    drop(self);
+                    Ok(())
+                });
+                waits.during("release", &"its lock", released).await.ok();
+                None
+            }
+        }
+    }
+
+    async fn release(&self, lock: &BucketLock) -> Result<(), BackupError> {
+        let location = self.location.to_string();
+        lock.release().await.map_err(|reason| BackupError::NotReleased { location, reason })
     }
 
     /// Fails if other processes may have begun a change that excludes this one.
@@ -151,6 +228,14 @@ impl Repository {
 
     /// Removes objects, and returns their number. One that the store retains is an error, after the others.
     pub(super) async fn remove(&self, names: Vec<Path>) -> Result<u64, BackupError> {
+        match &self.lock {
+            Lock::FullBucket(full) => full.remove(names).await,
+            _ => self.delete(names).await,
+        }
+    }
+
+    /// Sends the requests of [`Self::remove`], while the lock is not lost.
+    pub(super) async fn delete(&self, names: Vec<Path>) -> Result<u64, BackupError> {
         let repository = self.clone();
         let names = stream::iter(names).map(move |name| match repository.check_lock() {
             Ok(()) => Ok(name),
@@ -164,7 +249,9 @@ impl Repository {
             match ended {
                 // A retry does not find what the first try has removed.
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => count += 1,
-                Err(source) if is_refusal(&source) => refused = refused.or(Some(source)),
+                Err(source) if is_refusal(&source) || is_kept_by_bulk_delete(&source) => {
+                    refused = refused.or(Some(source));
+                }
                 Err(source) => return Err(self.error("remove", &"objects".into(), source)),
             }
         }
@@ -181,8 +268,11 @@ impl Repository {
         let is_bucket = matches!(self.location, Location::Bucket(_));
         // Read, not only looked for: a damaged chunk must not get into a new backup. An object store checks
         // its objects itself, and reading them costs money.
-        if !is_bucket && self.chunk(chunk).await.is_ok() {
-            return Ok(false);
+        if !is_bucket {
+            let Err(error) = self.chunk(chunk).await else { return Ok(false) };
+            if is_absent(&error) {
+                self.written.lock().chunks.insert(name.clone());
+            }
         }
         let compressed = zstd::bulk::compress(&content, COMPRESSION_LEVEL)
             .map_err(|error| damaged(&name, &error.to_string()))?;
@@ -232,8 +322,20 @@ impl Repository {
         let name =
             Path::from(format!("{name}-{}.json", hash.get(..HASH_DIGITS).unwrap_or_default()));
         self.check_lock()?;
-        let put = self.waits.during("write", &name, self.store.put(&name, text.into())).await;
-        put.map(drop).map_err(|source| self.error("write", &name, source))
+        let put = match self.location {
+            Location::Directory(_) => self
+                .waits
+                .during("write", &name, self.store.put(&name, text.into()))
+                .await
+                .map(drop),
+            Location::Bucket(_) => {
+                let put = put_once(&*self.store, &name, text.into(), PutOptions::default()).await;
+                self.written.lock().has_uncertain_record |=
+                    put.as_ref().is_err_and(may_take_effect);
+                put
+            }
+        };
+        put.map_err(|source| self.error("write", &name, source))
     }
 
     pub(super) async fn manifest(&self, name: &Path) -> Result<Manifest, BackupError> {
@@ -264,7 +366,7 @@ impl Repository {
         serde_json::from_slice(&text).map_err(wrong)
     }
 
-    async fn read(&self, name: &Path) -> Result<Bytes, BackupError> {
+    pub(super) async fn read(&self, name: &Path) -> Result<Bytes, BackupError> {
         let failed = |source| self.error("read", name, source);
         let found = self.waits.during("read", name, self.store.get(name)).await.map_err(failed)?;
         if usize::try_from(found.meta.size).is_ok_and(|size| size <= OBJECT_BYTES_MAX) {

@@ -314,18 +314,7 @@ impl Schedule {
             }
             return self.apply_retention(cluster, host, status, env).await;
         }
-        let made = self.create(host, env).await;
-        if matches!(made, Err(BackupError::NodeNeedsDiskSpace)) {
-            if let Location::Directory(directory) = &self.place {
-                // A clean-up needs this folder, which a first backup has not made yet, and reports if it is missing.
-                drop(std::fs::create_dir(directory.join(super::names::BACKUPS)));
-            }
-            // Removes the chunks of this attempt, and no backup.
-            if let Err(error) = self.prune(None, usize::MAX, false, host, env).await {
-                tracing::warn!(error = causes(&error), "the chunks of a failed backup stay");
-            }
-        }
-        let Some(made) = made? else { return Ok(()) };
+        let Some(made) = self.create(host, env).await? else { return Ok(()) };
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
         status.found(time_of(&made.id).unwrap_or(now));
         self.record(&made, host, env).await;
@@ -342,7 +331,7 @@ impl Schedule {
     ) -> Result<(), BackupError> {
         let Some(keep) = self.keep else { return Ok(()) };
         let is_first = !status.last_check.lock().has_pruned;
-        let pruned = self.prune(Some(cluster), keep, is_first, host, env).await;
+        let pruned = self.prune(cluster, keep, is_first, host, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
         let mut last = status.last_check.lock();
         if !pruned.as_ref().is_err_and(BackupError::is_locked) {
@@ -368,14 +357,14 @@ impl Schedule {
     /// Removes old backups of the cluster, but none that an unfinished restore into the cluster reads.
     async fn prune(
         &self,
-        cluster: Option<&str>,
+        cluster: &str,
         keep: usize,
         is_first: bool,
         host: &Host,
         env: &Env,
     ) -> Result<(), BackupError> {
         let (client, _) = host.own_client().await?;
-        let removal = Removal::Superseded { keep, cluster: cluster.map(str::to_owned) };
+        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
         let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
         let pruned = async {
             let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
@@ -424,7 +413,7 @@ impl Schedule {
             progress: &|_bytes, _what| {},
             warn: &|warning| tracing::warn!(warning, "a scheduled backup has a problem"),
         };
-        let repository = Repository::open_to_change(&self.place, Change::Add, env).await?;
+        let mut repository = Repository::open_to_change(&self.place, Change::Add, env).await?;
         let no_longer_chosen = async {
             while (host.is_chosen)() {
                 tokio::time::sleep(SCHEDULE_CHOSEN_CHECK_EVERY).await;
@@ -443,6 +432,14 @@ impl Schedule {
             () = no_longer_chosen => Ok(None),
             () = env.tasks.waits_ended() => Ok(None),
         };
+        if let Err(failure) = &made {
+            match repository.clean_up_after(failure, env).await {
+                Ok(chunks) => tracing::info!(chunks, "cleaned up after a failed backup"),
+                Err(error) => {
+                    tracing::warn!(error = causes(&error), "cannot clean up after a failed backup")
+                }
+            }
+        }
         close(repository).await;
         made
     }

@@ -13,16 +13,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{Attribute, GetOptions, ObjectStoreExt, PutOptions};
+use object_store::{Attribute, GetOptions, ObjectStore, ObjectStoreExt, PutOptions};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::error::BackupError;
 use super::http::InArchive;
-use super::limits::{STORE_BYTES_FIRST, STORE_PARALLEL_MAX, STORE_TIME_WANTED};
+use super::limits::{STORE_BYTES_FIRST, STORE_END_WAIT_MAX, STORE_PARALLEL_MAX, STORE_TIME_WANTED};
 use super::location::{Bucket, Location, Protocol};
 use super::manifest::Chunk;
 use super::repository::{Repository, chunk_of};
+use super::store_errors::{is_full, is_refusal};
 
 /// The chunks that are being stored; dropping it gives them up.
 #[derive(Debug)]
@@ -84,6 +85,16 @@ impl Uploads {
         if self.running.is_empty() { Ok(()) } else { Err(BackupError::Stopped) }
     }
 
+    /// Waits for the uploads that still run after a failure, whatever their results.
+    pub(super) async fn drain(&mut self) {
+        let ended = async {
+            while !self.tasks.is_empty() {
+                self.next().await.ok();
+            }
+        };
+        tokio::time::timeout(STORE_END_WAIT_MAX, ended).await.ok();
+    }
+
     fn bytes(&self) -> usize {
         self.running.values().sum()
     }
@@ -119,7 +130,11 @@ impl Repository {
             return self.store.put(name, object.into()).await.map(|_| true).map_err(failed);
         };
         let head = || self.store.get_opts(name, GetOptions { head: true, ..GetOptions::default() });
-        let found = head().await.ok().map(|found| (found.meta.size, found.extensions));
+        let found = head().await;
+        if matches!(found, Err(object_store::Error::NotFound { .. })) {
+            self.written.lock().chunks.insert(name.clone());
+        }
+        let found = found.ok().map(|found| (found.meta.size, found.extensions));
         let is_archived =
             found.as_ref().is_some_and(|(_, marks)| marks.get::<InArchive>().is_some());
         if !is_archived && found.is_some_and(|(size, _)| usize::try_from(size) == Ok(object.len()))
@@ -131,10 +146,27 @@ impl Repository {
             // A blob may keep the tier of the one that it replaces.
             options.attributes.insert(Attribute::StorageClass, "Hot".into());
         }
-        self.store.put_opts(name, object.into(), options).await.map_err(failed)?;
+        put_once(&*self.store, name, object, options).await.map_err(failed)?;
         if is_archived && head().await.map_err(failed)?.extensions.get::<InArchive>().is_some() {
             return Err(BackupError::Archived(format!("{name} in {}", self.location)));
         }
         Ok(true)
     }
+}
+
+/// Writes an object of a bucket, whose name determines its content.
+///
+/// The response to a try can be lost, and a store that retains objects or is full then rejects the retry. So after a
+/// rejection the write has succeeded if the object is there.
+pub(super) async fn put_once(
+    store: &dyn ObjectStore,
+    name: &Path,
+    content: Bytes,
+    options: PutOptions,
+) -> object_store::Result<()> {
+    let length = content.len();
+    let Err(error) = store.put_opts(name, content.into(), options).await else { return Ok(()) };
+    let is_there = (is_refusal(&error) || is_full(&error))
+        && store.head(name).await.is_ok_and(|found| usize::try_from(found.size) == Ok(length));
+    if is_there { Ok(()) } else { Err(error) }
 }

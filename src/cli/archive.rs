@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use super::backup::{failed, open_to_change, usage_error};
+use super::backup::{clean_up_after, failed, open_to_change, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use tetrarch_backup::limits::{ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX};
@@ -75,7 +75,7 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
     let mut stop = std::pin::pin!(super::stopped());
     loop {
         let mut next = env.clock.now() + args.every;
-        let repository = open_to_change(&place, Change::Remove, env).await;
+        let repository = open_to_change(&place, Change::Archive, env).await;
         let stored = match &repository {
             Err(_) => None,
             Ok(repository) => tokio::select! {
@@ -86,7 +86,10 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
         // Also when it was stopped: a lock in a bucket would keep others waiting.
         let error = match (repository, stored) {
             (Err(error), _) => Some(error),
-            (Ok(repository), stored) => {
+            (Ok(mut repository), stored) => {
+                if let Some(Err(failure)) = &stored {
+                    clean_up_after(&mut repository, failure, env).await;
+                }
                 super::backup::close(repository).await;
                 match stored {
                     None => return Ok(()),

@@ -132,7 +132,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
         } => {
             let client = cluster.connection.client(env)?;
             let place = Location::parse(&place).map_err(usage_error)?;
-            let repository = lock.open(&place, Change::Add, env).await?;
+            let mut repository = lock.open(&place, Change::Add, env).await?;
             let progress = Progress::new();
             let source = Source {
                 client: client.clone(),
@@ -146,8 +146,11 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
                 warn: &|text| progress.0.suspend(|| print_warning(text)),
             };
             let manifest = tetrarch_backup::create(&repository, source, env).await;
-            close(repository).await;
             progress.end();
+            if let Err(failure) = &manifest {
+                clean_up_after(&mut repository, failure, env).await;
+            }
+            close(repository).await;
             let manifest = manifest.map_err(failed)?;
             let of = (manifest.cluster.as_deref(), manifest.lineage.is_some());
             if let Err(error) =
@@ -195,6 +198,17 @@ async fn existing(place: &OsString, env: &Env) -> Result<(Location, Repository),
         return Err(missing());
     }
     Ok((place, repository))
+}
+
+/// Removes the chunks of a failed backup or restore point, and says what became of them.
+pub(super) async fn clean_up_after(repository: &mut Repository, failure: &BackupError, env: &Env) {
+    match repository.clean_up_after(failure, env).await {
+        Ok(0) => {}
+        Ok(chunks) => {
+            print::note(format!("the backup has failed, so {chunks} unused chunks were removed"))
+        }
+        Err(warning) => print_warning(&causes(&warning)),
+    }
 }
 
 /// Ends a change, and warns if its lock stays.

@@ -10,7 +10,6 @@ use hyper::Method;
 use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions};
 use tetrarch::runtime::Env;
-use tetrarch_testkit::disk::Tmpfs;
 
 use super::s3_server::{Fault, S3Server};
 use super::support::cluster::{Cluster, Shape};
@@ -104,19 +103,6 @@ async fn killed_backup_to_a_directory_is_completed() {
     .await;
     kill(running);
     is_cut_off(&variables, &location, root.path()).await;
-    is_completed(&cluster, &variables, &location).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn backup_to_a_full_disk_fails_and_is_completed() {
-    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), "small", 4) else { return };
-    let cluster = filled().await;
-    let (location, variables) = (disk.at.display().to_string(), Vec::new());
-    let failed = create(&cluster, &variables, &location).await;
-    assert!(!failed.success && failed.stderr.contains("No space left"), "{failed:?}");
-    is_cut_off(&variables, &location, &disk.at).await;
-    disk.resize(64);
     is_completed(&cluster, &variables, &location).await;
 }
 

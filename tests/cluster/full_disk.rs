@@ -315,7 +315,7 @@ async fn scheduled_backup_leaves_the_last_capacity_to_writes() {
         .await;
     };
     logs("the node needs the rest of that disk").await;
-    logs("checked for old backups").await;
+    logs("cleaned up after a failed backup").await;
     wait_until("a write has room", async || put(&cluster, "key").await).await;
     disk.resize(MIB_AFTER);
     logs("made a scheduled backup").await;

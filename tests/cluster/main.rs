@@ -33,6 +33,7 @@ mod backup_faults;
 mod backup_model;
 mod backup_reach;
 mod backup_schedule;
+mod backup_space;
 mod backups;
 mod bridge;
 mod cluster_secret;

@@ -33,6 +33,8 @@ pub(crate) enum Fault {
     Refuse,
     /// It gets an error that no retry mends.
     Deny,
+    /// It gets an error that says that the store has no space.
+    Full,
     /// The server does what it asks for, and the connection breaks before the response.
     Lose,
     /// It gets no response.
@@ -71,6 +73,15 @@ impl Proxy {
             }
             Fault::Deny => {
                 let response = Response::builder().status(StatusCode::FORBIDDEN);
+                return response.body(s3s::Body::empty()).map_err(io::Error::other);
+            }
+            Fault::Full => {
+                // A client that is still sending would miss the response.
+                s3s::Body::from(request.into_body())
+                    .store_all_unlimited()
+                    .await
+                    .map_err(io::Error::other)?;
+                let response = Response::builder().status(StatusCode::INSUFFICIENT_STORAGE);
                 return response.body(s3s::Body::empty()).map_err(io::Error::other);
             }
             Fault::Hang => std::future::pending().await,

@@ -246,6 +246,9 @@ fn token(facts: &Facts) -> Option<Problem> {
 /// words of an object store may name accounts.
 pub const BACKUP_LATE: &str = "backup_late";
 
+/// The words with which the failure of a schedule names a lack of space.
+const BACKUP_LOCATION_FULL: &str = "the backup location is full";
+
 /// Returns the schedule of backups that the nodes follow, with the newest backup and the failure that any of
 /// them knows.
 pub fn schedule(facts: &Facts) -> Option<BackupReport> {
@@ -264,6 +267,21 @@ fn failed_node(facts: &Facts) -> Option<(NodeId, &String)> {
 }
 
 fn backup(facts: &Facts) -> Option<Problem> {
+    let mut problem = missing_backup(facts)?;
+    if let Some(BackupReport { place, failure: Some(failure), .. }) = schedule(facts)
+        && failure.contains(BACKUP_LOCATION_FULL)
+    {
+        problem.remedy = format!(
+            "The backup location {place} is full. Give it more space, or remove old backups and lower `backup-keep`: it \
+             needs space for one backup more than it keeps."
+        );
+        problem.command = Some("tetrarch backup prune --keep N LOCATION".to_owned());
+    }
+    Some(problem)
+}
+
+/// Returns the problem that backups fail, are late, or are not made at all.
+fn missing_backup(facts: &Facts) -> Option<Problem> {
     let problem = |severity, code, title: &str, since_ms, effect: String, remedy: String| Problem {
         code,
         severity,

@@ -190,4 +190,9 @@ impl<'a> BackupReader<'a> {
     pub(crate) async fn finish_uploads(&mut self) -> Result<(), BackupError> {
         self.uploads.end().await
     }
+
+    /// Waits for the uploads that still run after a failure.
+    pub(crate) async fn drain_uploads(&mut self) {
+        self.uploads.drain().await;
+    }
 }

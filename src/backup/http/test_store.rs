@@ -18,10 +18,19 @@ use super::{Request, Response};
 use crate::buckets::{Variables, open_with};
 use crate::location::{Bucket, Protocol};
 
+/// The time by the store's clock, at which all objects were written.
+const NOW: &str = "Thu, 24 Dec 2026 06:15:00 GMT";
+
 /// What the store does with a request.
 pub(crate) enum Act {
     Serve,
     Answer(Response),
+    /// It does what the request asks for, and gives another answer.
+    ServeAndAnswer(Response),
+    /// It serves the request, and has an empty object with this name from another process afterwards.
+    ServeAndAdd(String),
+    /// It refuses each object of a bulk delete.
+    Retain,
     /// It closes the connection.
     Close,
 }
@@ -30,7 +39,7 @@ pub(crate) enum Act {
 pub(crate) fn answer(status: u16, headers: &[(&'static str, &str)], body: &str) -> Response {
     let mut response = Response::new(Bytes::copy_from_slice(body.as_bytes()));
     *response.status_mut() = StatusCode::from_u16(status).unwrap();
-    for (name, value) in [("etag", "\"1\"")].iter().chain(headers) {
+    for (name, value) in [("etag", "\"1\""), ("date", NOW)].iter().chain(headers) {
         response.headers_mut().insert(*name, value.parse().unwrap());
     }
     response
@@ -105,8 +114,27 @@ async fn serve(
     match (state.act)(&request) {
         Act::Serve => Ok(apply(&mut state.objects, &request).map(Full::new)),
         Act::Answer(response) => Ok(response.map(Full::new)),
+        Act::ServeAndAnswer(response) => {
+            apply(&mut state.objects, &request);
+            Ok(response.map(Full::new))
+        }
+        Act::ServeAndAdd(name) => {
+            state.objects.insert(name, Bytes::new());
+            Ok(apply(&mut state.objects, &request).map(Full::new))
+        }
+        Act::Retain => {
+            let reason = "<Code>AccessDenied</Code><Message>protected by object lock</Message>";
+            let row = |name| format!("<Error><Key>{name}</Key>{reason}</Error>");
+            let rows: String = names_to_delete(&request).into_iter().map(row).collect();
+            Ok(answer(200, &[], &format!("<DeleteResult>{rows}</DeleteResult>")).map(Full::new))
+        }
         Act::Close => Err(io::Error::other("closed")),
     }
+}
+
+fn names_to_delete(request: &Request) -> Vec<&str> {
+    let listed = str::from_utf8(request.body()).unwrap().split("<Key>");
+    listed.filter_map(|rest| Some(rest.split_once("</Key>")?.0)).collect()
 }
 
 fn apply(objects: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
@@ -117,9 +145,8 @@ fn apply(objects: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
             answer(200, &[], "")
         }
         Method::POST => {
-            let listed = String::from_utf8_lossy(request.body());
             let mut removed = String::new();
-            for (name, _) in listed.split("<Key>").filter_map(|rest| rest.split_once("</Key>")) {
+            for name in names_to_delete(request) {
                 objects.remove(name);
                 removed += &format!("<Deleted><Key>{name}</Key></Deleted>");
             }
@@ -131,11 +158,18 @@ fn apply(objects: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
                     (content.len(), "<LastModified>2026-12-24T06:15:00Z</LastModified>");
                 format!("<Contents><Key>{name}</Key><Size>{size}</Size>{time}</Contents>")
             };
-            let rows: String = objects.iter().map(row).collect();
+            let mut query = url::form_urlencoded::parse(request.uri().query().unwrap().as_bytes());
+            let prefix = query.find(|(key, _)| key == "prefix").unwrap_or_default().1;
+            let listed = objects.iter().filter(|(name, _)| name.starts_with(&*prefix));
+            let rows: String = listed.map(row).collect();
             answer(200, &[], &format!("<ListBucketResult>{rows}</ListBucketResult>"))
         }
         _ => match objects.get(name) {
-            Some(content) => answer(200, &[], "").map(|_| content.clone()),
+            Some(content) => {
+                // The library of the server would leave out a length of 0 in the answer to `HEAD`.
+                let length = content.len().to_string();
+                answer(200, &[("content-length", &length)], "").map(|_| content.clone())
+            }
             None => answer(404, &[], ""),
         },
     }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use object_store::path::Path;
 
 use super::Host;
-use crate::bucket_lock::is_refusal;
 use crate::error::BackupError;
 use crate::id::{is_of_future, time_of};
 use crate::listing::is_lost;
 use crate::position::Position;
 use crate::repository::Repository;
+use crate::store_errors::is_refusal;
 
 /// What a node has read of the backups.
 #[derive(Debug, Default)]
