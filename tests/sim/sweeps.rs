@@ -13,7 +13,9 @@ use crate::simulation::counters::{self, FOLLOWER_REPLIES};
 use crate::simulation::plan::Mix;
 use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
-use crate::simulation::swarm::features::{HOT_KEYS, REFUSED_CONTEXTS, REFUSED_FOR_OVERLOAD, SITES};
+use crate::simulation::swarm::features::{
+    CHUNKS_OF_FAILED_BACKUPS, HOT_KEYS, REFUSED_CONTEXTS, REFUSED_FOR_OVERLOAD, SITES,
+};
 use crate::simulation::sweep::{Sweep, Total, processors};
 use crate::{command, seeds};
 
@@ -128,7 +130,7 @@ fn swarm_runs() {
     if total.seeds >= COVERING_SWARM_SEEDS {
         let usual = counters::NAMES.iter().copied().filter(|name| *name != counters::NEAR_READS);
         check_counted(&total, &usual.collect::<Vec<_>>());
-        check_counted(&total, &[REFUSED_FOR_OVERLOAD]);
+        check_counted(&total, &[REFUSED_FOR_OVERLOAD, CHUNKS_OF_FAILED_BACKUPS]);
         assert!(
             total.counters.contains_key(REFUSED_CONTEXTS),
             "no write was refused for its context"

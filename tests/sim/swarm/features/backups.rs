@@ -1,22 +1,28 @@
 //! A backup has what was acknowledged before it, or names the gap. An interrupted restore can be
-//! continued. Each step restores the namespace of a random feature under a new name.
+//! continued. Each step restores the namespace of a random feature under a new name. Before or after its backup,
+//! another one may meet a full bucket, and must leave no unused chunk.
 
+mod bucket;
+
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use object_store::memory::InMemory;
 use serde_json::json;
-use tetrarch_backup::{BackupError, CutPolicy, Location, Manifest, Part, Repository, Source};
+use tetrarch_backup::{
+    BackupError, Change, CutPolicy, Location, Manifest, Part, Repository, Source,
+};
 
-use super::{Feature, Step, access};
+use super::{CHUNKS_OF_FAILED_BACKUPS, Feature, Step, access};
 use crate::simulation::call::Call;
 use crate::simulation::node_run::chain;
 use crate::simulation::plan::pick;
 use crate::simulation::swarm::ledger::Ledger;
 use crate::simulation::swarm::lost_disks::given_up;
-use crate::simulation::swarm::user::{Dataset, User, Verdict};
+use crate::simulation::swarm::user::{Dataset, User, Verdict, ensure};
+use bucket::{Bucket, Quota};
 
 /// After this time the operator interrupts a restore, and runs it again. If the only node with its import is lost, it
 /// would give up only after ten timeouts, which is longer than the other features wait.
@@ -24,18 +30,21 @@ const RESTORE_MAX: Duration = Duration::from_secs(40);
 
 struct Backups {
     ledger: Rc<Ledger>,
+    bucket: Arc<Bucket>,
     repository: Repository,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     let ledger = Ledger::create(user, json!({"name": "saved"}), "lww").await?;
     let place = Location::parse("s3://memory".as_ref()).unwrap();
-    let repository = Repository::with_store(&place, Arc::new(InMemory::new()));
-    Ok(Rc::new(Backups { ledger, repository }))
+    let bucket = Arc::new(Bucket::default());
+    let repository = Repository::with_store(&place, Arc::clone(&bucket) as _);
+    Ok(Rc::new(Backups { ledger, bucket, repository }))
 }
 
 impl Backups {
-    async fn create(&self, user: &User) -> Result<Manifest, BackupError> {
+    /// Makes a backup as the command does. The outer error is a clean-up that has failed.
+    async fn create(&self, user: &User) -> Verdict<Result<Manifest, BackupError>> {
         let trace = &user.world.trace;
         let source = Source {
             client: user.client(user.rng().bool()).with_token(&access::token("backup")).unwrap(),
@@ -44,7 +53,48 @@ impl Backups {
             progress: &|_, _| {},
             warn: &|warning| trace.log(&format!("the backup warns: {warning}")),
         };
-        Box::pin(tetrarch_backup::create(&self.repository, source, &user.env())).await
+        let env = user.env();
+        let mut locked = match self.repository.lock_bucket(Change::Add, &env).await {
+            Err(error) if error.is_full() => return Ok(Err(error)),
+            locked => locked.map_err(|error| chain(&error))?,
+        };
+        let made = Box::pin(tetrarch_backup::create(&locked, source, &env)).await;
+        if let Err(failure) = &made {
+            let removed =
+                locked.clean_up_after(failure, &env).await.map_err(|error| chain(&error))?;
+            let counters = &mut user.world.activity.lock().counters;
+            *counters.entry(CHUNKS_OF_FAILED_BACKUPS.to_owned()).or_default() += removed;
+        }
+        locked.close().await;
+        let locks = self.bucket.names("locks").await;
+        ensure!(locks.is_empty(), "a backup has left the locks {locks:?}");
+        Ok(made)
+    }
+
+    /// Sometimes makes a backup into a bucket with little space, and checks what stays if it does not fit.
+    async fn meet_full_bucket(&self, user: &User) -> Verdict {
+        if user.rng().u8(..4) > 0 {
+            return Ok(());
+        }
+        self.ledger.write(user).await?;
+        let chunks = self.bucket.names("chunks").await.len() + user.rng().usize(..3);
+        *self.bucket.quota.lock() = Some(Quota { chunks, takes_locks: user.rng().bool() });
+        let made = self.create(user).await?;
+        *self.bucket.quota.lock() = None;
+        if !made.is_err_and(|error| error.is_full()) {
+            return Ok(());
+        }
+        let mut used = BTreeSet::new();
+        for (_, manifest) in self.repository.backups().await.unwrap() {
+            used.extend(manifest.unwrap().chunks().map(|chunk| chunk.sha256.clone()));
+        }
+        let stored = BTreeSet::from_iter(self.bucket.names("chunks").await);
+        let (unused, lost) = (stored.difference(&used).count(), used.difference(&stored).count());
+        ensure!(
+            stored == used,
+            "a failed backup has left {unused} chunks, and removed {lost} used ones"
+        );
+        Ok(())
     }
 
     /// Runs a restore until it is complete.
@@ -72,10 +122,11 @@ impl Feature for Backups {
     }
 
     async fn step(&self, user: &User) -> Verdict<Step> {
+        self.meet_full_bucket(user).await?;
         self.ledger.write(user).await?;
         let dataset: Rc<dyn Dataset> = Rc::clone(pick(&mut user.rng(), &user.datasets.borrow()));
         let (name, target, began) = (dataset.namespace(), user.fresh("restored"), user.now());
-        let manifest = match self.create(user).await {
+        let manifest = match self.create(user).await? {
             Ok(manifest) => manifest,
             Err(error) => return Ok(Step::Failed(chain(&error))),
         };
@@ -84,6 +135,7 @@ impl Feature for Backups {
         if let Some(gap) = gap.filter(|gap| gap.node.is_none()) {
             return Ok(Step::Failed(gap.text.clone()));
         }
+        self.meet_full_bucket(user).await?;
         let lost_before = given_up(&user.world);
         self.restore(user, &manifest, name, &target).await?;
         let is_eventual = manifest.eventual.iter().any(|export| export.namespace == name);

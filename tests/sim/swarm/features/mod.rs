@@ -55,6 +55,9 @@ pub const OVERLOAD: &str = "overload";
 /// The counter of its writes that admission control has refused.
 pub const REFUSED_FOR_OVERLOAD: &str = "refused_for_overload";
 
+/// The counter of the chunks that were removed after failed backups.
+pub const CHUNKS_OF_FAILED_BACKUPS: &str = "chunks_of_failed_backups";
+
 /// The feature with retried batches.
 pub const BATCHES: &str = "batches";
 /// The feature with the most data, which is rare and excludes some others.
