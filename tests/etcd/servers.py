@@ -42,6 +42,11 @@ SOURCES = {
     "bwrap": "`apt-get install bubblewrap`",
     "ip": "`apt-get install iproute2`",
     "openssl": "`apt-get install openssl`",
+    "curl": "`apt-get install curl`",
+    "ssh": "`apt-get install openssh-client`",
+    "debootstrap": "`apt-get install debootstrap`",
+    "qemu-system-x86_64": "`apt-get install qemu-system-x86`",
+    "minio": "`micromamba create -p DIR -c conda-forge minio-server` puts it into DIR/bin",
     "patroni": "`pip install 'patroni[etcd3]==4.1.5' psycopg2-binary`",
     **dict.fromkeys(
         ("initdb", "pg_basebackup", "pg_ctl", "postgres", "psql"),
