@@ -1,6 +1,7 @@
 # Builds a new cluster on the volume of the pod tetrarch-0, from the VolumeSnapshots tetrarch-0 to tetrarch-2.
-# For more or fewer snapshots, adjust the claims, the volumes and the --from flags. The steps are in
-# docs/guides/kubernetes.md, "Recover from volume snapshots".
+# The steps are in docs/guides/kubernetes.md, "Recover from volume snapshots". They leave out a missing snapshot N by
+# deleting its claim and the lines that have old-N, so keep each of those on a line of its own.
+# Snapshot 0
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -11,6 +12,7 @@ spec:
   resources: {requests: {storage: 20Gi}}
   dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: tetrarch-0}
 ---
+# Snapshot 1
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -21,6 +23,7 @@ spec:
   resources: {requests: {storage: 20Gi}}
   dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: tetrarch-1}
 ---
+# Snapshot 2
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -62,7 +65,12 @@ spec:
       containers:
         - name: recover
           image: YOUR-REGISTRY/tetrarch:0.6.0
-          args: [recover, --from, /old-0, --from, /old-1, --from, /old-2, --data-dir, /data, --yes]
+          # The first pod becomes node 1, whichever snapshots are left.
+          args: [recover,
+            --from, /old-0,
+            --from, /old-1,
+            --from, /old-2,
+            --data-dir, /data, --node, "1", --yes]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

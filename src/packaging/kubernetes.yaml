@@ -21,6 +21,8 @@ metadata:
 data:
   NODE_ID_OFFSET: "0" # the optional ConfigMap tetrarch-ids overrides it
   TETRARCH_ZONE: "" # the optional ConfigMap tetrarch-settings overrides it
+  # Before the first pod creates a cluster, it asks those of these pods that exist whether they belong to one.
+  TETRARCH_FOUNDING_PROBE: "http://tetrarch-3.tetrarch-nodes:7101,http://tetrarch-4.tetrarch-nodes:7101,http://tetrarch-5.tetrarch-nodes:7101,http://tetrarch-6.tetrarch-nodes:7101"
 ---
 apiVersion: v1
 kind: Service
@@ -31,7 +33,7 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true # nodes must find each other before any is ready
   selector: {app: tetrarch}
-  ports: [{name: http, port: 7101}]
+  ports: [{name: http, port: 7101, appProtocol: tcp}] # nodes upgrade HTTP connections to a protocol of their own
 ---
 apiVersion: v1
 kind: Service
@@ -40,7 +42,7 @@ metadata:
   labels: {app: tetrarch}
 spec:
   selector: {app: tetrarch}
-  ports: [{name: http, port: 7101}]
+  ports: [{name: http, port: 7101, appProtocol: http}]
 ---
 apiVersion: v1
 kind: Service
@@ -49,7 +51,7 @@ metadata:
   labels: {app: tetrarch}
 spec:
   selector: {app: tetrarch}
-  ports: [{name: etcd, port: 2379}]
+  ports: [{name: etcd, port: 2379, appProtocol: tcp}] # both gRPC and HTTP/1.1
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -64,17 +66,19 @@ spec:
   selector: {matchLabels: {app: tetrarch}}
   template:
     metadata:
-      labels: {app: tetrarch}
+      labels:
+        app: tetrarch
     spec:
       enableServiceLinks: false # its environment variables would begin with TETRARCH_, as the settings do
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 7101
-        runAsGroup: 7101
         fsGroup: 7101
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 7101
+        runAsNonRoot: true
+        runAsUser: 7101
+        seccompProfile:
+          type: RuntimeDefault
       volumes:
         - {name: tmp, emptyDir: {}}
         # Tokens, keys and the cluster secret. A node refuses the default mode, 0644.
@@ -96,6 +100,12 @@ spec:
       containers:
         - name: tetrarch
           image: YOUR-REGISTRY/tetrarch:0.6.0 # upgrading from 0.2.0? See the top of this file
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           # A zone from a ConfigMap takes precedence over that of the machine. An empty flag counts as absent.
           args: [serve, "--zone=$(CONFIGURED_ZONE)"]
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
@@ -140,10 +150,6 @@ spec:
             requests:
               cpu: 500m
               memory: 512Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}

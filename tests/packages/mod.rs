@@ -6,6 +6,7 @@
 //! without them the test is left out. There is no systemd in it: the node is started with
 //! the command line of the unit, and systemd only checks the unit.
 
+mod chart;
 mod contents;
 mod defaults;
 pub(crate) mod kubernetes;

@@ -1,16 +1,24 @@
 # docs/guides/helm.md explains these values.
 
+# For a parent chart's `condition: tetrarch.enabled`. This chart does not read it.
+enabled: true
+# All objects have the name of the release, or begin with it. nameOverride makes that RELEASE-NAME, and fullnameOverride
+# replaces it. Choose them when you install: another name is another cluster, with new volumes.
+nameOverride: ""
+fullnameOverride: ""
+
 image:
   # Required: no registry has the image yet. Build it, and push it to yours.
   repository: ""
   tag: "" # by default the chart's version
+  pullPolicy: "" # by default that of Kubernetes
   pullSecrets: [] # names of Secrets
 
 # The number of pods, at least 3. Helm refuses to lower it until the surplus nodes are removed from the cluster.
 # With `helm template`, as in Argo CD, nothing checks that: set 0, which leaves the number to `kubectl scale`.
 nodes: 3
 # Added to the id of each pod that starts with an empty volume. Ids are never reused: raise it by 100 before you replace
-# a volume, and before you scale up after scaling down.
+# a volume, and before you scale up after scaling down. A new cluster needs 0.
 nodeIdOffset: 0
 # The replication factor of a new cluster. Change it later with `tetrarch cluster set`.
 replicationFactor: 3
@@ -30,18 +38,50 @@ zones:
   required: false
   # The zone of all pods, in place of the label topology.kubernetes.io/zone.
   name: ""
+
+# For the pods of the nodes and that of the hook.
+podAnnotations: {}
+podLabels: {}
 nodeSelector: {}
 tolerations: []
+dnsConfig: {}
+priorityClassName: ""
 serviceAccountName: "" # an existing one, for example with a role for the backup bucket
+# Their fields replace those of the chart, which meet the Pod Security Standard `restricted`. runAsUser, runAsGroup and
+# fsGroup are 7101.
+podSecurityContext: {}
+securityContext: {} # of the container
+# Leaves out those three ids, as OpenShift demands. The platform must then assign a user and an fsGroup.
+platformAssignsIds: false
 
-# The Secret whose files appear in /etc/tetrarch; by default it has the name of the release.
+# For the pods of the nodes.
+affinity: {} # a podAntiAffinity replaces that of the chart
+topologySpreadConstraints: [] # replace that of the chart
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+serviceAnnotations: {} # of the Service for clients
+networkPolicy:
+  # Admits only the nodes, the hook and the clients. Outgoing connections stay unrestricted.
+  enabled: false
+  # Entries of a NetworkPolicy's `from`, also for Prometheus. By default all pods of this Kubernetes namespace.
+  clients: []
+
+# The Secret whose files appear in /etc/tetrarch; by default it has the name of the StatefulSet.
 secretName: ""
 tls:
   # The Secret needs ca.pem, and for each pod POD.pem and POD-key.pem.
   enabled: false
 tokens:
-  # Requires a token for every request. Needs TLS, and admin.token in the Secret.
+  # Requires a token for every request. Needs TLS.
   enabled: false
+  # The SHA-256 of the admin token, which is all that the nodes get. Scheduled backups then need backup.token in the
+  # Secret. Without it, the Secret needs admin.token, and every node can read that.
+  adminSha256: ""
+  # With adminSha256, the Secret with admin.token, which only the hook mounts; by default NAME-admin.
+  adminSecretName: ""
 
 backups:
   to: "" # such as s3://my-bucket/tetrarch

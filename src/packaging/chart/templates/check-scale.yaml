@@ -4,7 +4,7 @@ Kubernetes stops all surplus pods at once. This hook refuses that while their no
 An upgrade runs it only if it shrinks the StatefulSet, so that a cluster which is down can be repaired by an upgrade. A
 rollback renders nothing, and so always runs it.
 */}}
-{{- $name := .Release.Name }}
+{{- $name := include "tetrarch.name" . }}
 {{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $pods := dig "spec" "replicas" 0 $present | int }}
 {{- if and .Release.IsInstall (gt $pods (int .Values.nodes)) .Values.nodes }}
@@ -36,21 +36,33 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels: {app: {{ $name }}-check-scale}
+      {{- include "tetrarch.podMetadata" (list . (printf "%s-check-scale" $name)) | nindent 6 }}
     spec:
       {{- include "tetrarch.pod" . | nindent 6 }}
+        {{- if .Values.tokens.adminSha256 }}
+        # Optional, so that the hook names the missing file instead of staying pending.
+        - name: admin
+          secret: {secretName: {{ .Values.tokens.adminSecretName | default (printf "%s-admin" $name) }}, optional: true, defaultMode: 288}
+        {{- end }}
       restartPolicy: Never
       containers:
         - name: check-scale
-          image: {{ include "tetrarch.image" . }}
+          {{- include "tetrarch.container" . | nindent 10 }}
           args: [cluster, check-scale, {{ $name }}, {{ int .Values.nodes | quote }}, --timeout=30s]
           env:
             - {name: TETRARCH_ENDPOINTS, value: {{ include "tetrarch.founderUrls" . | quote }}}
-            {{- with include "tetrarch.clientEnv" . }}{{ trim . | nindent 12 }}{{ end }}
+            {{- if .Values.tls.enabled }}
+            - {name: TETRARCH_CA_FILE, value: /etc/tetrarch/ca.pem}
+            {{- end }}
+            {{- if .Values.tokens.enabled }}
+            - {name: TETRARCH_TOKEN_FILE, value: /etc/tetrarch{{ if .Values.tokens.adminSha256 }}-admin{{ end }}/admin.token}
+            {{- end }}
           resources:
             requests: {cpu: 50m, memory: 64Mi}
             limits: {memory: 256Mi}
-          {{- include "tetrarch.containerSecurity" . | nindent 10 }}
           volumeMounts:
             - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+            {{- if .Values.tokens.adminSha256 }}
+            - {name: admin, mountPath: /etc/tetrarch-admin, readOnly: true}
+            {{- end }}
 {{- end }}

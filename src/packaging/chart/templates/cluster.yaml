@@ -1,18 +1,4 @@
-{{- $name := .Release.Name }}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,45}$" $name) }}
-{{- fail "the name of the release must begin with a letter, and have at most 46 letters, digits and hyphens" }}
-{{- end }}
-{{- if and (or .Values.tokens.enabled .Values.etcd.clientCertAuth) (not .Values.tls.enabled) }}
-{{- fail "tokens.enabled and etcd.clientCertAuth need tls.enabled" }}
-{{- end }}
-{{- if has $name (list "y" "n" "yes" "no" "on" "off" "true" "false" "null") }}
-{{- fail "YAML reads this name of the release as no text: choose another" }}
-{{- end }}
-{{- range $setting, $value := dict "zone" "zones.name" "memory-budget-mib" "memoryBudgetMib" "node" "nodeIdOffset" "data-dir" "" "listen" "" "advertise" "" "founders" "" "join" "" }}
-{{- if hasKey $.Values.settings $setting }}
-{{- fail (printf "the chart sets %s: remove settings.%s%s" $setting $setting (ternary "" (printf ", and use %s" $value) (empty $value))) }}
-{{- end }}
-{{- end }}
+{{- $name := include "tetrarch.name" . }}
 {{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled -}}
 apiVersion: v1
 kind: ConfigMap
@@ -22,6 +8,8 @@ metadata:
 data:
   NODE_ID_OFFSET: {{ int .Values.nodeIdOffset | quote }} # the optional ConfigMap {{ $name }}-ids overrides it
   TETRARCH_ZONE: {{ quote .Values.zones.name }} # the optional ConfigMap {{ $name }}-settings overrides it
+  # Before the first pod creates a cluster, it asks those of these pods that exist whether they belong to one.
+  TETRARCH_FOUNDING_PROBE: {{ include "tetrarch.urls" (list . (untilStep 3 (max .Values.nodes 7 | int) 1)) | quote }}
 ---
 apiVersion: v1
 kind: Service
@@ -32,16 +20,19 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true # nodes must find each other before any is ready
   selector: {app: {{ $name }}}
-  ports: [{name: http, port: 7101}]
+  ports: [{name: http, port: 7101, appProtocol: tcp}] # nodes upgrade HTTP connections to a protocol of their own
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }} # for clients: only nodes that are ready
   labels: {app: {{ $name }}}
+  {{- with .Values.serviceAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   selector: {app: {{ $name }}}
-  ports: [{name: http, port: 7101}]
+  ports: [{name: http, port: 7101, appProtocol: {{ include "tetrarch.scheme" . }}}]
 ---
 apiVersion: v1
 kind: Service
@@ -50,7 +41,7 @@ metadata:
   labels: {app: {{ $name }}}
 spec:
   selector: {app: {{ $name }}}
-  ports: [{name: etcd, port: 2379}]
+  ports: [{name: etcd, port: 2379, appProtocol: {{ ternary "https" "tcp" .Values.tls.enabled }}}] # both gRPC and HTTP/1.1
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -78,14 +69,18 @@ spec:
   selector: {matchLabels: {app: {{ $name }}}}
   template:
     metadata:
-      labels: {app: {{ $name }}}
+      {{- include "tetrarch.podMetadata" (list . $name) | nindent 6 }}
     spec:
       {{- include "tetrarch.pod" . | nindent 6 }}
-      {{- with .Values.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
       terminationGracePeriodSeconds: 60
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           {{- if .Values.zones.required }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -98,16 +93,22 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector: {matchLabels: {app: {{ $name }}}}
           {{- end }}
+        {{- end }}
       topologySpreadConstraints:
+        {{- range .Values.topologySpreadConstraints }}
+        - {{ toJson . }}
+        {{- else }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.zones.required }}
           labelSelector: {matchLabels: {app: {{ $name }}}}
+        {{- end }}
       containers:
         - name: tetrarch
-          image: {{ include "tetrarch.image" . }}
+          {{- include "tetrarch.container" . | nindent 10 }}
           # A zone from a ConfigMap takes precedence over that of the machine. An empty flag counts as absent.
-          args: [serve, "--zone=$(CONFIGURED_ZONE)"]
+          {{- /* The hash is a flag: an image that lacks the setting would ignore a variable, and serve without tokens. */}}
+          args: [serve, "--zone=$(CONFIGURED_ZONE)"{{ with .Values.tokens.adminSha256 }}, --admin-token-sha256={{ . }}{{ end }}]
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
           envFrom:
             - configMapRef: {name: {{ $name }}-defaults}
@@ -115,6 +116,9 @@ spec:
             - configMapRef: {name: {{ $name }}-ids, optional: true}
             {{- with .Values.backups.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
+            {{- end }}
+            {{- range .Values.extraEnvFrom }}
+            - {{ toJson . }}
             {{- end }}
           env:
             - name: POD_NAME
@@ -143,8 +147,11 @@ spec:
             - {name: TETRARCH_ENDPOINTS, value: "https://$(POD_NAME).{{ $name }}-nodes:7101"} # for `kubectl exec`
             {{- $_ := merge $settings (dict "tls-ca" "/etc/tetrarch/ca.pem" "tls-cert" "/etc/tetrarch/$(POD_NAME).pem" "tls-key" "/etc/tetrarch/$(POD_NAME)-key.pem") }}
             {{- end }}
-            {{- if .Values.tokens.enabled }}
+            {{- if and .Values.tokens.enabled (not .Values.tokens.adminSha256) }}
             {{- $_ := set $settings "admin-token-file" "/etc/tetrarch/admin.token" }}
+            {{- end }}
+            {{- if and .Values.tokens.adminSha256 .Values.backups.to }}
+            {{- $_ := set $settings "backup-token-file" "/etc/tetrarch/backup.token" }}
             {{- end }}
             {{- if .Values.backups.to }}
             {{- $_ := merge $settings (dict "backup-to" .Values.backups.to "backup-every" .Values.backups.every "backup-keep" .Values.backups.keep) }}
@@ -159,7 +166,19 @@ spec:
             {{- /* As text, a large number would get an exponent. */}}
             - {name: TETRARCH_{{ $setting | upper | replace "-" "_" }}, value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}}
             {{- end }}
-            {{- with include "tetrarch.clientEnv" . }}{{ trim . | nindent 12 }}{{ end }}
+            {{- if .Values.tls.enabled }}
+            - {name: TETRARCH_CA_FILE, value: /etc/tetrarch/ca.pem}
+            {{- end }}
+            {{- if .Values.tokens.adminSha256 }}
+            # The node's certificate lets `kubectl exec` show the status of the cluster. All else needs a token.
+            - {name: TETRARCH_CERT_FILE, value: "/etc/tetrarch/$(POD_NAME).pem"}
+            - {name: TETRARCH_KEY_FILE, value: "/etc/tetrarch/$(POD_NAME)-key.pem"}
+            {{- else if .Values.tokens.enabled }}
+            - {name: TETRARCH_TOKEN_FILE, value: /etc/tetrarch/admin.token}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports: [{name: http, containerPort: 7101}, {name: etcd, containerPort: 2379}]
           # A node answers /livez from its start on, also while it reads its files and waits for others.
           startupProbe:
@@ -176,11 +195,13 @@ spec:
             timeoutSeconds: 2
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
-          {{- include "tetrarch.containerSecurity" . | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

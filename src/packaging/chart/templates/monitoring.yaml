@@ -1,4 +1,4 @@
-{{- $name := .Release.Name }}
+{{- $name := include "tetrarch.name" . }}
 {{- $labels := merge (dict "app" $name) .Values.monitoring.labels }}
 {{- /* The alert rules need a job for each cluster, with a name that begins with "tetrarch". */}}
 {{- $job := printf "tetrarch-%s-%s" .Release.Namespace $name }}
@@ -13,6 +13,8 @@ spec:
   podMetricsEndpoints:
     - port: http
       interval: 15s
+      # The Operator gives each target a label `namespace`, which must not replace that of Tetrarch's metrics.
+      honorLabels: true
       scheme: {{ include "tetrarch.scheme" . }}
       relabelings:
         - {targetLabel: job, replacement: {{ $job }}}
