@@ -2,20 +2,23 @@
 """Runs the commands of docs/guides/helm.md against a real API server and controller manager, with real nodes.
 
 The cluster has TLS and tokens. It gets the other features, grows, loses a disk and shrinks, and keeps its keys. An
-upgrade or a rollback that would stop members is refused. Needs `helm`, and what statefulset.py needs, whose stand-in
-for the kubelet runs the pods.
+upgrade or a rollback that would stop members is refused. A release of the chart of 0.5.0 is upgraded, and gives up
+its admin token. Needs `helm`, and what statefulset.py needs.
 """
 
 import argparse
 import json
-import os
 import threading
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
-from servers import OTHER_PORT, Failure, Servers, argument_parser, expect, require, run_test, wait_for
-from statefulset import KEYS, ROOT, Kubelet, Operator, address, connect, etcd_address, start_control_plane
+from kubelet import ETCD_PORT, connect
+from pod_network import HOST, isolate
+from servers import OTHER_PORT, Servers, argument_parser, expect, require, run_test, wait_for
+from statefulset import ROOT, Operator
 
+RELEASE_0_5_0 = "44d17c26"
 BUCKET_PORT = OTHER_PORT + 1
 UPGRADE = "helm upgrade tetrarch chart --reuse-values"
 
@@ -42,7 +45,7 @@ def start_bucket(servers: Servers) -> list[str]:
 
         do_HEAD = do_PUT = do_GET
 
-    server = servers.cleanup.enter_context(ThreadingHTTPServer(("127.0.0.1", BUCKET_PORT), Handler))
+    server = servers.cleanup.enter_context(ThreadingHTTPServer((HOST, BUCKET_PORT), Handler))
     threading.Thread(target=server.serve_forever, daemon=True).start()
     servers.cleanup.callback(server.shutdown)
     return requests
@@ -63,35 +66,67 @@ def enable_features(operator: Operator) -> None:
     for kind in ("PodMonitor", "PrometheusRule"):
         define_kind(operator, kind)
     operator.variables |= {"AWS_ACCESS_KEY_ID": "the-id", "AWS_SECRET_ACCESS_KEY": "the-key"}
-    operator.variables["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{BUCKET_PORT}"
+    operator.variables["AWS_ENDPOINT_URL"] = f"http://{HOST}:{BUCKET_PORT}"
     for heading in ("Backups", "etcd's API", "Monitoring"):
         operator.follow(heading)
     wait_for("a backup", lambda: any("/my-bucket" in it and "Credential=the-id/" in it for it in requests))
-    token = (operator.servers.directory / "secret/admin.token").read_text().strip()
+    token = (operator.servers.directory / "admin.token").read_text().strip()
     for headers, status in ({}, 400), ({"Authorization": token}, 200):
-        with closing(connect(etcd_address("tetrarch-1"), "HTTPS", 30)) as connection:
+        with closing(connect(operator.kubelet.address("tetrarch-1"), ETCD_PORT, "HTTPS", 30)) as connection:
             connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}', headers)
             expect("a put through etcd's API", connection.getresponse().status, status)
     monitor = json.loads(operator.run("kubectl get podmonitor tetrarch -o json"))["spec"]["podMetricsEndpoints"][0]
     credentials, name = monitor["authorization"]["credentials"], monitor["tlsConfig"]["serverName"]
     token = operator.kubelet.secret(credentials["name"])[credentials["key"]].decode().strip()
-    scrape = f"curl -fsS --noproxy '*' --cacert secret/ca.pem --connect-to ::{address('tetrarch-0')} https://{name}"
+    address = operator.kubelet.address("tetrarch-0")
+    scrape = f"curl -fsS --noproxy '*' --cacert secret/ca.pem --connect-to ::{address}: https://{name}:7101"
     expect("a scrape", "tetrarch_ready 1" in operator.run(f"{scrape}/metrics --oauth2-bearer {token}"), True)
 
 
+def pods_with_admin_token(operator: Operator) -> list[str]:
+    """Returns the pods whose node has the token in its variables, its arguments or a file that it mounts."""
+    token = (operator.servers.directory / "admin.token").read_bytes()
+    pods = []
+    for pod in operator.kubelet.running():
+        container = operator.kubelet.containers[pod]
+        files = [Path(f"/proc/{container.process.pid}/{name}") for name in ("environ", "cmdline")]
+        for path, source in container.sandbox.mounts.items():
+            if path != "/data":
+                files += [file for file in source.rglob("*") if file.is_file()]
+        if any(token in file.read_bytes() for file in files):
+            pods.append(pod)
+    return pods
+
+
+def upgrade_a_released_chart(operator: Operator) -> None:
+    """Installs the chart of 0.5.0 with the Secret that it needs. The pods run the binary under test."""
+    operator.run(
+        f"""kubectl delete pvc -l app=tetrarch && kubectl delete secret tetrarch-admin
+        git -C '{ROOT}' archive {RELEASE_0_5_0}:src/packaging/chart --prefix=released/ | tar -x
+        rm secret/*.token && cp admin.token secret/ && certify tetrarch-1 2 && upload
+        helm install tetrarch released --set image.repository=any,tls.enabled=true,tokens.enabled=true --wait"""
+    )
+    operator.write_keys()
+    notes = operator.run(f"{UPGRADE} --wait")
+    expect(f"a warning in {notes}", "Every node can read the admin token" in notes, True)
+    expect("a read with the pod's token", operator.run("kubectl exec tetrarch-1 -- tetrarch kv get key-1"), "key-1")
+    expect("pods with the admin token", len(pods_with_admin_token(operator)), 3)
+    operator.follow("Take the admin token from the nodes")
+    operator.kubelet.update_secrets()
+    expect("pods with the admin token", pods_with_admin_token(operator), [])
+    operator.check(3, [1, 2, 3])
+
+
 def test(servers: Servers, arguments: argparse.Namespace) -> None:
-    require("kube-apiserver", "kube-controller-manager", "kubectl", "helm", "openssl")
-    if os.geteuid() != 0:
-        raise Failure("the host names of the pods need root")
-    api, kubeconfig = start_control_plane(servers, arguments.binary)
-    operator = Operator(servers, Kubelet(servers, api, arguments.binary), kubeconfig, "helm.md")
+    require("helm")
+    operator = Operator(servers, arguments.binary, "helm.md")
     operator.run(f"cp -r '{ROOT}/src/packaging/chart' .")
-    operator.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
 
     operator.follow("With TLS and tokens")
-    operator.run(f"for key in {' '.join(KEYS)}; do kubectl exec tetrarch-0 -- tetrarch kv put $key $key; done")
+    operator.write_keys()
     operator.check(3, [1, 2, 3])
     enable_features(operator)
+    expect("pods with the admin token", pods_with_admin_token(operator), [])
     three_nodes = json.loads(operator.run("helm status tetrarch -o json"))["version"]
 
     operator.follow("Scale up")
@@ -119,6 +154,10 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     refusal = operator.run(f"kubectl delete pvc data-tetrarch-3 && {install}")
     expect(f"a volume behind a gap is found in {refusal}", "data-tetrarch-7 exists" in refusal, True)
 
+    upgrade_a_released_chart(operator)
+
 
 if __name__ == "__main__":
-    run_test(test, argument_parser(__doc__).parse_args())
+    ARGUMENTS = argument_parser(__doc__).parse_args()
+    isolate()
+    run_test(test, ARGUMENTS)
