@@ -82,7 +82,9 @@ class Operator:
         print(f"== {heading}\n{self.run(''.join(printed(heading, self.guide)))}", flush=True)
 
     def status(self) -> Json:
-        return dict(json.loads(self.run("admin cluster status --json")))
+        # A slow command also prints notes, so its result goes to a file.
+        self.run("admin cluster status --json >status.json")
+        return dict(json.loads((self.servers.directory / "status.json").read_text()))
 
     def states(self) -> dict[int, str]:
         return {node["id"]: node["state"] for node in self.status()["nodes"] if node["state"] != "removed"}
@@ -92,15 +94,15 @@ class Operator:
         return any((known["id"], known.get("zone")) == (node, zone) for known in nodes)
 
     def write_keys(self) -> None:
-        self.run(f"for key in {' '.join(KEYS)}; do admin kv put $key $key; done")
+        self.run(f"for key in {' '.join(KEYS)}; do admin kv put --timeout 60s $key $key; done")
 
     def check(self, pods: int, active: list[int]) -> None:
         """Waits until exactly these nodes are members, and reads all keys."""
         wanted = dict.fromkeys(active, "active")
         wait_for(f"the nodes {active}", lambda: self.states() == wanted)
         expect("running pods", self.kubelet.running(), [f"tetrarch-{number}" for number in range(pods)])
-        read = self.run(f"for key in {' '.join(KEYS)}; do admin kv get $key; done")
-        expect("values", read, "".join(KEYS))
+        self.run(f"for key in {' '.join(KEYS)}; do admin kv get --timeout 60s $key; done >values")
+        expect("values", (self.servers.directory / "values").read_text(), "".join(KEYS))
 
 
 def start_control_plane(servers: Servers, binary: str) -> tuple[ApiServer, Path]:
