@@ -74,7 +74,7 @@ impl Drop for BucketLock {
 fn kind(change: Change) -> &'static str {
     match change {
         Change::Add => "add",
-        Change::Archive | Change::Remove => "remove",
+        Change::Remove | Change::RemoveWithoutLock => "remove",
     }
 }
 

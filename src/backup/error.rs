@@ -327,17 +327,25 @@ fn emptying_command(namespace: &str) -> String {
 const FULL_ADVICE: &str = "the backup location is full; give it more space, or remove old backups with `tetrarch \
                            backup prune --keep N LOCATION`";
 
+/// What to do if a bucket does not even take the empty object of a lock.
+const NO_SPACE_FOR_LOCK_ADVICE: &str = "the backup location is full; give it more space, or run `tetrarch backup prune \
+                                        --keep N --no-lock LOCATION` while no backup runs. If it has no backup yet, \
+                                        delete its folder `chunks` instead";
+
 const CERTIFICATE_ADVICE: &str = "its TLS certificate is refused; set SSL_CERT_FILE to a file with the CA of the store \
                                   or its self-signed certificate, and check that the certificate has not expired and \
                                   has the host of the endpoint as a subjectAltName";
 
 /// Returns what to do about a location that cannot be used.
 fn location_advice(location: &str, error: &object_store::Error) -> &'static str {
-    if is_full(error) {
+    let is_bucket = location.contains("://");
+    if is_full(error) && is_bucket {
+        NO_SPACE_FOR_LOCK_ADVICE
+    } else if is_full(error) {
         FULL_ADVICE
     } else if is_certificate_refused(error) {
         CERTIFICATE_ADVICE
-    } else if location.contains("://") {
+    } else if is_bucket {
         "check the environment variables with its address and credentials"
     } else {
         "give a directory that this user may write to"

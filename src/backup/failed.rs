@@ -50,11 +50,7 @@ impl Repository {
     }
 
     /// Takes the location for itself, and removes the chunks that no backup needs. This process has added `own`.
-    pub(super) async fn remove_unused(
-        &mut self,
-        own: BTreeSet<Path>,
-        env: &Env,
-    ) -> Result<u64, BackupError> {
+    async fn remove_unused(&mut self, own: BTreeSet<Path>, env: &Env) -> Result<u64, BackupError> {
         self.lock_to_remove(env).await?;
         let plan = self.plan_keeping_all(own).await?;
         let pruned = self.carry_out(&plan).await?;

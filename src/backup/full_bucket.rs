@@ -6,12 +6,13 @@
 //!     '-------------------------------------------------------------------'
 //! ```
 //!
-//! Why it is safe: other processes cannot see this one, but it sees them. A process that relies on a chunk has
-//! written its lock before it found the chunk, and has written its manifest or point before it ends the lock. So if
-//! there is no lock after a deletion, and then no new manifest or point, nobody relies on what was deleted.
+//! Other processes cannot see this one, so it runs only at the operator's request (`prune --no-lock`), who must start no
+//! backup meanwhile. The checks are for one that starts nevertheless, such as by a schedule. A process that relies on a
+//! chunk has written its lock before it found the chunk, and has written its manifest or point before it ends the lock.
+//! So if there is no lock after a deletion, and then no new manifest or point, nobody relies on what was deleted.
 //!
-//! Promises: nothing is deleted while another process has a lock. Relies on: being able to write the objects back,
-//! if a backup begins during the one request that deletes them. Otherwise the error says to verify that backup.
+//! Promises: nothing is deleted while another process has a lock. If a backup begins during the one request that deletes
+//! some objects, they are written back, or the error says to verify that backup.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

@@ -98,10 +98,11 @@ impl fmt::Display for Location {
 pub enum Change {
     /// It adds a backup.
     Add,
-    /// It goes on with an archive: no other process may make a change.
-    Archive,
-    /// It only removes objects, also from a full location: no other process may make a change.
+    /// It removes objects, or goes on with an archive: no other process may make a change.
     Remove,
+    /// It removes objects, and begins without the lock if a bucket has no space for it. Other processes cannot see it
+    /// then, so only the operator chooses this.
+    RemoveWithoutLock,
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@
 //! after all its chunks, so a backup that was cut off is in no list. What is read has the content that was
 //! written, or is refused. No clean-up runs beside another change.
 
-use std::collections::BTreeSet;
 use std::path::Path as FilePath;
 use std::sync::Arc;
 
@@ -125,25 +124,14 @@ impl Repository {
     #[doc(hidden)]
     #[boxed]
     pub async fn lock_bucket(&self, change: Change, env: &Env) -> Result<Self, BackupError> {
-        let mut bucket = Self { lock: Lock::None, written: Arc::default(), ..self.clone() };
-        if change == Change::Remove {
-            bucket.lock_to_remove(env).await?;
-            return Ok(bucket);
-        }
+        let bucket = Self { lock: Lock::None, written: Arc::default(), ..self.clone() };
         let lock = match bucket.take_bucket_lock(change, env).await {
-            Err(full) if full.is_full() => {
-                // The chunks of a killed backup may fill it. If they stay, the `prune` that the error advises says why.
-                let mut cleaning = bucket.clone();
-                let removed = cleaning.remove_unused(BTreeSet::new(), env).await;
-                cleaning.close().await;
-                if !matches!(removed, Ok(1..)) {
-                    return Err(full);
-                }
-                bucket.take_bucket_lock(change, env).await?
+            Err(error) if error.is_full() && change == Change::RemoveWithoutLock => {
+                Lock::FullBucket(Arc::new(FullBucket::open(bucket.clone(), env).await?))
             }
-            taken => taken?,
+            taken => Lock::Bucket(taken?),
         };
-        Ok(bucket.with_bucket_lock(lock))
+        Ok(Self { lock, ..bucket })
     }
 
     /// Exchanges the lock of a bucket for that of a clean-up. The lock of a directory excludes all others already.
@@ -154,12 +142,7 @@ impl Repository {
         if let Lock::Bucket(lock) = std::mem::replace(&mut self.lock, Lock::None) {
             self.release(&lock).await?;
         }
-        self.lock = match self.take_bucket_lock(Change::Remove, env).await {
-            Err(error) if error.is_full() => {
-                Lock::FullBucket(Arc::new(FullBucket::open(self.clone(), env).await?))
-            }
-            taken => Lock::Bucket(taken?),
-        };
+        self.lock = Lock::Bucket(self.take_bucket_lock(Change::Remove, env).await?);
         Ok(())
     }
 

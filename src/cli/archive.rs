@@ -75,7 +75,7 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
     let mut stop = std::pin::pin!(super::stopped());
     loop {
         let mut next = env.clock.now() + args.every;
-        let repository = open_to_change(&place, Change::Archive, env).await;
+        let repository = open_to_change(&place, Change::Remove, env).await;
         let stored = match &repository {
             Err(_) => None,
             Ok(repository) => tokio::select! {

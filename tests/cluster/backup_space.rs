@@ -88,8 +88,9 @@ async fn check_commands(variables: &Variables, location: &str, dir: &Path) {
 }
 
 /// Checks that `prune` removes the older one of two backups.
-async fn check_prune(variables: &Variables, location: &str) {
-    let pruned = tetrarch_with(variables, &["backup", "prune", "--keep", "1", location]).await;
+async fn check_prune(variables: &Variables, location: &str, flags: &[&str]) {
+    let prune = [&["backup", "prune", "--keep", "1", location], flags].concat();
+    let pruned = tetrarch_with(variables, &prune).await;
     assert!(pruned.stdout.contains("1 backups removed"), "{pruned:?}");
     let verified = tetrarch_with(variables, &["backup", "verify", location]).await;
     assert!(verified.stdout.contains("is intact: 2 keys"), "{verified:?}");
@@ -104,23 +105,27 @@ async fn full_directory_is_cleaned_up_and_pruned() {
     let filled =
         std::fs::write(disk.at.join("other"), vec![1; usize::try_from(DISK_MIB << 20).unwrap()]);
     assert_eq!(filled.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
-    check_prune(&Vec::new(), &location).await;
+    check_prune(&Vec::new(), &location, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_bucket_is_cleaned_up_and_pruned() {
     let server = S3Server::start().await;
     let (location, dir) = server.place("small");
-    // As with MinIO's quota, the last chunk exceeds the limit, and then not even an empty object fits.
+    // The last chunk exceeds the limit, and then only the empty object of a lock fits.
     let chunks = dir.join("chunks");
-    server.set_faults(move |method, _| {
+    server.set_faults(move |method, path| {
         let lengths = files(&chunks).into_iter().filter_map(|file| file.metadata().ok());
         let bytes: u64 = lengths.map(|found| found.len()).sum();
-        if method == Method::PUT && bytes > 1024 * 1024 { Fault::Full } else { Fault::None }
+        let needs_space = method == Method::PUT && !path.contains("/locks/");
+        if needs_space && bytes > 1024 * 1024 { Fault::Full } else { Fault::None }
     });
     check_commands(&server.variables, &location, &dir).await;
     server.set_faults(|method, _| if method == Method::PUT { Fault::Full } else { Fault::None });
-    check_prune(&server.variables, &location).await;
+    let refused =
+        tetrarch_with(&server.variables, &["backup", "prune", "--keep", "1", &location]).await;
+    assert!(!refused.success && refused.stderr.contains("--no-lock"), "{refused:?}");
+    check_prune(&server.variables, &location, &["--no-lock"]).await;
     assert!(server.faults() > 0, "the lock was not refused");
 }
 

@@ -89,9 +89,9 @@ impl Fixture {
         self.store.names().contains(&name_of(content).to_string())
     }
 
-    /// Removes the backup of the first day.
+    /// Removes the backup of the first day, as `prune --no-lock` does.
     async fn prune(&self) -> Result<u64, BackupError> {
-        let repository = self.open(Change::Remove).await?;
+        let repository = self.open(Change::RemoveWithoutLock).await?;
         let plan = repository.plan_prune(&Removal::Cluster("1".to_owned()), 0).await?;
         let pruned = repository.carry_out(&plan).await;
         assert!(repository.close().await.is_none());
@@ -143,6 +143,7 @@ async fn chunks_stay_for_a_manifest_that_may_still_appear() {
         let mut closes = has_unanswered_try;
         fixture.behave(move |method, path| match std::mem::take(&mut closes) {
             true => Act::Close,
+            false if path.contains("/locks/") => Act::Serve,
             false => refuse_writes(method, path),
         });
         let failure = failed.put_manifest(&manifest(2, &["new"])).await.unwrap_err();
@@ -196,16 +197,19 @@ async fn full_bucket_is_pruned_with_its_lock_as_soon_as_that_fits() {
 }
 
 #[tokio::test]
-async fn backup_frees_a_bucket_that_a_killed_one_has_filled() {
+async fn nothing_is_deleted_without_the_lock_unless_the_operator_asks() {
     let fixture = Fixture::with(&["old"]).await;
-    put(&fixture.bucket, "unused").await.unwrap();
-    let mut is_full = true;
-    fixture.behave(move |method, path| {
-        is_full &= method != Method::POST;
-        if is_full { refuse_writes(method, path) } else { Act::Serve }
-    });
-    fixture.open(Change::Archive).await.unwrap();
-    assert!(fixture.has("old") && !fixture.has("unused"));
+    let mut failed = fixture.open(Change::Add).await.unwrap();
+    put(&failed, "unused").await.unwrap();
+    fixture.behave(refuse_writes);
+    let of_clean_up =
+        failed.clean_up_after(&BackupError::Changing, &fixture.env).await.unwrap_err();
+    let of_prune = fixture.open(Change::Remove).await.unwrap_err();
+    let of_backup = fixture.open(Change::Add).await.unwrap_err();
+    for error in [of_clean_up, of_prune, of_backup] {
+        assert!(causes(&error).contains("--no-lock"), "{error:?}");
+    }
+    assert!(fixture.has("old") && fixture.has("unused"));
 }
 
 #[tokio::test]
@@ -229,21 +233,20 @@ async fn chunks_are_written_back_for_a_backup_that_begins_during_their_deletion(
     let finished = format!("backups/{}-00000000000000ff.json", id(9));
     for (appears, takes_writes) in [(OTHER_LOCK, true), (&finished, true), (OTHER_LOCK, false)] {
         let fixture = Fixture::with(&["old"]).await;
-        let mut failed = fixture.open(Change::Add).await.unwrap();
-        put(&failed, "reused").await.unwrap();
+        put(&fixture.bucket, "reused").await.unwrap();
         let appears = appears.to_owned();
         let mut deletions = 0;
         fixture.behave(move |method, path| {
             deletions += u32::from(method == Method::POST);
-            // The first deletion is that of the own lock.
             match (method, deletions) {
-                (&Method::POST, 2) => Act::ServeAndAdd(appears.clone()),
-                (_, 2) if takes_writes => Act::Serve,
+                (&Method::POST, 1) => Act::ServeAndAdd(appears.clone()),
+                (_, 1) if takes_writes => Act::Serve,
                 _ => refuse_writes(method, path),
             }
         });
-        let warning = failed.clean_up_after(&BackupError::Changing, &fixture.env).await;
-        let warning = causes(&warning.unwrap_err());
+        let pruning = fixture.open(Change::RemoveWithoutLock).await.unwrap();
+        let plan = pruning.plan_keeping_all(BTreeSet::new()).await.unwrap();
+        let warning = causes(&pruning.carry_out(&plan).await.unwrap_err());
         let chunk = fixture.bucket.chunk(&chunk_of(b"reused")).await;
         assert_eq!(chunk.is_ok(), takes_writes, "{warning}");
         assert_eq!(warning.contains("tetrarch backup verify"), !takes_writes, "{warning}");

@@ -30,12 +30,15 @@ pub(crate) struct PruneArgs {
     /// Lists what would be removed, and changes nothing.
     #[arg(long)]
     dry_run: bool,
+    /// Begins without the lock if a bucket is too full to take it. Start no backup meanwhile.
+    #[arg(long, conflicts_with = "dry_run")]
+    no_lock: bool,
     #[command(flatten)]
     lock: LockWaitArgs,
 }
 
 pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> {
-    let PruneArgs { stored, keep, cluster, remove, remove_cluster, dry_run, lock } = args;
+    let PruneArgs { stored, keep, cluster, remove, remove_cluster, dry_run, no_lock, lock } = args;
     let removal = match (keep, remove_cluster) {
         (Some(keep), _) => {
             Removal::Superseded { keep: usize::try_from(keep).unwrap_or(usize::MAX), cluster }
@@ -48,7 +51,8 @@ pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> 
         let plan = reader.plan_prune(&removal, env.clock.wall_ms()).await.map_err(failed)?;
         (plan.totals(), plan)
     } else {
-        let repository = lock.open(&place, Change::Remove, env).await?;
+        let change = if no_lock { Change::RemoveWithoutLock } else { Change::Remove };
+        let repository = lock.open(&place, change, env).await?;
         let done = match repository.plan_prune(&removal, env.clock.wall_ms()).await {
             Ok(plan) => repository.carry_out(&plan).await.map(|pruned| (pruned, plan)),
             Err(error) => Err(error),

@@ -22,7 +22,7 @@ use crate::simulation::plan::pick;
 use crate::simulation::swarm::ledger::Ledger;
 use crate::simulation::swarm::lost_disks::given_up;
 use crate::simulation::swarm::user::{Dataset, User, Verdict, ensure};
-use bucket::{Bucket, Quota};
+use bucket::Bucket;
 
 /// After this time the operator interrupts a restore, and runs it again. If the only node with its import is lost, it
 /// would give up only after ten timeouts, which is longer than the other features wait.
@@ -54,10 +54,8 @@ impl Backups {
             warn: &|warning| trace.log(&format!("the backup warns: {warning}")),
         };
         let env = user.env();
-        let mut locked = match self.repository.lock_bucket(Change::Add, &env).await {
-            Err(error) if error.is_full() => return Ok(Err(error)),
-            locked => locked.map_err(|error| chain(&error))?,
-        };
+        let mut locked =
+            self.repository.lock_bucket(Change::Add, &env).await.map_err(|error| chain(&error))?;
         let made = Box::pin(tetrarch_backup::create(&locked, source, &env)).await;
         if let Err(failure) = &made {
             let removed =
@@ -78,7 +76,7 @@ impl Backups {
         }
         self.ledger.write(user).await?;
         let chunks = self.bucket.names("chunks").await.len() + user.rng().usize(..3);
-        *self.bucket.quota.lock() = Some(Quota { chunks, takes_locks: user.rng().bool() });
+        *self.bucket.quota.lock() = Some(chunks);
         let made = self.create(user).await?;
         *self.bucket.quota.lock() = None;
         if !made.is_err_and(|error| error.is_full()) {

@@ -16,16 +16,8 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 pub(super) struct Bucket {
     objects: InMemory,
-    pub quota: Mutex<Option<Quota>>,
-}
-
-/// When a bucket is full.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Quota {
-    /// The number of chunks that fill it.
-    pub chunks: usize,
-    /// Whether it then still takes the empty object of a lock.
-    pub takes_locks: bool,
+    /// The number of chunks that fill it. It then takes only empty objects, as those of locks are.
+    pub quota: Mutex<Option<usize>>,
 }
 
 impl Bucket {
@@ -53,8 +45,8 @@ impl ObjectStore for Bucket {
     ) -> Result<PutResult> {
         let quota = *self.quota.lock();
         if let Some(quota) = quota
-            && self.names("chunks").await.len() >= quota.chunks
-            && !(quota.takes_locks && payload.content_length() == 0)
+            && self.names("chunks").await.len() >= quota
+            && payload.content_length() > 0
         {
             let source = io::Error::from(io::ErrorKind::StorageFull).into();
             return Err(object_store::Error::Generic { store: "memory", source });
