@@ -13,9 +13,9 @@ use tokio::net::lookup_host;
 use super::error::AppError;
 use super::join;
 use super::own_cluster::address_of;
-use crate::app::limits::FOUNDING_PROBE_MAX;
+use crate::app::limits::{FOUNDING_LOOKUP_MAX, FOUNDING_PROBE_MAX};
 use tetrarch_client::{Client, ClientError};
-use tetrarch_config::Config;
+use tetrarch_config::{BootstrapSettings, Config};
 use tetrarch_consensus::membership::bootstrap::{ClusterProbe, ProbeResult};
 use tetrarch_peer::PEER_PATH;
 use tetrarch_runtime::Env;
@@ -39,25 +39,34 @@ pub(super) struct FoundingProbe {
     /// `None` if the setting names no node.
     client: Option<Client>,
     unanswered: Vec<String>,
+    /// The `HOST:PORT` of the last founder. It exists, so a lookup that fails for it shows that DNS is down.
+    founder: Option<String>,
 }
 
 impl FoundingProbe {
-    pub(super) fn new(config: &Config, urls: &[String], env: &Env) -> Result<Self, AppError> {
+    pub(super) fn new(
+        config: &Config,
+        settings: &BootstrapSettings,
+        env: &Env,
+    ) -> Result<Self, AppError> {
+        let urls = &settings.probe_urls;
         let client = if urls.is_empty() { None } else { Some(join::client(config, urls, env)?) };
-        Ok(Self { client, unanswered: urls.to_vec() })
+        let founder = settings.members.last().map(|(_, address)| address.clone());
+        Ok(Self { client, unanswered: urls.clone(), founder })
     }
 
     async fn ask_all(&mut self) -> ProbeResult {
         let Some(client) = &self.client else { return ProbeResult::NoCluster };
         let urls = self.unanswered.clone();
-        let answers = join_all(urls.iter().map(|url| ask(client, url))).await;
+        let founder = self.founder.as_deref();
+        let answers = join_all(urls.iter().map(|url| ask(client, url, founder))).await;
         let mut result = ProbeResult::NoCluster;
         for (url, answer) in urls.into_iter().zip(answers) {
             match answer {
-                None => {}
-                Some(Ok(None)) => self.unanswered.retain(|other| *other != url),
-                Some(Ok(Some(cluster))) => return ProbeResult::Member { url, cluster },
-                Some(Err(error)) => result = ProbeResult::Unanswered { reason: error.to_string() },
+                Answer::NoSuchNode => {}
+                Answer::NoCluster => self.unanswered.retain(|other| *other != url),
+                Answer::Member { cluster } => return ProbeResult::Member { url, cluster },
+                Answer::Unknown { reason } => result = ProbeResult::Unanswered { reason },
             }
         }
         result
@@ -70,14 +79,92 @@ impl ClusterProbe for FoundingProbe {
     }
 }
 
-/// Asks a node for its cluster; returns `None` if its name does not resolve, as that of a pod that does not exist.
-///
-/// A failed lookup counts the same, because a resolver without upstream servers fails for every unknown name. The
-/// founders have just resolved each other's names.
-async fn ask(client: &Client, url: &str) -> Option<Result<Option<String>, ClientError>> {
-    let lookup = tokio::time::timeout(FOUNDING_PROBE_MAX, lookup_host(address_of(url)));
-    if !matches!(lookup.await, Ok(Ok(_))) {
-        return None;
+/// What is known of one node in `founding-probe`.
+enum Answer {
+    /// Its name does not resolve, as that of a pod that does not exist.
+    NoSuchNode,
+    NoCluster,
+    Member {
+        cluster: String,
+    },
+    Unknown {
+        reason: String,
+    },
+}
+
+async fn ask(client: &Client, url: &str, founder: Option<&str>) -> Answer {
+    match exists(address_of(url), founder, resolves).await {
+        Ok(true) => {}
+        Ok(false) => return Answer::NoSuchNode,
+        Err(error) => return Answer::Unknown { reason: format!("{url}: {error}") },
     }
-    Some(cluster_at(client, url, FOUNDING_PROBE_MAX).await)
+    match cluster_at(client, url, FOUNDING_PROBE_MAX).await {
+        Ok(None) => Answer::NoCluster,
+        Ok(Some(cluster)) => Answer::Member { cluster },
+        Err(error) => Answer::Unknown { reason: error.to_string() },
+    }
+}
+
+/// DNS has not told whether a name exists.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("its DNS lookup gets no usable answer; check the name servers in /etc/resolv.conf")]
+struct DnsDown;
+
+/// Returns whether a node has a name in DNS.
+///
+/// The error of a lookup does not tell a missing name from an outage: a resolver without upstream servers fails for
+/// every name that it does not know. So a failure counts only if the name of a founder resolves before and after it.
+async fn exists<F: Future<Output = bool>>(
+    address: &str,
+    founder: Option<&str>,
+    resolves: impl Fn(String) -> F,
+) -> Result<bool, DnsDown> {
+    let look_up = async |address: &str| {
+        let found = tokio::time::timeout(FOUNDING_LOOKUP_MAX, resolves(address.to_owned())).await;
+        found.map_err(|_elapsed| DnsDown)
+    };
+    let check_dns = async || match founder {
+        Some(founder) if !look_up(founder).await? => Err(DnsDown),
+        _ => Ok(()),
+    };
+    check_dns().await?;
+    if look_up(address).await? {
+        return Ok(true);
+    }
+    check_dns().await?;
+    Ok(false)
+}
+
+async fn resolves(address: String) -> bool {
+    lookup_host(address).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    /// Asks for a member while the lookups take this long, and have these results in turn.
+    async fn exists_with(delay: Duration, results: &[bool]) -> Result<bool, DnsDown> {
+        let lookups = AtomicUsize::new(0);
+        let resolves = |_| {
+            let result = results[lookups.fetch_add(1, Ordering::Relaxed)];
+            async move {
+                tokio::time::sleep(delay).await;
+                result
+            }
+        };
+        exists("member:7101", Some("founder:7101"), resolves).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_working_dns_shows_that_a_node_does_not_exist() {
+        let slow = Duration::from_secs(20);
+        assert_eq!(exists_with(slow, &[true, true]).await, Ok(true));
+        assert_eq!(exists_with(slow, &[true, false, true]).await, Ok(false));
+        assert_eq!(exists_with(slow, &[true, false, false]).await, Err(DnsDown));
+        assert_eq!(exists_with(slow, &[false]).await, Err(DnsDown));
+        assert_eq!(exists_with(FOUNDING_LOOKUP_MAX * 2, &[true]).await, Err(DnsDown));
+    }
 }

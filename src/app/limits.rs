@@ -17,9 +17,12 @@ pub const ACTIVATION_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// How long the nodes that `join` names may take to say which cluster they belong to.
 pub const JOIN_PROBE_MAX: Duration = Duration::from_secs(2);
 
-/// How long the lookup of a name in `founding-probe` may take, and each request to that node. A resolver asks its second
-/// name server after 5 s.
-pub const FOUNDING_PROBE_MAX: Duration = Duration::from_secs(8);
+/// How long the lookup of a name in `founding-probe` may take before it is begun again. A silent name server costs 5 s
+/// for each search domain, and a name that does not exist is tried with all of them.
+pub const FOUNDING_LOOKUP_MAX: Duration = Duration::from_secs(120);
+
+/// How long each request to a node in `founding-probe` may take.
+pub const FOUNDING_PROBE_MAX: Duration = Duration::from_secs(15);
 
 /// How long a planned stop waits for the transfer of its leaderships.
 pub const STOP_LEADER_TRANSFER_MAX: Duration = Duration::from_secs(2);

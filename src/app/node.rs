@@ -182,7 +182,7 @@ impl Node {
             }
             None => match &config.entry {
                 ClusterEntry::Found(settings) => {
-                    let mut probe = FoundingProbe::new(config, &settings.probe_urls, &self.env)?;
+                    let mut probe = FoundingProbe::new(config, settings, &self.env)?;
                     self.peers.set_peers(&self.verifier.other_members());
                     self.bootstrap.bootstrap_record(&plan(config), &*self.peers, &mut probe).await?
                 }
