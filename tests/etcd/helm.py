@@ -101,9 +101,9 @@ def pods_with_admin_token(operator: Operator) -> list[str]:
 def upgrade_a_released_chart(operator: Operator) -> None:
     """Installs the chart of 0.5.0 with the Secret that it needs. The pods run the binary under test."""
     operator.run(
-        f"""kubectl delete pvc -l app=tetrarch && kubectl delete secret tetrarch-admin
+        f"""kubectl delete pvc -l app=tetrarch; kubectl delete secret tetrarch-admin
         git -C '{ROOT}' archive {RELEASE_0_5_0}:src/packaging/chart --prefix=released/ | tar -x
-        rm secret/*.token && cp admin.token secret/ && certify tetrarch-1 2 && upload
+        rm -f secret/*.token; cp admin.token secret/; certify tetrarch-1 2; upload
         helm install tetrarch released --set image.repository=any,tls.enabled=true,tokens.enabled=true --wait"""
     )
     operator.write_keys()

@@ -10,6 +10,7 @@ Needs what tests/etcd/helm.py needs.
 
 import argparse
 import select
+import signal
 import sys
 from pathlib import Path
 
@@ -22,8 +23,6 @@ from statefulset import ROOT, Operator, printed  # noqa: E402
 
 FOUNDERS = ["tetrarch-0", "tetrarch-1", "tetrarch-2"]
 KEY = "/v1/ns/default/keys/key-1"
-# Release 0.5.0 created a second cluster after one to four restarts.
-RESTARTS = 8
 
 
 def wait_until_ready(operator: Operator, pods: list[str]) -> None:
@@ -100,10 +99,10 @@ def silence_the_first_name_server(operator: Operator) -> None:
 
 
 def lose_three_of_five_volumes(operator: Operator) -> None:
-    """The founders exit at each start, and never become ready with a second cluster."""
+    """The founders create no second cluster, also not after a restart at which no old member answers."""
     kubelet = operator.kubelet
     operator.follow("Scale up")
-    operator.run("admin cluster set --replicas 5")
+    operator.run("admin cluster set --replicas 5 --timeout 60s")
     kubelet.wait_for("five replicas", lambda: all(len(group["voters"]) == 5 for group in operator.status()["groups"]))
     operator.check(5, [1, 2, 3, 4, 5])
     for pod in FOUNDERS:
@@ -112,17 +111,23 @@ def lose_three_of_five_volumes(operator: Operator) -> None:
     claims = " ".join(f"data-{pod}" for pod in FOUNDERS)
     operator.run(f"kubectl delete pvc --wait=false {claims} && kubectl delete pod {' '.join(FOUNDERS)}")
     kubelet.wait_for("the founders to start", lambda: sorted(kubelet.started) == FOUNDERS)
-    restarts = dict.fromkeys(FOUNDERS, 0)
 
-    def restart_founders() -> bool:
-        for pod in FOUNDERS:
-            expect(f"{pod} is ready with an empty volume", kubelet.containers[pod].is_ready, False)
-            if not kubelet.containers[pod].is_running():
-                restarts[pod] += 1
-                kubelet.restart(pod)
-        return restarts["tetrarch-0"] >= RESTARTS
+    def first_pod_has_exited() -> bool:
+        expect("ready pods with an empty volume", sorted(set(FOUNDERS) & set(kubelet.ready())), [])
+        return "tetrarch-0" not in kubelet.running()
 
-    kubelet.wait_for("the first pod to exit at each start", restart_founders)
+    kubelet.wait_for("the first pod to be refused", first_pod_has_exited)
+    # While the old members are paused, the founders reach each other first, as they may by chance at any restart.
+    old_members = [kubelet.containers[pod].process for pod in ("tetrarch-3", "tetrarch-4")]
+    for process in old_members:
+        process.send_signal(signal.SIGSTOP)
+    for pod in FOUNDERS:
+        kubelet.restart(pod)
+    kubelet.wait_for("the first pod to exit again", first_pod_has_exited)
+    log = (operator.servers.directory / "tetrarch-0.log").read_text().splitlines()
+    expect(f"the reason in {log[-3:]}", "creates no cluster" in "".join(log[-3:]), True)
+    for process in old_members:
+        process.send_signal(signal.SIGCONT)
 
 
 def recover_from_the_last_volume(operator: Operator) -> None:
