@@ -139,7 +139,7 @@ if command -v dpkg-deb >/dev/null; then
   deb=$work/deb
   install -Dm 0755 "$tree/tetrarch" "$deb/usr/bin/tetrarch"
   install -Dm 0644 "$tree/tetrarch.service" "$deb/usr/lib/systemd/system/tetrarch.service"
-  install -Dm 0644 "$tree/tetrarch.toml" "$deb/etc/tetrarch/tetrarch.toml"
+  install -Dm 0644 "$tree/tetrarch.toml" "$deb/usr/share/tetrarch/tetrarch.toml"
   install -Dm 0644 "$root/LICENSE" "$deb/usr/share/doc/tetrarch/copyright"
   copy_manual "$deb/usr/share/doc/tetrarch"
   # Not only beside the manual: minimal systems leave out /usr/share/doc.
@@ -148,8 +148,7 @@ if command -v dpkg-deb >/dev/null; then
   install -Dm 0644 "$tree/completions/_tetrarch" "$deb/usr/share/zsh/vendor-completions/_tetrarch"
   install -Dm 0644 "$tree/completions/tetrarch.fish" "$deb/usr/share/fish/vendor_completions.d/tetrarch.fish"
   install -Dm 0755 -t "$deb/DEBIAN" "$here"/debian/*
-  echo /etc/tetrarch/tetrarch.toml >"$deb/DEBIAN/conffiles"
-  (cd "$deb" && find etc usr -type f | LC_ALL=C sort | xargs -d '\n' md5sum) >"$deb/DEBIAN/md5sums"
+  (cd "$deb" && find usr -type f | LC_ALL=C sort | xargs -d '\n' md5sum) >"$deb/DEBIAN/md5sums"
   needs=adduser
   if ldd "$binary" 2>/dev/null | grep -q 'libc\.so'; then needs+=", libc6, libgcc-s1"; fi
   cat >"$deb/DEBIAN/control" <<CONTROL

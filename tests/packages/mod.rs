@@ -156,6 +156,8 @@ async fn the_tarball_serves(tarball: &Path, dir: &Path, api: &Api) {
 async fn the_debian_package_serves(root: &Root, api: &Api) {
     root.run_printed(printed("Debian and Ubuntu"));
     the_unit_is_valid(root);
+    let conffiles = root.run("dpkg-query", &["--show", "--showformat=${Conffiles}", "tetrarch"]);
+    assert_eq!(conffiles.unwrap(), "", "an upgrade would offer to replace the node's settings");
     let port = ports::free(1)[0];
     let server = Server::start(root.service(root::UNIT), port, api).await;
     let put = api.put(&server.url, b"kept", Bytes::from("yes")).await.unwrap();
