@@ -97,7 +97,12 @@ mod tests {
     #[test]
     fn sample_is_valid_with_no_or_all_settings() {
         assert_eq!(with(&[]).unwrap(), with(&["listen", "log-level", "log-format"]).unwrap());
-        with(&SETTINGS).unwrap();
+        // A node takes either of these two settings.
+        for left_out in ["admin-token-file", "admin-token-sha256"] {
+            let mut settings = SETTINGS.to_vec();
+            settings.retain(|setting| *setting != left_out);
+            with(&settings).unwrap();
+        }
     }
 
     #[test]

@@ -270,15 +270,15 @@ fn security_and_backup_settings_are_checked() {
 fn admin_token_hash_is_checked() {
     const OF_ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     const OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+    const WITH_SIGN: &str = "+a7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     let hash = ("admin-token-sha256", OF_ABC);
     let security = with(&[hash]).unwrap().security;
     assert_eq!(security.admin_token_hash, Some(tetrarch_placement::token_hash(b"abc")));
     assert!(security.requires_tokens());
     with(&[hash, ("backup-to", "/b"), ("backup-token-file", "t")]).unwrap();
-    let signed = OF_ABC.replacen('b', "+", 1);
     for (pairs, problem) in [
         (vec![("admin-token-sha256", "ba78")], "not a SHA-256"),
-        (vec![("admin-token-sha256", signed.as_str())], "not a SHA-256"),
+        (vec![("admin-token-sha256", WITH_SIGN)], "not a SHA-256"),
         (vec![("admin-token-sha256", OF_NOTHING)], "empty token"),
         (vec![hash, ("admin-token-file", "t")], "admin-token-file is given too"),
         (vec![hash, ("backup-to", "/b")], "scheduled backups have no token"),
