@@ -107,6 +107,7 @@ check_prerequisites() {
   wants scripts && programs+=(apt-cache)
   wants release && programs+=(dpkg adduser systemd-analyze kube-{apiserver,controller-manager} kubectl npm ip jq /usr/bin/time)
   wants release && programs+=(helm docker-compose bwrap zig qemu-aarch64 aarch64-linux-gnu-gcc)
+  wants release && programs+=(qemu-system-x86_64 debootstrap minio ssh openssl)
   for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
   wants harness sites planted processes release && [ "$EUID" != 0 ] && missing+=(root)
   wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
@@ -260,7 +261,7 @@ cluster_steps() {
   if wants processes; then
     local apart="test(/^(upgrade|packages)::/) | $MEMORY_TEST"
     # .ci/run has these, and a seed does not change them.
-    [ -n "$soak" ] || apart+=' | (test(/^ui::/) - test(/^ui::outages::/))'
+    [ -n "$soak" ] || apart+=' | (test(/^ui::/) - test(/^ui::outages::/)) | test(/^manual::filtered::/)'
     local -x TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-$(size 4 20)} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-$(size 3 10)}
     once "real processes" cluster_tests "not ($apart)" "$ignored" --test-threads 4
     [ -n "$soak" ] || once "kills and power cuts" cluster_tests 'test(/^(everyone_dies|power_cut)::/)'
@@ -318,6 +319,13 @@ script_steps() {
   fi
 }
 
+# Builds the Debian packages of this and the last release, and follows the guides with them on emulated machines.
+under_systemd() {
+  local old
+  old=$(tests/packages/older_package.sh "${RELEASES[-1]#*:}") && src/packaging/build.sh --quick --out "$state/packages" &&
+    tests/packages/systemd.py "$state"/packages/*.deb "$old"
+}
+
 # The steps that need the whole machine, or the results of the others.
 last_steps() {
   wants processes && once "a node of 1 GiB" cluster_tests "$MEMORY_TEST" --run-ignored=all
@@ -330,8 +338,10 @@ last_steps() {
   once "packages" cluster_tests 'test(/^packages::/)' --run-ignored=all
   once "tutorial with the Debian package" tests/packages/tutorial.sh deb
   once "tutorial with cargo install" tests/packages/tutorial.sh cargo
+  once "Debian package under systemd" under_systemd
   once "manifest for Kubernetes" tests/etcd/statefulset.py "$TETRARCH_BINARY"
   once "Helm chart" tests/etcd/helm.py "$TETRARCH_BINARY"
+  once "pods of the Helm chart" tests/packages/pods.py "$TETRARCH_BINARY"
   once "Compose file" tests/etcd/compose.py target/static/*/release/tetrarch
   local system
   for system in macos arm64 loopback; do once "other systems: $system" tests/cross.sh "$system"; done

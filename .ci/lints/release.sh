@@ -34,6 +34,8 @@ if ! hash cargo-deny actionlint helm 2>/dev/null; then
   [ -e "$tools/complete" ] || install_tools
   PATH=$tools/bin:$PATH
 fi
+# With arguments, it runs them as a command with those tools instead.
+[ $# -eq 0 ] || exec "$@"
 
 status=0
 cargo-deny --workspace --locked check licenses sources || status=1
