@@ -4,6 +4,7 @@
 //! and work with nodes of release 0.3.0 and later. A node in `founding-probe` has to answer only once, since one that
 //! cannot join may exit and restart meanwhile.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -39,7 +40,7 @@ pub(super) struct FoundingProbe {
     /// `None` if the setting names no node.
     client: Option<Client>,
     unanswered: Vec<String>,
-    /// The `HOST:PORT` of the last founder. It exists, so a lookup that fails for it shows that DNS is down.
+    /// The `HOST:PORT` of the last founder with a host name. A lookup that fails for it shows that DNS is down.
     founder: Option<String>,
 }
 
@@ -51,7 +52,9 @@ impl FoundingProbe {
     ) -> Result<Self, AppError> {
         let urls = &settings.probe_urls;
         let client = if urls.is_empty() { None } else { Some(join::client(config, urls, env)?) };
-        let founder = settings.members.last().map(|(_, address)| address.clone());
+        let addresses = settings.members.iter().map(|(_, address)| address);
+        let founder =
+            addresses.rev().find(|address| address.parse::<SocketAddr>().is_err()).cloned();
         Ok(Self { client, unanswered: urls.clone(), founder })
     }
 
@@ -107,7 +110,9 @@ async fn ask(client: &Client, url: &str, founder: Option<&str>) -> Answer {
 
 /// DNS has not told whether a name exists.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its DNS lookup gets no usable answer; check the name servers in /etc/resolv.conf")]
+#[error(
+    "its DNS lookup gets no usable answer; check its name, and the name servers in /etc/resolv.conf"
+)]
 struct DnsDown;
 
 /// Returns whether a node has a name in DNS.
@@ -123,16 +128,15 @@ async fn exists<F: Future<Output = bool>>(
         let found = tokio::time::timeout(FOUNDING_LOOKUP_MAX, resolves(address.to_owned())).await;
         found.map_err(|_elapsed| DnsDown)
     };
-    let check_dns = async || match founder {
-        Some(founder) if !look_up(founder).await? => Err(DnsDown),
-        _ => Ok(()),
+    let is_dns_up = async || match founder {
+        Some(founder) => look_up(founder).await,
+        None => Ok(false),
     };
-    check_dns().await?;
+    let was_dns_up = is_dns_up().await?;
     if look_up(address).await? {
         return Ok(true);
     }
-    check_dns().await?;
-    Ok(false)
+    if was_dns_up && is_dns_up().await? { Ok(false) } else { Err(DnsDown) }
 }
 
 async fn resolves(address: String) -> bool {
@@ -164,7 +168,8 @@ mod tests {
         assert_eq!(exists_with(slow, &[true, true]).await, Ok(true));
         assert_eq!(exists_with(slow, &[true, false, true]).await, Ok(false));
         assert_eq!(exists_with(slow, &[true, false, false]).await, Err(DnsDown));
-        assert_eq!(exists_with(slow, &[false]).await, Err(DnsDown));
+        assert_eq!(exists_with(slow, &[false, false]).await, Err(DnsDown));
         assert_eq!(exists_with(FOUNDING_LOOKUP_MAX * 2, &[true]).await, Err(DnsDown));
+        assert_eq!(exists("member:7101", None, |_| async { false }).await, Err(DnsDown));
     }
 }

@@ -5,7 +5,8 @@
 //! itself last connected to this one. That second source lets a node restart while no name server responds.
 //!
 //! Promises: a lookup does not count against the time limit of a connection, and a late result serves the next attempt.
-//! Nothing is stored on disk. Relies on the handshake to reject an address that now belongs to somebody else.
+//! Nothing is stored on disk. Relies on the handshake to reject an address that now belongs to somebody else, which
+//! is then forgotten.
 
 use std::collections::HashMap;
 use std::io;
@@ -91,6 +92,16 @@ impl PeerAddresses {
     /// Records the source of a connection that an admitted node has made to this one.
     pub(super) fn record_caller(&self, node: NodeId, source: IpAddr) {
         self.last_known.lock().entry(node).or_default().caller = Some(source);
+    }
+
+    /// Forgets a last known address of a node, since somebody else has answered there.
+    pub(super) fn forget(&self, node: NodeId, stranger: SocketAddr) {
+        let mut last_known = self.last_known.lock();
+        let Some(known) = last_known.get_mut(&node) else { return };
+        known.caller.take_if(|caller| *caller == stranger.ip());
+        for addresses in known.looked_up.values_mut() {
+            addresses.retain(|address| *address != stranger);
+        }
     }
 
     fn last_known(&self, node: NodeId, address: &str) -> Vec<SocketAddr> {

@@ -25,6 +25,8 @@ use tetrarch_model::NodeId;
 pub struct Dialer {
     /// The position of the address with which the next attempt to reach each node begins.
     next: Mutex<HashMap<NodeId, usize>>,
+    /// The address that has last accepted a connection for each node.
+    last_connected: Mutex<HashMap<NodeId, SocketAddr>>,
     /// The size of each socket's send buffer; with `None` the system adapts it to the connection.
     send_buffer_bytes: Option<u32>,
 }
@@ -55,10 +57,16 @@ impl Dialer {
         let stream = race(order, source, self.send_buffer_bytes).await?;
         crate::limit_unsent_bytes(&stream);
         let address = stream.peer_addr()?;
+        self.last_connected.lock().insert(to, address);
         let position = known.iter().position(|known| *known == address).unwrap_or(first);
         // Unless the handshake confirms the node, the next attempt begins with another address.
         self.next.lock().insert(to, position + 1);
         Ok((stream, position))
+    }
+
+    /// Returns the address that has last accepted a connection for a node.
+    pub(super) fn last_connected(&self, to: NodeId) -> Option<SocketAddr> {
+        self.last_connected.lock().get(&to).copied()
     }
 
     /// Records that the handshake at this address succeeded: the next attempt begins with it.

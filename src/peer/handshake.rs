@@ -134,6 +134,24 @@ impl ConnectError {
         matches!(self, Self::Lookup(_) | Self::AtLastKnownAddress { .. })
     }
 
+    /// Returns whether the address has answered, and belongs to another node or another cluster.
+    fn has_found_a_stranger(&self) -> bool {
+        match self {
+            Self::WrongNode { .. } | Self::Status(_, StatusCode::MISDIRECTED_REQUEST) => true,
+            Self::Refused(rejection) | Self::NotAdmitted(rejection) => {
+                matches!(
+                    rejection,
+                    HandshakeRejection::WrongNode { .. } | HandshakeRejection::WrongCluster { .. }
+                )
+            }
+            Self::Tls { source, .. } => {
+                let cause = source.get_ref().and_then(|cause| cause.downcast_ref());
+                matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns whether the attempt got no answer at all, unlike one that was refused or found no such name.
     pub(super) fn is_timeout(&self) -> bool {
         match self {
@@ -314,6 +332,11 @@ pub(super) async fn connect_to_process(
             Ok(connected)
         }
         Err(attempt) => {
+            if attempt.has_found_a_stranger()
+                && let Some(stranger) = options.dialer.last_connected(to)
+            {
+                options.addresses.forget(to, stranger);
+            }
             Err(ConnectError::AtLastKnownAddress { lookup, attempt: Box::new(attempt) })
         }
     }
@@ -375,8 +398,11 @@ pub(super) async fn accept_upgrade(
     if !identity.allows(theirs.node) {
         return Err(ConnectError::OtherIdentity(theirs.node));
     }
-    let ours = policy.hello().node;
-    let admitted = match theirs.wanted.filter(|wanted| *wanted != ours) {
+    let Hello { node: ours, cluster, .. } = policy.hello();
+    // A node of another cluster is rejected for that reason, whichever node it wants.
+    let is_of_other_cluster =
+        cluster.zip(theirs.cluster).is_some_and(|(ours, theirs)| ours != theirs);
+    let admitted = match theirs.wanted.filter(|wanted| *wanted != ours && !is_of_other_cluster) {
         Some(wanted) => Err(HandshakeRejection::WrongNode { ours, wanted }),
         None => check_hello(policy, &theirs, is_trusted, None),
     };

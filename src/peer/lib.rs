@@ -231,6 +231,11 @@ pub trait Transport: Send + Sync + Debug {
         None
     }
 
+    /// Returns a count that changes whenever a caller wants another node at this node's address. Callers prove nothing.
+    fn misdirected_calls(&self) -> u64 {
+        0
+    }
+
     /// Returns a receiver of the nodes that seem to have failed. A suspicion may be wrong.
     fn suspects(&self) -> watch::Receiver<Suspects> {
         suspicion::nobody()

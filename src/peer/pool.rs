@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -30,13 +31,14 @@ use super::link::{PeerLink, Shared};
 use super::security::{PeerIdentity, PeerRecognizer};
 use super::serve::RequestServer;
 use super::{
-    Channel, HandshakePolicy, LinkStatus, PeerError, PeerMetrics, PeerOptions, PeerPool,
-    PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion, Transport, bulk, renewal,
+    Channel, HandshakePolicy, HandshakeRejection, LinkStatus, PeerError, PeerMetrics, PeerOptions,
+    PeerPool, PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion, Transport, bulk,
+    renewal,
 };
 use crate::limits::{PEER_BULK_RECEIVES_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Instant};
-use tetrarch_tls::CertificateEnd;
+use tetrarch_tls::{CertificateEnd, NodeTls};
 
 /// All connections of a node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -54,6 +56,8 @@ struct Inner {
     recognizer: PeerRecognizer,
     handshakes: Arc<Semaphore>,
     bulk_receives: Arc<Semaphore>,
+    /// The requests and handshakes that were meant for another node.
+    misdirected_calls: AtomicU64,
 }
 
 /// The connection that another node made to this one.
@@ -110,6 +114,7 @@ impl TcpPeerPool {
                 handler: OnceLock::new(),
                 links: RwLock::default(),
                 served: Mutex::default(),
+                misdirected_calls: AtomicU64::new(0),
                 recognizer: PeerRecognizer::default(),
                 handshakes: Arc::new(Semaphore::new(PEER_HANDSHAKES_MAX)),
                 bulk_receives: Arc::new(Semaphore::new(PEER_BULK_RECEIVES_MAX)),
@@ -229,7 +234,7 @@ impl TcpPeerPool {
             };
             match tokio::time::timeout(PEER_CONNECT_TIMEOUT, handshake).await {
                 Ok(Ok(peer)) => peers.serve(peer, handler, permit).await,
-                Ok(Err(error)) => log_failed_handshake(&error),
+                Ok(Err(error)) => peers.accept_failed(&error),
                 Err(_) => log_failed_handshake(&ConnectError::TimedOut),
             }
         });
@@ -254,7 +259,21 @@ impl TcpPeerPool {
     ) -> Result<PeerIdentity, Box<Response>> {
         let Shared { env, policy, options, .. } = &*self.inner.shared;
         let (security, own) = (&options.security, policy.hello().node);
-        self.inner.recognizer.identify(security, request, kind, own, &*env.clock)
+        let identified = self.inner.recognizer.identify(security, request, kind, own, &*env.clock);
+        if identified
+            .as_ref()
+            .is_err_and(|refusal| refusal.status() == StatusCode::MISDIRECTED_REQUEST)
+        {
+            self.inner.misdirected_calls.fetch_add(1, Ordering::Relaxed);
+        }
+        identified
+    }
+
+    fn accept_failed(&self, error: &ConnectError) {
+        if matches!(error, ConnectError::NotAdmitted(HandshakeRejection::WrongNode { .. })) {
+            self.inner.misdirected_calls.fetch_add(1, Ordering::Relaxed);
+        }
+        log_failed_handshake(error);
     }
 
     async fn serve(
@@ -402,6 +421,12 @@ impl Transport for TcpPeerPool {
 
     fn obstacle(&self, to: NodeId) -> Option<String> {
         self.inner.links.read().get(&to)?.obstacle()
+    }
+
+    fn misdirected_calls(&self) -> u64 {
+        let tls = self.inner.shared.options.security.tls.as_ref();
+        self.inner.misdirected_calls.load(Ordering::Relaxed)
+            + tls.map_or(0, NodeTls::misdirected_calls)
     }
 
     fn suspects(&self) -> watch::Receiver<Suspects> {

@@ -31,6 +31,8 @@ mod error;
 mod files;
 pub mod limits;
 #[cfg(feature = "node")]
+mod misdirected;
+#[cfg(feature = "node")]
 mod node;
 mod node_name;
 #[cfg(feature = "node")]

@@ -29,6 +29,7 @@ use super::end::CertificateEnd;
 use super::error::TlsError;
 use super::files::Contents;
 use super::limits::{CERTIFICATE_WARN_BEFORE, CERTIFICATE_WARN_EVERY, TLS_FILES_CHECK};
+use super::misdirected::CountingResolver;
 use super::node_name::node_name;
 use super::owner::{CertificateOwner, common_name};
 use super::provider;
@@ -73,6 +74,7 @@ struct Configurations {
     server: Arc<ServerConfig>,
     /// The one that requires a client certificate.
     etcd_server: Arc<ServerConfig>,
+    resolver: Arc<CountingResolver>,
     peer: Arc<ClientConfig>,
     etcd_authorities: Option<Arc<Authorities>>,
     authorities: Arc<Authorities>,
@@ -214,6 +216,11 @@ impl NodeTls {
             )
         };
         hosts.iter().filter(|it| !self.covers(&it.replace('*', "any"))).map(warning).collect()
+    }
+
+    /// Returns how many connections have asked for another node since the files were last read.
+    pub fn misdirected_calls(&self) -> u64 {
+        self.0.current.read().configurations.resolver.misdirected()
     }
 
     /// Returns the end of this node's certificate.
@@ -398,6 +405,7 @@ fn configure(
         return Err(unfit(format!("it has expired, or its CA in {authority} has")));
     }
     let identity = Arc::new(SingleCertAndKey::from(certified));
+    let resolver = Arc::new(CountingResolver::new(Arc::clone(&identity), node));
     let failed = |error: rustls::Error| unfit(error.to_string());
 
     let etcd_authorities = contents.etcd_authority.as_ref().zip(etcd_ca);
@@ -407,9 +415,9 @@ fn configure(
     let mut both = RootCertStore::clone(&roots);
     both.extend(etcd_authorities.iter().flat_map(|it| it.roots.roots.iter().cloned()));
     let verifier = |roots| WebPkiClientVerifier::builder_with_provider(roots, provider());
-    let etcd_server = server(verifier(Arc::new(both)), &identity).map_err(failed)?;
+    let etcd_server = server(verifier(Arc::new(both)), &resolver).map_err(failed)?;
     let server =
-        server(verifier(Arc::clone(&roots)).allow_unauthenticated(), &identity).map_err(failed)?;
+        server(verifier(Arc::clone(&roots)).allow_unauthenticated(), &resolver).map_err(failed)?;
     let mut peer = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(failed)?
@@ -421,6 +429,7 @@ fn configure(
     Ok(Configurations {
         server,
         etcd_server,
+        resolver,
         peer: Arc::new(peer),
         etcd_authorities,
         authorities,
@@ -430,13 +439,13 @@ fn configure(
 
 fn server(
     verifier: ClientCertVerifierBuilder,
-    identity: &Arc<SingleCertAndKey>,
+    resolver: &Arc<CountingResolver>,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
     let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
     let mut server = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::clone(identity) as Arc<_>);
+        .with_cert_resolver(Arc::clone(resolver) as Arc<_>);
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would keep the certificates of its first connection, also after their end.
     server.session_storage = Arc::new(NoServerSessionStorage {});

@@ -103,6 +103,23 @@ async fn refused_founders_create_no_cluster_until_they_are_readmitted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_that_knows_the_founders_under_other_ids_postpones_a_new_cluster() {
+    let mut cluster = four_nodes().await;
+    lose_founders(&mut cluster);
+    let founders = FOUNDERS.map(|id| format!("{}={}", 100 + id, cluster.node(id).address()));
+    for id in FOUNDERS {
+        let flags =
+            vec![format!("--founders={}", founders.join(",")), "--founding-wait=5s".to_owned()];
+        cluster.node_mut(id).id = 100 + id;
+        cluster.node_mut(id).set_flags(flags);
+        cluster.restart(id);
+    }
+    wait_unready(&cluster, &cluster.url(1), "keep calling another node at its address").await;
+    cluster.kill(SURVIVOR);
+    cluster.wait_ready(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn probe_finds_a_member_that_cannot_call_and_the_advice_works() {
     let mut cluster = four_nodes().await;
     lose_founders(&mut cluster);

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::support::{A, B, Node, eventually, node, settled};
 use crate::handshake::candidate::{CandidateCheck, CandidateError};
 use crate::{PeerAddresses, PeerOptions, Transport};
+use tetrarch_model::NodeId;
 use tetrarch_runtime::Lookups;
 
 /// What the name server does.
@@ -92,6 +93,17 @@ async fn new_address_from_dns_replaces_the_last_known_ones() {
     assert_eq!(resolve().await, [new]);
     dns.send_replace(Dns::Fails);
     assert_eq!(resolve().await, [new, old]);
+}
+
+#[tokio::test]
+async fn last_known_address_is_forgotten_when_another_node_answers_there() {
+    let stranger = node(NodeId(3), PeerOptions::default()).await;
+    let (lookups, dns) = name_server(Dns::Answers(address_of(&stranger)));
+    let a = caller_of(&stranger, lookups).await;
+    settled(&a.peers, B).await;
+    dns.send_replace(Dns::Fails);
+    let has_only_the_lookup = |why: String| why.contains("DNS") && !why.contains("last known");
+    eventually("A tries no address", || a.peers.obstacle(B).is_some_and(has_only_the_lookup)).await;
 }
 
 #[tokio::test]

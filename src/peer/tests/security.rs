@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::support::{A, B, ECHO, Node, TIME, ends, node, nodes_with, settled};
+use super::support::{A, B, ECHO, Node, TIME, ends, eventually, node, nodes_with, settled};
 use crate::frame::{Frame, Kind};
 use crate::handshake::{ConnectionKind, connect};
 use crate::secret::{End, ProofSubject};
@@ -258,4 +258,18 @@ async fn recorded_proof_is_refused() {
     let own = answer.lines().find_map(|line| line.strip_prefix("tetrarch-proof: ")).unwrap();
     let reflected = request(&format!("tetrarch-number: {number}\r\ntetrarch-proof: {own}\r\n"));
     assert!(ask(reflected).await.0.starts_with("HTTP/1.1 403"));
+}
+
+#[tokio::test]
+async fn calls_for_another_node_are_counted_with_each_kind_of_proof() {
+    let authority = Authority::new();
+    let with_tls = (authority.options(A, false), authority.options(B, false));
+    for (of_a, of_b) in [(plain(), plain()), (secret("s", false), secret("s", false)), with_tls] {
+        let (a, b) = nodes_with(of_a, of_b).await;
+        call(&a, B).await.unwrap();
+        assert_eq!(b.peers.misdirected_calls(), 0);
+        a.policy.addresses.lock().insert(NodeId(102), b.address.clone());
+        a.peers.ensure(NodeId(102));
+        eventually("B has counted a call", || b.peers.misdirected_calls() > 0).await;
+    }
 }

@@ -5,6 +5,7 @@
 //!
 //! 1. All founders are connected. One that a member has refused stops, and stays refused after a restart.
 //! 2. They have been connected for [`BootstrapPlan::wait`], in which every member that reaches a founder calls it.
+//!    A member that knows another node at this address cannot refuse the founder, so its call restarts the wait.
 //! 3. The [`ClusterProbe`] finds no member among the other nodes that the settings name.
 //!
 //! Promises: a directory that has met a member of an existing cluster creates none. A member that neither calls in time
@@ -19,6 +20,9 @@ use crate::membership::refusal_code::RefusalCode;
 use tetrarch_model::ClusterId;
 use tetrarch_peer::Transport;
 use tetrarch_runtime::{Instant, boxed};
+
+const MISDIRECTED_CALLS: &str = "it creates no cluster while nodes keep calling another node at its address: they may \
+    belong to an existing cluster that has lost this disk. Recover that cluster, or stop its nodes (founding-wait)";
 
 /// Asks nodes that are no founders whether they belong to a cluster.
 pub trait ClusterProbe: Send {
@@ -61,7 +65,8 @@ impl Bootstrap {
     ) -> Result<BootstrapRecord, BootstrapError> {
         let is_first = plan.founders.keys().next() == Some(&self.verifier.identity().node);
         let mut stored = self.stored_record.subscribe();
-        let mut all_connected_since: Option<Instant> = None;
+        let mut quiet_since: Option<Instant> = None;
+        let mut misdirected_calls = 0;
         loop {
             if let Some(record) = stored.borrow_and_update().clone() {
                 return Ok(record);
@@ -69,16 +74,23 @@ impl Bootstrap {
             self.stop_for(self.verifier.objections(transport))?;
             if is_first && self.members(plan, transport).is_some() {
                 let now = self.env.clock.now();
-                let since = *all_connected_since.get_or_insert(now);
+                let before =
+                    std::mem::replace(&mut misdirected_calls, transport.misdirected_calls());
+                if misdirected_calls != before {
+                    quiet_since = None;
+                }
+                let since = *quiet_since.get_or_insert(now);
                 if now.since(since) >= plan.wait {
                     self.create_unless_found(plan, transport, probe).await?;
+                } else if misdirected_calls > 0 {
+                    self.report(MISDIRECTED_CALLS);
                 } else {
                     self.report(
                         "it waits for calls from members of an existing cluster (founding-wait)",
                     );
                 }
             } else {
-                all_connected_since = None;
+                quiet_since = None;
                 self.waits_for(plan, transport);
             }
             tokio::select! {
