@@ -70,7 +70,7 @@ impl fmt::Debug for Source<'_> {
 /// # Errors
 ///
 /// When the cluster does not answer, or the backup cannot be stored. Nothing that was there changes, and
-/// [`Repository::clean_up_after`] removes what was stored.
+/// [`Repository::clean_up_after_failure`] removes what was stored.
 pub async fn create(
     repository: &Repository,
     source: Source<'_>,

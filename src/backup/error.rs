@@ -324,8 +324,8 @@ fn emptying_command(namespace: &str) -> String {
 }
 
 /// What to do about a lack of space. The cluster's health knows the failure of a schedule by the first words.
-const FULL_ADVICE: &str = "the backup location is full; give it more space, or remove old backups with `tetrarch \
-                           backup prune --keep N LOCATION`";
+const FULL_ADVICE: &str = "the backup location is full; give it more space, or, if it has backups, remove old ones \
+                           and unused chunks with `tetrarch backup prune --keep N LOCATION`";
 
 /// What to do if a bucket does not even take the empty object of a lock.
 const NO_SPACE_FOR_LOCK_ADVICE: &str = "the backup location is full; give it more space, or run `tetrarch backup prune \
@@ -459,10 +459,4 @@ pub enum PruneError {
         "the store may still complete the failed write, which would need them: `tetrarch backup list` shows whether it has"
     )]
     Uncertain,
-    /// The location has chunks of other processes, and no manifest.
-    #[error(
-        "the location has {0} chunks from earlier runs, and no backup: put its folder `backups` back if that was \
-         moved, or else delete its folder `chunks` while no backup runs"
-    )]
-    NoManifests(usize),
 }

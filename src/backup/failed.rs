@@ -1,7 +1,7 @@
 //! Removes the chunks of a backup or a restore point that has failed, so that they do not fill the location.
 //!
-//! Promises: it is a clean-up that keeps every backup (`prune`), and runs alone like any other. In a location without
-//! manifests, which may only have been moved, it removes only the chunks that this process has added.
+//! Promises: it removes only chunks that this process has added and that no backup uses, and runs alone like any other
+//! clean-up (`prune`). Other unused chunks may belong to backups whose manifests are only being moved or copied.
 
 #[cfg(test)]
 mod tests;
@@ -24,22 +24,17 @@ pub(super) struct Written {
 }
 
 impl Repository {
-    /// Removes the chunks that no backup needs, after a backup or a restore point has failed. Returns their number.
+    /// Removes the chunks that a failed backup or restore point has added. Returns their number.
     ///
-    /// A failure that has stored nothing and lacked no space removes nothing: the next backup can still reuse the
-    /// chunks of an interrupted one. Call [`Self::close`] afterwards.
+    /// Call [`Self::close`] afterwards.
     ///
     /// # Errors
     ///
     /// When chunks stay, such as while another backup runs.
     #[boxed]
-    pub async fn clean_up_after(
-        &mut self,
-        failure: &BackupError,
-        env: &Env,
-    ) -> Result<u64, BackupError> {
+    pub async fn clean_up_after_failure(&mut self, env: &Env) -> Result<u64, BackupError> {
         let written = std::mem::take(&mut *self.written.lock());
-        if written.chunks.is_empty() && !failure.is_full() {
+        if written.chunks.is_empty() {
             return Ok(0);
         }
         let removed = match written.has_uncertain_record {
@@ -49,14 +44,10 @@ impl Repository {
         removed.map_err(|error| BackupError::NotCleanedUp(Box::new(error)))
     }
 
-    /// Takes the location for itself, and removes the chunks that no backup needs. This process has added `own`.
+    /// Takes the location for itself, and removes those of its own chunks that no backup needs.
     async fn remove_unused(&mut self, own: BTreeSet<Path>, env: &Env) -> Result<u64, BackupError> {
         self.lock_to_remove(env).await?;
         let plan = self.plan_keeping_all(own).await?;
-        let pruned = self.carry_out(&plan).await?;
-        match plan.chunks_of_unknown_use() {
-            0 => Ok(pruned.chunks),
-            count => Err(PruneError::NoManifests(count).into()),
-        }
+        Ok(self.carry_out(&plan).await?.chunks)
     }
 }

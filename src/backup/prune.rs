@@ -49,8 +49,8 @@ pub struct PrunePlan {
     survey: Survey,
     /// In the order of the survey.
     backups: Vec<Planned>,
-    /// The chunks that a failed backup of this process has added.
-    own: BTreeSet<Path>,
+    /// The chunks that a failed backup of this process has added, if only those may be removed.
+    only: Option<BTreeSet<Path>>,
 }
 
 impl PrunePlan {
@@ -125,12 +125,6 @@ impl PrunePlan {
         chunks.iter().filter(|chunk| chunk.is_linked).count()
     }
 
-    /// Returns the number of the chunks that stay because the location has no manifest.
-    pub(super) fn chunks_of_unknown_use(&self) -> usize {
-        let foreign = self.survey.chunks.iter().filter(|chunk| !self.own.contains(&chunk.name));
-        if self.backups.is_empty() { foreign.count() } else { 0 }
-    }
-
     fn with(&self, reason: fn(&Option<KeptFor>) -> bool) -> Vec<&Stored> {
         let all = self.survey.backups.iter().zip(&self.backups);
         all.filter(|(_, planned)| reason(&planned.reason)).map(|(backup, _)| backup).collect()
@@ -140,21 +134,20 @@ impl PrunePlan {
     fn unused(&self, staying: &[&Stored]) -> (Vec<&Object>, Vec<&Object>) {
         let Survey { points, chunks, .. } = &self.survey;
         // Without any manifest, their folder may only have been moved or not be mounted.
-        if staying.is_empty() {
-            let own = chunks.iter().filter(|chunk| self.own.contains(&chunk.name));
-            return (Vec::new(), own.collect());
-        }
-        if staying.iter().any(|one| one.condition == Condition::Damaged) {
+        let lacks_manifests = staying.is_empty() && self.only.is_none();
+        if lacks_manifests || staying.iter().any(|one| one.condition == Condition::Damaged) {
             return (Vec::new(), Vec::new());
         }
         let ids: BTreeSet<_> =
             staying.iter().map(|backup| Some(backup.id.as_str())).collect_btree();
         let used: BTreeSet<_> =
             staying.iter().flat_map(|backup| backup.chunks.keys()).collect_btree();
-        (
-            points.iter().filter(|point| !ids.contains(&backup_id(&point.name))).collect(),
-            chunks.iter().filter(|chunk| !used.contains(&chunk.name)).collect(),
-        )
+        let chunks = chunks.iter().filter(|chunk| !used.contains(&chunk.name));
+        if let Some(only) = &self.only {
+            return (Vec::new(), chunks.filter(|chunk| only.contains(&chunk.name)).collect());
+        }
+        let points = points.iter().filter(|point| !ids.contains(&backup_id(&point.name)));
+        (points.collect(), chunks.collect())
     }
 }
 
@@ -203,10 +196,10 @@ impl Repository {
                 reason,
             });
         }
-        Ok(PrunePlan { survey, backups, own: BTreeSet::new() })
+        Ok(PrunePlan { survey, backups, only: None })
     }
 
-    /// Returns the plan of a clean-up that removes no backup. A failed backup of this process has added `own`.
+    /// Returns the plan of a clean-up that removes only the unused chunks among `own`, which a failed backup has added.
     pub(super) async fn plan_keeping_all(
         &self,
         own: BTreeSet<Path>,
@@ -220,7 +213,7 @@ impl Repository {
             let reason = Some(KeptFor::NotSelected);
             backups.push(Planned { id: id.clone(), cluster: cluster.clone(), reason });
         }
-        Ok(PrunePlan { survey, backups, own })
+        Ok(PrunePlan { survey, backups, only: Some(own) })
     }
 
     /// Removes what a plan says. The location must have been open to remove backups since before the plan was made.

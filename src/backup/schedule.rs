@@ -314,7 +314,12 @@ impl Schedule {
             }
             return self.apply_retention(cluster, host, status, env).await;
         }
-        let Some(made) = self.create(host, env).await? else { return Ok(()) };
+        let made = self.create(host, env).await;
+        if made.as_ref().is_err_and(BackupError::is_full) {
+            // The chunks of a killed backup may fill the location. The caller learns of the first failure.
+            self.apply_retention(cluster, host, status, env).await.ok();
+        }
+        let Some(made) = made? else { return Ok(()) };
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
         status.found(time_of(&made.id).unwrap_or(now));
         self.record(&made, host, env).await;
@@ -432,11 +437,11 @@ impl Schedule {
             () = no_longer_chosen => Ok(None),
             () = env.tasks.waits_ended() => Ok(None),
         };
-        if let Err(failure) = &made {
-            match repository.clean_up_after(failure, env).await {
+        if made.is_err() {
+            match repository.clean_up_after_failure(env).await {
                 Ok(chunks) => tracing::info!(chunks, "cleaned up after a failed backup"),
                 Err(error) => {
-                    tracing::warn!(error = causes(&error), "cannot clean up after a failed backup")
+                    tracing::warn!(error = causes(&error), "cannot clean up after a failed backup");
                 }
             }
         }

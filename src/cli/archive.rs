@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use super::backup::{clean_up_after, failed, open_to_change, usage_error};
+use super::backup::{clean_up_after_failure, failed, open_to_change, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use tetrarch_backup::limits::{ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX};
@@ -87,8 +87,8 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
         let error = match (repository, stored) {
             (Err(error), _) => Some(error),
             (Ok(mut repository), stored) => {
-                if let Some(Err(failure)) = &stored {
-                    clean_up_after(&mut repository, failure, env).await;
+                if matches!(stored, Some(Err(_))) {
+                    clean_up_after_failure(&mut repository, env).await;
                 }
                 super::backup::close(repository).await;
                 match stored {

@@ -147,8 +147,8 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             };
             let manifest = tetrarch_backup::create(&repository, source, env).await;
             progress.end();
-            if let Err(failure) = &manifest {
-                clean_up_after(&mut repository, failure, env).await;
+            if manifest.is_err() {
+                clean_up_after_failure(&mut repository, env).await;
             }
             close(repository).await;
             let manifest = manifest.map_err(failed)?;
@@ -201,11 +201,11 @@ async fn existing(place: &OsString, env: &Env) -> Result<(Location, Repository),
 }
 
 /// Removes the chunks of a failed backup or restore point, and says what became of them.
-pub(super) async fn clean_up_after(repository: &mut Repository, failure: &BackupError, env: &Env) {
-    match repository.clean_up_after(failure, env).await {
+pub(super) async fn clean_up_after_failure(repository: &mut Repository, env: &Env) {
+    match repository.clean_up_after_failure(env).await {
         Ok(0) => {}
         Ok(chunks) => {
-            print::note(format!("the backup has failed, so {chunks} unused chunks were removed"))
+            print::note(format!("the backup has failed, so {chunks} unused chunks were removed"));
         }
         Err(warning) => print_warning(&causes(&warning)),
     }

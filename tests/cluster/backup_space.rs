@@ -136,6 +136,11 @@ async fn schedule_reports_a_full_location_and_resumes_when_the_data_fits() {
     let location: &'static str = disk.at.display().to_string().leak();
     let flags = vec!["--backup-to", location, "--backup-every", "1s", "--backup-keep", "1"];
     let cluster = Cluster::start(&Shape { flags, ..shape() }).await;
+    wait_until("there is a backup to prune", async || {
+        let verified = tetrarch_with(&Vec::new(), &["backup", "verify", location]).await;
+        if verified.success { Ok(()) } else { Err(format!("{verified:?}")) }
+    })
+    .await;
     fill(&cluster, "large", LARGE_KEYS).await;
     wait_until("health advises a prune", async || {
         let health = run(&cluster, &Vec::new(), &["cluster", "health", "--json"]).await.stdout;

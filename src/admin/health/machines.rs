@@ -268,14 +268,17 @@ fn failed_node(facts: &Facts) -> Option<(NodeId, &String)> {
 
 fn backup(facts: &Facts) -> Option<Problem> {
     let mut problem = missing_backup(facts)?;
-    if let Some(BackupReport { place, failure: Some(failure), .. }) = schedule(facts)
+    if let Some(BackupReport { place, failure: Some(failure), last_success_ms, .. }) =
+        schedule(facts)
         && failure.contains(BACKUP_LOCATION_FULL)
     {
         problem.remedy = format!(
             "The backup location {place} is full. Give it more space, or remove old backups and lower `backup-keep`: it \
              needs space for one backup more than it keeps."
         );
-        problem.command = Some("tetrarch backup prune --keep N LOCATION".to_owned());
+        // Without a backup there is nothing to prune.
+        problem.command =
+            last_success_ms.map(|_| "tetrarch backup prune --keep N LOCATION".to_owned());
     }
     Some(problem)
 }

@@ -106,20 +106,25 @@ async fn chunks_go_only_when_no_other_backup_runs_or_needs_them() {
     let mut failed = fixture.open(Change::Add).await.unwrap();
     assert!(put(&failed, "shared").await.unwrap() && put(&failed, "unused").await.unwrap());
     assert!(!put(&running, "shared").await.unwrap());
-    let warning = failed.clean_up_after(&BackupError::Changing, &fixture.env).await.unwrap_err();
+    let warning = failed.clean_up_after_failure(&fixture.env).await.unwrap_err();
     assert!(causes(&warning).contains("another process is changing"), "{warning:?}");
     assert!(failed.close().await.is_none() && fixture.has("shared"));
     running.put_manifest(&manifest(2, &["shared"])).await.unwrap();
     running.close().await;
 
     let mut failed = fixture.open(Change::Add).await.unwrap();
-    let removed = failed.clean_up_after(&BackupError::Changing, &fixture.env).await.unwrap();
+    let removed = failed.clean_up_after_failure(&fixture.env).await.unwrap();
     assert_eq!(removed, 0, "it has stored nothing");
     put(&failed, "new").await.unwrap();
-    assert_eq!(failed.clean_up_after(&BackupError::Changing, &fixture.env).await.unwrap(), 2);
+    assert_eq!(failed.clean_up_after_failure(&fixture.env).await.unwrap(), 1);
     failed.close().await;
-    assert!(fixture.has("old") && fixture.has("shared"));
-    assert_eq!(fixture.store.names().len(), 4, "two backups with a chunk each, and no lock");
+    assert!(fixture.has("old") && fixture.has("shared") && !fixture.has("new"));
+    assert!(fixture.has("unused"), "only `prune` removes the chunks of other runs");
+    assert_eq!(
+        fixture.store.names().len(),
+        5,
+        "two backups with a chunk each, that one, and no lock"
+    );
 }
 
 #[tokio::test]
@@ -129,8 +134,7 @@ async fn without_manifests_only_the_own_chunks_go() {
     let mut failed = fixture.open(Change::Add).await.unwrap();
     put(&failed, "of a moved manifest").await.unwrap();
     put(&failed, "own").await.unwrap();
-    let warning = failed.clean_up_after(&BackupError::Changing, &fixture.env).await.unwrap_err();
-    assert!(causes(&warning).contains("1 chunks from earlier runs"), "{warning:?}");
+    assert_eq!(failed.clean_up_after_failure(&fixture.env).await.unwrap(), 1);
     assert!(fixture.has("of a moved manifest") && !fixture.has("own"));
 }
 
@@ -146,8 +150,8 @@ async fn chunks_stay_for_a_manifest_that_may_still_appear() {
             false if path.contains("/locks/") => Act::Serve,
             false => refuse_writes(method, path),
         });
-        let failure = failed.put_manifest(&manifest(2, &["new"])).await.unwrap_err();
-        let cleaned = failed.clean_up_after(&failure, &fixture.env).await;
+        failed.put_manifest(&manifest(2, &["new"])).await.unwrap_err();
+        let cleaned = failed.clean_up_after_failure(&fixture.env).await;
         assert_eq!(cleaned.is_err(), has_unanswered_try, "{cleaned:?}");
         assert_eq!(fixture.has("new"), has_unanswered_try);
     }
@@ -202,8 +206,7 @@ async fn nothing_is_deleted_without_the_lock_unless_the_operator_asks() {
     let mut failed = fixture.open(Change::Add).await.unwrap();
     put(&failed, "unused").await.unwrap();
     fixture.behave(refuse_writes);
-    let of_clean_up =
-        failed.clean_up_after(&BackupError::Changing, &fixture.env).await.unwrap_err();
+    let of_clean_up = failed.clean_up_after_failure(&fixture.env).await.unwrap_err();
     let of_prune = fixture.open(Change::Remove).await.unwrap_err();
     let of_backup = fixture.open(Change::Add).await.unwrap_err();
     for error in [of_clean_up, of_prune, of_backup] {
@@ -245,7 +248,7 @@ async fn chunks_are_written_back_for_a_backup_that_begins_during_their_deletion(
             }
         });
         let pruning = fixture.open(Change::RemoveWithoutLock).await.unwrap();
-        let plan = pruning.plan_keeping_all(BTreeSet::new()).await.unwrap();
+        let plan = pruning.plan_keeping_all(BTreeSet::from([name_of("reused")])).await.unwrap();
         let warning = causes(&pruning.carry_out(&plan).await.unwrap_err());
         let chunk = fixture.bucket.chunk(&chunk_of(b"reused")).await;
         assert_eq!(chunk.is_ok(), takes_writes, "{warning}");

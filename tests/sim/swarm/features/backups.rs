@@ -57,9 +57,9 @@ impl Backups {
         let mut locked =
             self.repository.lock_bucket(Change::Add, &env).await.map_err(|error| chain(&error))?;
         let made = Box::pin(tetrarch_backup::create(&locked, source, &env)).await;
-        if let Err(failure) = &made {
+        if made.is_err() {
             let removed =
-                locked.clean_up_after(failure, &env).await.map_err(|error| chain(&error))?;
+                locked.clean_up_after_failure(&env).await.map_err(|error| chain(&error))?;
             let counters = &mut user.world.activity.lock().counters;
             *counters.entry(CHUNKS_OF_FAILED_BACKUPS.to_owned()).or_default() += removed;
         }
