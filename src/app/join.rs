@@ -113,7 +113,8 @@ fn no_cluster_reason(endpoint: &str, node: u64, node_offset: u64) -> String {
     };
     format!(
         "none of the nodes that answer at {endpoint} belongs to a cluster, and node {node} only \
-         joins one. {advice}. For an existing cluster, start its members"
+         joins one. {advice}. For an existing cluster, start its members. If these have lost their disks \
+         and any other node still has its own, create no new cluster: use `tetrarch recover`"
     )
 }
 

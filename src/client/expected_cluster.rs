@@ -155,6 +155,7 @@ impl Client {
     /// # Errors
     ///
     /// When the node did not answer in time.
+    #[doc(hidden)]
     pub async fn probe(
         &self,
         url: &str,
