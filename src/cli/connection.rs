@@ -64,7 +64,7 @@ pub(super) struct CredentialArgs {
     /// A file with the token to authenticate with [default: the token in TETRARCH_TOKEN].
     #[arg(long, env = "TETRARCH_TOKEN_FILE", value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
-    /// The token in that file. A command may create several clients, but can read a pipe only once.
+    /// The token from that file, if it is a pipe. A command may create several clients, but can read a pipe only once.
     #[arg(skip)]
     pub(super) token_of_file: ReadToken,
 }
@@ -104,6 +104,10 @@ impl CredentialArgs {
     /// its processes.
     fn token(&self) -> Result<Option<String>, CommandError> {
         if let Some(path) = &self.token_file {
+            // A regular file is read each time, since its token may have been rotated.
+            if path.is_file() {
+                return read_token(path).map(Some);
+            }
             if let Some(token) = self.token_of_file.0.get() {
                 return Ok(Some(token.clone()));
             }
