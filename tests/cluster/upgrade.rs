@@ -146,10 +146,7 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
             run_commands_in_mixed_cluster(&cluster, node, to.is_none()).await;
         }
     }
-    if has_older_format {
-        refused(&cluster, &["drain", "2"], "is not finalized").await;
-    }
-    finalize_and_drain(&cluster).await;
+    finalize_and_drain(&cluster, has_older_format).await;
     crate::resharding::reshard(&cluster, 3).await;
     additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;
@@ -178,7 +175,10 @@ async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded
 }
 
 /// Finalizes the upgrade, which a drain needs.
-async fn finalize_and_drain(cluster: &Cluster) {
+async fn finalize_and_drain(cluster: &Cluster, has_older_format: bool) {
+    if has_older_format {
+        refused(cluster, &["drain", "2"], "is not finalized").await;
+    }
     accepted(cluster, &["finalize"]).await;
     wait_upgrade(cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
     accepted(cluster, &["drain", "2"]).await;
