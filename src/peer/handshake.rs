@@ -46,6 +46,9 @@ pub(super) const PURPOSE: &str = "tetrarch-purpose";
 /// The header of a connection that replaces one whose certificates end earlier.
 pub(super) const RENEWS: &str = "tetrarch-renews";
 
+/// The header of a connection to a last known IP address, which DNS has not confirmed.
+pub(super) const LAST_KNOWN: &str = "tetrarch-last-known-address";
+
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionKind {
@@ -134,14 +137,16 @@ impl ConnectError {
         matches!(self, Self::Lookup(_) | Self::AtLastKnownAddress { .. })
     }
 
-    /// Returns whether the address has answered, and belongs to another node or another cluster.
+    /// Returns whether the address has answered, and belongs to another node, data directory or cluster.
     fn has_found_a_stranger(&self) -> bool {
         match self {
             Self::WrongNode { .. } | Self::Status(_, StatusCode::MISDIRECTED_REQUEST) => true,
             Self::Refused(rejection) | Self::NotAdmitted(rejection) => {
                 matches!(
                     rejection,
-                    HandshakeRejection::WrongNode { .. } | HandshakeRejection::WrongCluster { .. }
+                    HandshakeRejection::WrongNode { .. }
+                        | HandshakeRejection::WrongCluster { .. }
+                        | HandshakeRejection::UnknownDirectory { .. }
                 )
             }
             Self::Tls { source, .. } => {
@@ -320,8 +325,15 @@ pub(super) async fn connect_to_process(
     let address = policy.address(to).ok_or(ConnectError::NoAddress)?;
     let Resolved { addresses, lookup_error } = options.addresses.resolve(to, &address).await?;
     let from = policy.hello().node;
-    let wanted =
-        upgrade::Wanted { kind, from, to, address: &address, resolved: &addresses, renews };
+    let wanted = upgrade::Wanted {
+        kind,
+        from,
+        to,
+        address: &address,
+        resolved: &addresses,
+        is_last_known: lookup_error.is_some(),
+        renews,
+    };
     let attempt =
         tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect_resolved(env, policy, wanted, options));
     let connected = attempt.await.unwrap_or(Err(ConnectError::TimedOut));

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::connection::Connection;
 use super::failure_detector::FailureDetector;
 use super::handshake::{
-    self, ConnectError, ConnectionKind, PURPOSE, RENEWS, UPGRADE, UpgradedConnection,
+    self, ConnectError, ConnectionKind, LAST_KNOWN, PURPOSE, RENEWS, UPGRADE, UpgradedConnection,
 };
 use super::link::{PeerLink, Shared};
 use super::security::{PeerIdentity, PeerRecognizer};
@@ -194,6 +194,10 @@ impl TcpPeerPool {
         };
         let busy = || StatusCode::SERVICE_UNAVAILABLE.into_response();
         let Some(handler) = self.inner.handler.get().cloned() else { return busy() };
+        if self.is_for_previous_owner(&request) {
+            let text = "this IP address now belongs to a node with another name\n";
+            return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
+        }
         let identity = match self.identify(&request, kind) {
             Ok(identity) => identity,
             Err(response) => return *response,
@@ -243,6 +247,18 @@ impl TcpPeerPool {
             (header::UPGRADE, HeaderValue::from_static(UPGRADE)),
         ];
         (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
+    }
+
+    /// Returns whether a caller looks for a node that had this IP address earlier, under another name. A node without a
+    /// cluster could not tell that in the handshake, and would take the caller's refusal for that of its own cluster.
+    fn is_for_previous_owner(&self, request: &Request<Body>) -> bool {
+        if !request.headers().contains_key(LAST_KNOWN) {
+            return false;
+        }
+        let ours = self.inner.shared.policy.hello();
+        let is_own_name =
+            request.headers().get(header::HOST).is_some_and(|host| *host == *ours.address);
+        ours.cluster.is_none() && !is_own_name
     }
 
     /// Returns the earlier end of the certificates of a connection; `None` if the other node has none.

@@ -68,6 +68,7 @@ impl CandidateCheck {
             to: candidate,
             address,
             resolved: &resolved.addresses,
+            is_last_known: false,
             renews: None,
         };
         match tokio::time::timeout(PEER_CONNECT_TIMEOUT, wanted.connect(env, &options)).await {

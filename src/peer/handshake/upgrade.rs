@@ -20,7 +20,8 @@ use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{
-    ConnectError, ConnectionKind, PEER_PATH, PURPOSE, RENEWS, UPGRADE, UpgradedConnection,
+    ConnectError, ConnectionKind, LAST_KNOWN, PEER_PATH, PURPOSE, RENEWS, UPGRADE,
+    UpgradedConnection,
 };
 use crate::PeerOptions;
 use crate::secret::{ClusterSecret, ProofSubject};
@@ -39,6 +40,8 @@ pub(super) struct Wanted<'a> {
     pub(super) address: &'a str,
     /// The IP addresses of that host.
     pub(super) resolved: &'a [SocketAddr],
+    /// Whether those are its last known addresses, since the lookup has failed.
+    pub(super) is_last_known: bool,
     /// The end of the connection that this one is to replace.
     pub(super) renews: Option<CertificateEnd>,
 }
@@ -175,6 +178,9 @@ impl Wanted<'_> {
             .body(Empty::new())
             .expect("every part of the request is a valid constant");
         request.headers_mut().extend(headers.clone());
+        if self.is_last_known {
+            request.headers_mut().insert(LAST_KNOWN, HeaderValue::from_static("1"));
+        }
         request
     }
 

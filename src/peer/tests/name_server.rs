@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::sync::watch;
 
@@ -104,6 +105,23 @@ async fn last_known_address_is_forgotten_when_another_node_answers_there() {
     dns.send_replace(Dns::Fails);
     let has_only_the_lookup = |why: String| why.contains("DNS") && !why.contains("last known");
     eventually("A tries no address", || a.peers.obstacle(B).is_some_and(has_only_the_lookup)).await;
+}
+
+#[tokio::test]
+async fn founder_at_a_reused_address_meets_only_callers_of_its_own_name() {
+    for (name, is_meant) in [("b.example", true), ("b.other.example", false)] {
+        let founder = node(B, PeerOptions::default()).await;
+        *founder.policy.cluster.lock() = None;
+        *founder.policy.own_address.lock() = format!("{name}:{}", address_of(&founder).port());
+        let (lookups, _dns) = name_server(Dns::Fails);
+        let addresses = Arc::new(PeerAddresses::new(lookups));
+        addresses.record_caller(B, address_of(&founder).ip());
+        let a = node(A, PeerOptions { addresses, ..PeerOptions::default() }).await;
+        a.policy.addresses.lock().insert(B, format!("b.example:{}", address_of(&founder).port()));
+        settled(&a.peers, B).await;
+        assert_eq!(founder.policy.admissions.load(Ordering::SeqCst) > 0, is_meant, "{name}");
+        assert_eq!(founder.peers.misdirected_calls(), 0);
+    }
 }
 
 #[tokio::test]

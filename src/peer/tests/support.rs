@@ -140,6 +140,8 @@ impl PeerRequestHandler for TestHandler {
 #[derive(Debug)]
 pub(super) struct TestPolicy {
     pub(super) node: NodeId,
+    pub(super) cluster: Mutex<Option<ClusterId>>,
+    pub(super) own_address: Mutex<String>,
     pub(super) addresses: Mutex<BTreeMap<NodeId, String>>,
     pub(super) result: Mutex<Result<(), HandshakeRejection>>,
     pub(super) rejections: Mutex<Vec<(NodeId, HandshakeRejection)>>,
@@ -151,6 +153,8 @@ impl TestPolicy {
     pub(super) fn new(node: NodeId) -> Arc<Self> {
         Arc::new(Self {
             node,
+            cluster: Mutex::new(Some(ClusterId(5))),
+            own_address: Mutex::default(),
             addresses: Mutex::default(),
             result: Mutex::new(Ok(())),
             rejections: Mutex::default(),
@@ -163,10 +167,10 @@ impl HandshakePolicy for TestPolicy {
     fn hello(&self) -> Hello {
         Hello {
             protocol: PROTOCOL,
-            cluster: Some(ClusterId(5)),
+            cluster: *self.cluster.lock(),
             node: self.node,
             incarnation: Incarnation(self.node.0),
-            address: String::new(),
+            address: self.own_address.lock().clone(),
             recovered_lsn: 0,
             flushed_lsn: 0,
             process_id: 1,
