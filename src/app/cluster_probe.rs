@@ -4,17 +4,16 @@
 //! and work with nodes of release 0.3.0 and later. A node in `founding-probe` has to answer only once, since one that
 //! cannot join may exit and restart meanwhile.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::future::{BoxFuture, join_all};
-use tokio::net::lookup_host;
 
 use super::error::AppError;
 use super::join;
+use super::node_names::{NodeNames, Presence};
 use super::own_cluster::address_of;
-use crate::app::limits::{FOUNDING_LOOKUP_MAX, FOUNDING_PROBE_MAX};
+use crate::app::limits::FOUNDING_PROBE_MAX;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_config::{BootstrapSettings, Config};
 use tetrarch_consensus::membership::bootstrap::{ClusterProbe, ProbeResult};
@@ -40,8 +39,8 @@ pub(super) struct FoundingProbe {
     /// `None` if the setting names no node.
     client: Option<Client>,
     unanswered: Vec<String>,
-    /// The `HOST:PORT` of the last founder with a host name. A lookup that fails for it shows that DNS is down.
-    founder: Option<String>,
+    /// The `HOST:PORT` of the founders, and of all nodes in the setting.
+    known: Vec<String>,
 }
 
 impl FoundingProbe {
@@ -52,17 +51,16 @@ impl FoundingProbe {
     ) -> Result<Self, AppError> {
         let urls = &settings.probe_urls;
         let client = if urls.is_empty() { None } else { Some(join::client(config, urls, env)?) };
-        let addresses = settings.members.iter().map(|(_, address)| address);
-        let founder =
-            addresses.rev().find(|address| address.parse::<SocketAddr>().is_err()).cloned();
-        Ok(Self { client, unanswered: urls.clone(), founder })
+        let founders = settings.members.iter().map(|(_, address)| address.clone());
+        let known = founders.chain(urls.iter().map(|url| address_of(url).to_owned())).collect();
+        Ok(Self { client, unanswered: urls.clone(), known })
     }
 
     async fn ask_all(&mut self) -> ProbeResult {
         let Some(client) = &self.client else { return ProbeResult::NoCluster };
         let urls = self.unanswered.clone();
-        let founder = self.founder.as_deref();
-        let answers = join_all(urls.iter().map(|url| ask(client, url, founder))).await;
+        let names = NodeNames::look_up(&self.known).await;
+        let answers = join_all(urls.iter().map(|url| ask(client, url, &names))).await;
         let mut result = ProbeResult::NoCluster;
         for (url, answer) in urls.into_iter().zip(answers) {
             match answer {
@@ -95,81 +93,20 @@ enum Answer {
     },
 }
 
-async fn ask(client: &Client, url: &str, founder: Option<&str>) -> Answer {
-    match exists(address_of(url), founder, resolves).await {
-        Ok(true) => {}
-        Ok(false) => return Answer::NoSuchNode,
-        Err(error) => return Answer::Unknown { reason: format!("{url}: {error}") },
+async fn ask(client: &Client, url: &str, names: &NodeNames) -> Answer {
+    match names.presence(address_of(url)) {
+        Presence::Exists => {}
+        Presence::Absent => return Answer::NoSuchNode,
+        Presence::Unknown => {
+            let reason = format!(
+                "the DNS lookup of {url} gets no answer; check the name servers in /etc/resolv.conf"
+            );
+            return Answer::Unknown { reason };
+        }
     }
     match cluster_at(client, url, FOUNDING_PROBE_MAX).await {
         Ok(None) => Answer::NoCluster,
         Ok(Some(cluster)) => Answer::Member { cluster },
         Err(error) => Answer::Unknown { reason: error.to_string() },
-    }
-}
-
-/// DNS has not told whether a name exists.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "its DNS lookup gets no usable answer; check its name, and the name servers in /etc/resolv.conf"
-)]
-struct DnsDown;
-
-/// Returns whether a node has a name in DNS.
-///
-/// The error of a lookup does not tell a missing name from an outage: a resolver without upstream servers fails for
-/// every name that it does not know. So a failure counts only if the name of a founder resolves before and after it.
-async fn exists<F: Future<Output = bool>>(
-    address: &str,
-    founder: Option<&str>,
-    resolves: impl Fn(String) -> F,
-) -> Result<bool, DnsDown> {
-    let look_up = async |address: &str| {
-        let found = tokio::time::timeout(FOUNDING_LOOKUP_MAX, resolves(address.to_owned())).await;
-        found.map_err(|_elapsed| DnsDown)
-    };
-    let is_dns_up = async || match founder {
-        Some(founder) => look_up(founder).await,
-        None => Ok(false),
-    };
-    let was_dns_up = is_dns_up().await?;
-    if look_up(address).await? {
-        return Ok(true);
-    }
-    if was_dns_up && is_dns_up().await? { Ok(false) } else { Err(DnsDown) }
-}
-
-async fn resolves(address: String) -> bool {
-    lookup_host(address).await.is_ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use super::*;
-
-    /// Asks for a member while the lookups take this long, and have these results in turn.
-    async fn exists_with(delay: Duration, results: &[bool]) -> Result<bool, DnsDown> {
-        let lookups = AtomicUsize::new(0);
-        let resolves = |_| {
-            let result = results[lookups.fetch_add(1, Ordering::Relaxed)];
-            async move {
-                tokio::time::sleep(delay).await;
-                result
-            }
-        };
-        exists("member:7101", Some("founder:7101"), resolves).await
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_working_dns_shows_that_a_node_does_not_exist() {
-        let slow = Duration::from_secs(20);
-        assert_eq!(exists_with(slow, &[true, true]).await, Ok(true));
-        assert_eq!(exists_with(slow, &[true, false, true]).await, Ok(false));
-        assert_eq!(exists_with(slow, &[true, false, false]).await, Err(DnsDown));
-        assert_eq!(exists_with(slow, &[false, false]).await, Err(DnsDown));
-        assert_eq!(exists_with(FOUNDING_LOOKUP_MAX * 2, &[true]).await, Err(DnsDown));
-        assert_eq!(exists("member:7101", None, |_| async { false }).await, Err(DnsDown));
     }
 }

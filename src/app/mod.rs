@@ -24,6 +24,7 @@ pub mod limits;
 mod machine;
 mod missing_files;
 mod node;
+mod node_names;
 mod own_cluster;
 mod platform;
 mod security;
