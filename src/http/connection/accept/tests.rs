@@ -76,6 +76,7 @@ async fn failed_accept_closes_idle_connections_only_for_lack_of_resources() {
         let clock = Arc::new(ManualClock::default());
         let tracker = ConnectionTracker::default();
         let idle = tracker.track(clock.clone());
+        idle.activity().set_looked(true);
         clock.advance(HTTP_FIRST_REQUEST_MIN * 2);
         recover_from_failed_accept(&errno.into(), &tracker).await;
         let closed = tokio::time::timeout(Duration::ZERO, idle.must_close()).await;

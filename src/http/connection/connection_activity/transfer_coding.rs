@@ -12,8 +12,11 @@ pub(super) fn refusal(headers: &HeaderMap) -> Option<HttpError> {
     let lines = headers.get_all(header::TRANSFER_ENCODING).iter();
     let elements = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     let mut codings = elements.map(<[u8]>::trim_ascii).filter(|coding| !coding.is_empty());
-    let first = codings.next()?;
-    if first.eq_ignore_ascii_case(b"chunked") && codings.next().is_none() {
+    // Some proxies repeat `chunked` or add `identity`, although they encode the body only once.
+    let is_harmless = |coding: &[u8]| {
+        coding.eq_ignore_ascii_case(b"chunked") || coding.eq_ignore_ascii_case(b"identity")
+    };
+    if codings.all(is_harmless) {
         return None;
     }
     let detail =
@@ -40,6 +43,6 @@ mod tests {
         assert!(!is_refused(&[", chunked"]));
         assert!(is_refused(&["gzip, chunked"]));
         assert!(is_refused(&["gzip", "chunked"]));
-        assert!(is_refused(&["chunked, chunked"]));
+        assert!(!is_refused(&["identity, chunked", "chunked"]));
     }
 }
