@@ -249,7 +249,10 @@ cluster_steps() {
   wants harness && once "matrix" matrix matrix "${plans[@]}" --http2 --nodes 4 --jobs "$jobs"
   # Other faults in the same run would excuse an eventual node that does not answer during a partition.
   wants harness && once "availability during partitions" matrix partitions -w converge,loss -n partition --jobs 2
-  wants harness && once "topology by zones" matrix zones -w converge,crdt,loss,resurrection --nodes 4 \
+  # Faults excuse a TTL that is too long, and wrong clocks any deadline of an eventual key.
+  wants harness && once "restore points and TTLs" matrix restore -w restore,ack-ttl --steady -n none -n partition,kill \
+    --jobs "$jobs"
+  wants harness && once "topology by zones" matrix zones -w converge,crdt,loss,resurrection,ack-ttl --nodes 4 \
     --serve-flag=--zone=north,south -n partition,kill,pause --jobs "$jobs"
   wants harness && once "availability during gray failures" availability gray --nodes 3
   wants harness && once "fast paths" matrix fast-paths --nodes 4 --jobs "$jobs" \

@@ -19,13 +19,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use reqwest::Method;
-use reqwest::header::AUTHORIZATION;
+use reqwest::header::{AUTHORIZATION, HeaderName};
 use serde_json::Value as Json;
 
 pub use etcd::{ETCD_NAMESPACE, etcd_failure};
 pub use repeats::RepeatPolicy;
 pub use variations::{Variations, VariationsCount};
 
+use crate::command_line::CommandLine;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::LogPosition;
 use crate::http_client::{Credentials, HttpClient};
@@ -35,6 +36,9 @@ use crate::node_urls::NodeUrls;
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How much longer than the server the client waits for a response.
 const GRACE: Duration = Duration::from_secs(1);
+
+/// The header with the time limit of a request at the server.
+pub const REQUEST_TIMEOUT: &str = "request-timeout";
 
 /// The outcome of a request, as the history records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,6 +179,7 @@ pub struct Api {
     timeout: Duration,
     run: String,
     topology: &'static str,
+    command_line: Option<CommandLine>,
     variations: Option<Variations>,
     /// The number of responses over HTTP/2.
     http2_responses: AtomicU64,
@@ -201,6 +206,7 @@ impl Api {
             timeout,
             run: "run".into(),
             topology: "mesh",
+            command_line: None,
             variations: None,
             http2_responses: AtomicU64::new(0),
         })
@@ -244,6 +250,17 @@ impl Api {
         self.topology
     }
 
+    /// Lets workloads run commands of the server's binary, if the run has one.
+    #[must_use]
+    pub(crate) fn with_command_line(self, command_line: Option<CommandLine>) -> Self {
+        Self { command_line, ..self }
+    }
+
+    /// Returns the command line of the server's binary; an attached cluster has none.
+    pub(crate) const fn command_line(&self) -> Option<&CommandLine> {
+        self.command_line.as_ref()
+    }
+
     /// Creates another client for the same nodes and run, with the same credentials, over HTTP/1.1 and
     /// without variations.
     ///
@@ -252,6 +269,7 @@ impl Api {
     /// When the HTTP client cannot be created.
     pub fn same(&self) -> Result<Self, ApiError> {
         let same = Self::new(self.nodes.clone(), self.timeout)?.named(self.run.clone());
+        let same = same.with_command_line(self.command_line.clone());
         Ok(same.with_topology(self.topology).with_credentials(self.http.credentials()))
     }
 
@@ -326,12 +344,12 @@ impl Api {
             .http
             .request(request.method.clone(), format!("{url}{}", request.path))
             .timeout(self.timeout + GRACE)
-            .header("request-timeout", format!("{}ms", self.timeout.as_millis()));
+            .header(REQUEST_TIMEOUT, format!("{}ms", self.timeout.as_millis()));
         for (name, value) in &request.headers {
             sending = match value.parse() {
-                // The token of another user replaces that of the client.
-                Ok(token) if *name == AUTHORIZATION => {
-                    sending.headers([(AUTHORIZATION, token)].into_iter().collect())
+                // The token of another user and a shorter time limit replace those of the client.
+                Ok(own) if *name == AUTHORIZATION || *name == REQUEST_TIMEOUT => {
+                    sending.headers([(HeaderName::from_static(name), own)].into_iter().collect())
                 }
                 _ => sending.header(*name, value),
             };

@@ -15,6 +15,7 @@ pub mod checker;
 pub mod cli;
 pub mod clock;
 pub mod cluster;
+pub mod command_line;
 pub mod completion;
 pub mod failover;
 pub mod generator;

@@ -104,6 +104,9 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
             "faults cannot be injected into an attached cluster: use -n none".into(),
         ));
     }
+    if attached && workload.needs_binary() {
+        return Err(RunError::Usage(format!("{} cannot use --attach", workload.name())));
+    }
     if workload.etcd_layout().is_some() && !options.target.can_serve_etcd() {
         let name = workload.name();
         return Err(RunError::Usage(format!(
@@ -293,6 +296,7 @@ async fn prepare(
 ) -> Result<Prepared, RunError> {
     let api = Api::new(cluster.urls(), options.request_timeout)?;
     let api = api.with_credentials(cluster.credentials()).with_topology(options.target.topology());
+    let api = api.with_command_line(cluster.command_line());
     let api = Arc::new(api.named(run_name(options, run_dir)));
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();

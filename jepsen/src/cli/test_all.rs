@@ -136,6 +136,7 @@ fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
     let workloads = if args.workloads.is_empty() {
         let has_etcd = args.run.target().can_serve_etcd();
         let all = workload::all().into_iter().filter(|it| has_etcd || it.etcd_layout().is_none());
+        let all = all.filter(|workload| !(args.run.is_attached() && workload.needs_binary()));
         all.map(|workload| workload.name().to_owned()).collect()
     } else {
         args.workloads.clone()

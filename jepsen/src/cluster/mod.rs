@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
+use crate::command_line::CommandLine;
 use crate::http_client::Credentials;
 use crate::node_urls::NodeUrls;
 use network::links::Links;
@@ -216,6 +217,18 @@ impl Cluster {
     pub fn credentials(&self) -> Option<&Credentials> {
         let secure = self.growth.as_ref()?.node_command.secure.as_ref();
         secure.map(|files| files.credentials())
+    }
+
+    /// Returns the command line of the server's binary, unless the cluster is attached.
+    pub fn command_line(&self) -> Option<CommandLine> {
+        let growth = self.growth.as_ref()?;
+        let secure = growth.node_command.secure.as_ref();
+        Some(CommandLine {
+            binary: growth.options.binary.clone(),
+            dir: growth.options.dir.clone(),
+            urls: self.urls(),
+            environment: secure.map(|files| files.client_environment()).unwrap_or_default(),
+        })
     }
 
     /// Returns `proxy`, `namespaces` or `attached`.

@@ -62,6 +62,14 @@ impl SecureFiles {
         ]
     }
 
+    /// Returns the environment in which a client command acts as the administrator.
+    pub(super) fn client_environment(&self) -> Vec<(&'static str, PathBuf)> {
+        vec![
+            ("TETRARCH_CA_FILE", authority(&self.dir)),
+            ("TETRARCH_TOKEN_FILE", admin_token(&self.dir)),
+        ]
+    }
+
     fn certificate(&self, node: u64) -> PathBuf {
         self.dir.join(format!("node-{node}.pem"))
     }

@@ -91,6 +91,25 @@ impl HistoryBuilder {
         self
     }
 
+    /// Adds a fault with the times of its beginning and its end.
+    pub(crate) fn fault(&mut self, (from, to): (u64, u64), name: &str, value: Value) -> &mut Self {
+        for (time, edge) in [(from, "start"), (to, "stop")] {
+            self.events.push(Event {
+                index: 0,
+                time: time * 1_000_000,
+                kind: Kind::Info,
+                process: Process::Nemesis,
+                f: format!("{edge}-{name}"),
+                value: value.clone(),
+                node: None,
+                log_position: None,
+                error: None,
+                extra: [("effect".into(), Value::Keyword("installed".into()))].into(),
+            });
+        }
+        self
+    }
+
     /// Returns the history in the order of time.
     pub(crate) fn history(&self) -> History {
         let mut events = self.events.clone();

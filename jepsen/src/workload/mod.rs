@@ -16,6 +16,7 @@ pub mod namespace;
 pub mod register;
 mod register_requests;
 mod requests;
+pub mod restore;
 pub mod scan;
 pub mod sessions;
 pub mod set;
@@ -23,6 +24,7 @@ pub mod stale;
 pub mod terms;
 pub(crate) mod test_namespace;
 pub(crate) mod test_user;
+mod ttl_keys;
 pub mod watch;
 pub mod whole_api;
 
@@ -87,6 +89,11 @@ pub trait Workload: Send + Sync {
 
     /// Returns whether a cluster refuses its requests until the upgrade from the last release is finalized.
     fn needs_finalized_upgrade(&self) -> bool {
+        false
+    }
+
+    /// Returns whether it runs commands of the server's binary, which a run with `--attach` lacks.
+    fn needs_binary(&self) -> bool {
         false
     }
 
@@ -202,11 +209,13 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(scan::Scan::default()),
         Box::new(namespace::Namespace::default()),
         Box::new(whole_api::WholeApi::default()),
+        Box::new(restore::Restore::default()),
         Box::new(terms::Terms::default()),
         Box::new(eventual::converge::Converge::default()),
         Box::new(eventual::crdt::Crdt::default()),
         Box::new(eventual::loss::Loss::default()),
         Box::new(eventual::resurrection::Resurrection::default()),
+        Box::new(eventual::ack_ttl::AckTtl::default()),
         Box::new(register::Register::through(EtcdLayout::Etcd)),
         Box::new(append::Append::through(EtcdLayout::Etcd)),
         Box::new(watch::Watch::through(EtcdLayout::Etcd)),

@@ -10,6 +10,7 @@ use serde_json::{Value as Json, json};
 
 use crate::api::{Api, ApiError, Outcome, Reply, Request};
 use crate::completion::{Completion, OperationOutcome};
+use crate::history::Value;
 
 /// How often a step of the preparation is tried, and the pause between tries.
 const TRIES: u32 = 40;
@@ -170,7 +171,7 @@ pub(super) fn harmless(completion: Completion) -> Completion {
 pub(super) fn refused(node: u32, why: &str) -> Completion {
     Completion {
         outcome: OperationOutcome::Fail(why.to_owned()),
-        value: crate::history::Value::Nil,
+        value: Value::Nil,
         node: Some(node),
         log_position: None,
         extra: std::collections::BTreeMap::new(),
@@ -180,6 +181,11 @@ pub(super) fn refused(node: u32, why: &str) -> Completion {
 /// Returns whether the response says that the key does not exist, which is a successful read.
 pub(super) fn absent(reply: &Reply) -> bool {
     reply.status == 404 && reply.error.as_deref() == Some("key_not_found")
+}
+
+/// Converts a stored text for the history. A text that is no number stays as it is, and matches no write.
+pub(super) fn stored_value(text: &str) -> Value {
+    text.parse().map_or_else(|_| text.into(), Value::Int)
 }
 
 /// Parses the numbers of a text such as `3,5,8,`; `None` if it has another form.

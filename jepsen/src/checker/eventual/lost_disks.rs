@@ -46,6 +46,11 @@ impl LostDisks {
         }
     }
 
+    /// Returns the nodes that may have lost what they had at a time or later.
+    pub(super) fn since(&self, time: u64) -> Vec<i64> {
+        self.0.iter().filter(|(_, until)| **until >= time).map(|(node, _)| *node).collect()
+    }
+
     /// Returns whether no disk was lost.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()

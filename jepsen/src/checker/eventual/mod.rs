@@ -4,6 +4,7 @@
 //! write is accounted for. Each checker uses only the history: what clients had read, what each
 //! node acknowledged, and what every node reports at the end.
 
+mod ack_ttl;
 mod availability;
 mod causality;
 mod convergence;
@@ -16,6 +17,7 @@ mod partition_latency;
 mod phantom_values;
 mod version_vector;
 
+pub use ack_ttl::AckTtlChecker;
 pub use availability::Availability;
 pub use convergence::Agreement;
 pub use deletions::Deletions;

@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use super::{Check, Namespace, PAGE, Scope, Stuck, is_etcd, text};
 
-/// Leases of up to this time to live must end. The workloads use either less, or an hour and more.
+/// Leases of up to this time to live must end. The check does not wait for longer ones.
 const SHORT_TTL_MS: u64 = 10_000;
 /// The gauge of the intents in a node's replicas. It also counts those of keys that do not exist.
 const INTENTS: &str = "tetrarch_txn_intents ";

@@ -9,6 +9,7 @@
 //! Promises: one thread executes the final tasks, one node after the other, with the node in the
 //! task, so that the check for convergence comes before the tasks that rely on it.
 
+pub mod ack_ttl;
 pub mod converge;
 pub mod crdt;
 pub mod eventual_requests;
@@ -64,6 +65,11 @@ impl Spaces {
     /// Returns the name of the namespace of a type.
     pub(crate) fn name(&self, api: &Api, data_type: &str) -> String {
         api.unique_name(&format!("{}-{data_type}", self.stem))
+    }
+
+    /// Returns the number of nodes that clients use now.
+    pub(crate) fn node_count(&self) -> u64 {
+        self.nodes.get().map_or(0, |nodes| nodes.numbers().len() as u64)
     }
 
     /// Returns a final task for each type and node: `[node type]`.
