@@ -92,7 +92,7 @@ impl HistoryBuilder {
     }
 
     /// Adds a fault with the times of its beginning and its end.
-    pub(crate) fn fault(&mut self, (from, to): (u64, u64), name: &str, value: Value) -> &mut Self {
+    pub(crate) fn fault(&mut self, (from, to): (u64, u64), name: &str, value: &Value) -> &mut Self {
         for (time, edge) in [(from, "start"), (to, "stop")] {
             self.events.push(Event {
                 index: 0,

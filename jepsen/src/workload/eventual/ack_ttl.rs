@@ -9,7 +9,7 @@
 //! | operation | result |
 //! |---|---|
 //! | `write [key ttl-ms ack]` | `copies` is the confirmed number of nodes, `nodes` the first size of the cluster |
-//! | `read [key]` at one node, `read-all [key]` at each | `[key [[node value left-ms] …]]`, of the nodes that answer |
+//! | `read [key]` at one node, `read-all [key]` at each | `[key [[node value left-ms] …]]`, a row per answer |
 //! | `converge [node type]` | see [`eventual_requests::converged`] |
 //! | `scan [node type]` | `[node type [[key value] …]]` |
 

@@ -42,7 +42,7 @@ impl Run {
     }
 
     fn fault(mut self, time: u64, name: &str, node: i64) -> Self {
-        self.0.fault((time, time + 10), name, vec![node].into());
+        self.0.fault((time, time + 10), name, &vec![node].into());
         self
     }
 

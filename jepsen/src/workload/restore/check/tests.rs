@@ -71,7 +71,7 @@ impl Run {
     }
 
     fn fault(mut self, from: u64, until: u64, name: &str) -> Self {
-        self.builder.fault((from, until), name, Value::Nil);
+        self.builder.fault((from, until), name, &Value::Nil);
         self
     }
 

@@ -1,8 +1,8 @@
 //! Bounds the time that a version with a TTL or a lease has left.
 //!
 //! The lower bound is exact: a TTL runs at the earliest from the invocation of its write or renewal. The upper bound
-//! allows for the lease clock of a group, which only a leader advances. The history does not show when a group had
-//! one, so the clock may have stood still during each fault, shortly after it, while any request was slow, and while the
+//! allows for the lease clock of a group, which only a leader advances. The history does not show when a group had one,
+//! so the clock may have stood still during each fault, shortly after it, while any request was slow, and while the
 //! clients paused, when no request would have shown an overloaded machine.
 
 use super::span::{MILLISECOND, SECOND, Span, acknowledged, intersection, merged};
