@@ -113,18 +113,16 @@ impl Copies<'_> {
         }
         let copy = KeyAtNode { api: self.api, node: self.node, namespace: self.name(layout), key };
         let reply = copy.get().await.map_err(|reply| unreadable(&reply))?;
-        let left_ms = copy.time_left(&reply).await.map_err(|reply| unreadable(&reply))?;
+        // A key or a lease that has expired since the scan has no time left.
+        let left_ms = match copy.time_left(&reply).await {
+            Ok(left_ms) => left_ms.unwrap_or(0),
+            Err(reply) if reply.error.as_deref() == Some("lease_not_found") => 0,
+            Err(reply) => return Err(unreadable(&reply)),
+        };
         let read_ms = self.elapsed_ms();
         let renewal = copy.renew_lease(lease).await.json();
         let renewed_ms = renewal.get("ttl_ms").and_then(Json::as_i64);
-        // A key that has expired since the scan has no time left.
-        Ok(Value::list([
-            key.into(),
-            value,
-            left_ms.unwrap_or(0).into(),
-            read_ms,
-            renewed_ms.into(),
-        ]))
+        Ok(Value::list([key.into(), value, left_ms.into(), read_ms, renewed_ms.into()]))
     }
 
     /// Deletes the copies, whose keys would go on expiring while the replicas are compared.

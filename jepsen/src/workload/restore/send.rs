@@ -76,14 +76,20 @@ impl<'a> KeyAtNode<'a> {
         if requests::absent(&reply) { Ok(reply) } else { applied(reply) }
     }
 
-    /// Returns the milliseconds that the key of a response has left; `None` without a TTL or a lease.
+    /// Returns the milliseconds that the key of a response has left; `None` without a TTL or a lease. It fails
+    /// while a new leader does not know the time yet.
     pub(super) async fn time_left(&self, read: &Reply) -> Step<Option<i64>> {
         if let Some(left) = read.header("kv-expires-in-ms") {
             return Ok(left.parse().ok());
         }
         let Some(lease) = read.header("kv-lease") else { return Ok(None) };
         let reply = self.send(Request::new(Method::GET, format!("/v1/leases/{lease}"))).await;
-        Ok(applied(reply)?.json().get("expires_in_ms").and_then(Json::as_i64))
+        let reply = applied(reply)?;
+        let Some(left) = reply.json().get("expires_in_ms").and_then(Json::as_i64) else {
+            let error = Some("time-left-unknown".to_owned());
+            return Err(Box::new(Reply { outcome: Outcome::NotApplied, error, ..reply }));
+        };
+        Ok(Some(left))
     }
 
     /// Renews a lease.
