@@ -5,14 +5,14 @@
 
 use serde_json::json;
 
+use super::gaps::Gaps;
 use super::ok_results;
 use super::span::Span;
-use super::writes::{self, history_gaps};
+use super::writes;
 use crate::checker::anomalies::{Findings, at, ended, shows, text};
 use crate::checker::verdict::Verdict;
 use crate::checker::{Budget, Checker};
 use crate::history::{History, Value};
-use crate::workload::restore::{ORDERED, layout_of};
 
 /// The checker of the lists of versions.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Checker for KeyHistories {
     fn check(&self, history: &History, _: Budget) -> Verdict {
         let operations = history.operations();
         let writes = writes::by_key(&operations);
-        let gaps = history_gaps(&operations);
+        let gaps = Gaps::of(history, &operations);
         let mut findings = Findings::default();
         let mut lists = 0;
         for (list, result) in ok_results(&operations, "versions") {
@@ -34,7 +34,7 @@ impl Checker for KeyHistories {
             let Some(key) = writes.get(name) else { continue };
             let until_list = Span { from: 0, until: list.invoke.time };
             let written: Vec<Value> = key.within(until_list).map(|one| one.value.clone()).collect();
-            let complete_from = complete_from(name, &gaps, ended(list));
+            let complete_from = gaps.complete_from(name, ended(list));
             let required = key.within(until_list).filter(|one| one.span.from >= complete_from);
             let listed = at(result, 1).as_list().unwrap_or_default();
             lists += 1;
@@ -52,10 +52,4 @@ impl Checker for KeyHistories {
         let fine = format!("{lists} lists of versions had the acknowledged writes");
         findings.verdict(self.name(), lists, fine, json!({}))
     }
-}
-
-/// Returns the time since which the history of a key was certainly on, up to `now`.
-fn complete_from(key: &str, gaps: &[Span], now: u64) -> u64 {
-    let own = gaps.iter().filter(|gap| layout_of(key) == ORDERED && gap.from <= now);
-    own.map(|gap| gap.until).max().unwrap_or(0)
 }

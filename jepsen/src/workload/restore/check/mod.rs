@@ -3,6 +3,7 @@
 //! All checkers compare an observation with the versions of its key (`writes`). An observation has a window: that of
 //! its request, or that in which its restore point was taken (`points`).
 
+mod gaps;
 mod key_histories;
 mod points;
 mod reads;

@@ -6,15 +6,15 @@
 
 use serde_json::json;
 
+use super::gaps::Gaps;
 use super::span::{MILLISECOND, SECOND, Span};
 use super::time_left::LeaseClocks;
-use super::writes::{self, KeyWrites, Version, Writes, history_gaps, is_expired_rollback};
+use super::writes::{self, KeyWrites, Version, Writes, is_expired_rollback};
 use super::{ok_results, wrong_value};
 use crate::checker::anomalies::{Findings, at, ended, extra_number, number, shows, text};
 use crate::checker::verdict::Verdict;
 use crate::checker::{Budget, Checker};
 use crate::history::{History, Operation, Value};
-use crate::workload::restore::{ORDERED, layout_of};
 
 /// How long after its deadline an overloaded leader may delete a key, whose lease may be in another group.
 const DELETED_WITHIN: u64 = 7 * SECOND;
@@ -26,7 +26,7 @@ pub(in crate::workload::restore) struct Reads;
 struct Check<'a> {
     writes: &'a Writes<'a>,
     clocks: LeaseClocks,
-    gaps: Vec<Span>,
+    gaps: Gaps,
     findings: Findings,
 }
 
@@ -40,7 +40,7 @@ impl Checker for Reads {
         let mut check = Check {
             writes: &writes::by_key(&operations),
             clocks: LeaseClocks::of(history, &operations),
-            gaps: history_gaps(&operations),
+            gaps: Gaps::of(history, &operations),
             findings: Findings::default(),
         };
         let mut reads = 0;
@@ -122,10 +122,8 @@ impl<'a> Check<'a> {
         let Some((name, key)) = self.key_of(rollback) else { return };
         let value = at(&rollback.invoke.value, 1);
         let Some(earlier) = key.last_with(value, rollback.invoke.time) else { return };
-        let since_write = Span { from: earlier.span.from, until: ended(rollback) };
         // A gap in the history can make the deadline unknown, which counts as expired.
-        let has_gap = layout_of(name) == ORDERED
-            && self.gaps.iter().any(|gap| gap.overlap(since_write).is_some());
+        let has_gap = self.gaps.complete_from(name, ended(rollback)) > earlier.span.from;
         let deadline = earlier.earliest_deadline(rollback.invoke.time).unwrap_or(u64::MAX);
         if is_expired_rollback(rollback) && !has_gap && ended(rollback) < deadline {
             let words = format!("a rollback of {name} called the value {value} expired too early");

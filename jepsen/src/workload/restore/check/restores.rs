@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
+use super::gaps::Gaps;
 use super::points::PointWindows;
 use super::span::{MILLISECOND, Span, intersection};
 use super::time_left::{Bounds, COPIED_TTL_MIN, LeaseClocks};
-use super::writes::{self, KeyWrites, Version, Writes, history_gaps};
+use super::writes::{self, KeyWrites, Version, Writes};
 use super::{ok_results, wrong_value};
 use crate::checker::anomalies::{Findings, at, number, shows, text};
 use crate::checker::verdict::Verdict;
@@ -63,7 +64,7 @@ struct Check<'a> {
     writes: &'a Writes<'a>,
     windows: PointWindows,
     clocks: LeaseClocks,
-    gaps: Vec<Span>,
+    gaps: Gaps,
     findings: Findings,
     keys: usize,
     ttls: usize,
@@ -80,7 +81,7 @@ impl Checker for Restores {
             writes: &writes::by_key(&operations),
             windows: PointWindows::of(&operations),
             clocks: LeaseClocks::of(history, &operations),
-            gaps: history_gaps(&operations),
+            gaps: Gaps::of(history, &operations),
             findings: Findings::default(),
             keys: 0,
             ttls: 0,
@@ -128,7 +129,7 @@ impl Check<'_> {
     fn namespace_of_backup(&mut self, source: Source<'_>, namespace: &Restored<'_>) {
         let from = self.windows.start_of_backup(&source.point.backup);
         let window = Span { from, ..source.window };
-        let has_gap = self.gaps.iter().any(|gap| gap.overlap(window).is_some());
+        let has_gap = self.gaps.history_off.iter().any(|gap| gap.overlap(window).is_some());
         if namespace.layout != ORDERED || !has_gap {
             let words = format!("the {} namespace is older than the point", namespace.layout);
             self.report("no-restore-point", source, &words, Vec::new());

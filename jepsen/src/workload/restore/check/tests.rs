@@ -261,6 +261,18 @@ fn list_of_versions_has_each_write_since_the_last_gap() {
 }
 
 #[test]
+fn full_disk_excuses_only_the_versions_from_before_it() {
+    let found = |kind: &str, listed: &[Option<i64>]| {
+        let mut run = run().put(1_000, A, 1).put(20_000, A, 2).versions(21_000, A, listed);
+        run.builder.fault((2_000, 3_000), "disk", &Value::Map(vec![("kind".into(), kind.into())]));
+        run.found(&KeyHistories)
+    };
+    assert_eq!(found("full", &[Some(2)]), VALID);
+    assert_eq!(found("full", &[]), ["missing-versions"]);
+    assert_eq!(found("slow-sync", &[Some(2)]), ["missing-versions"]);
+}
+
+#[test]
 fn each_case_is_missing_until_it_occurs() {
     assert!(cases(&History::default()).values().all(|count| *count == 0));
     let run = run().gap(500).with_points().ok(1_000, "put", A, &[1, 30_000]).put(2_000, A, 2);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::span::{MILLISECOND, Span, acknowledged};
 use crate::checker::anomalies::{at, extra, number, shows, text};
 use crate::history::{Kind, Operation, Value};
-use crate::workload::restore::{HISTORY_OFF, TWIN};
+use crate::workload::restore::TWIN;
 
 /// The result of a write that may have taken effect.
 #[derive(Clone, Debug)]
@@ -145,25 +145,4 @@ pub(super) fn by_key<'a>(operations: &[Operation<'a>]) -> Writes<'a> {
         }
     }
     writes
-}
-
-/// Returns the times at which the history of the ordered namespace can have been off. A request with an unknown
-/// outcome can switch it off at any later time.
-pub(super) fn history_gaps(operations: &[Operation<'_>]) -> Vec<Span> {
-    let mut gaps = Vec::new();
-    let mut open = None;
-    for operation in operations.iter().filter(|operation| operation.invoke.f == "history") {
-        let from = operation.invoke.time;
-        let is_off = operation.invoke.value.as_text() == Some(HISTORY_OFF);
-        match (is_off, operation.kind()) {
-            (true, Kind::Ok) => open = open.or(Some(from)),
-            (true, Kind::Info) => gaps.push(Span { from, until: u64::MAX }),
-            (false, Kind::Ok) => {
-                gaps.extend(open.take().map(|from| Span { from, until: acknowledged(operation) }));
-            }
-            _ => {}
-        }
-    }
-    gaps.extend(open.map(|from| Span { from, until: u64::MAX }));
-    gaps
 }
