@@ -169,6 +169,11 @@ impl Node {
         &self.groups
     }
 
+    /// Returns the replicas of eventual namespaces.
+    pub fn shards(&self) -> &Shards {
+        &self.shards
+    }
+
     /// Obtains a bootstrap record, and waits until the peers accept this node.
     pub(super) async fn join_or_bootstrap(
         &self,

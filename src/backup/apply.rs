@@ -15,10 +15,9 @@ use tetrarch_storage::checkpoint::KeyChange;
 use tetrarch_wire::Op;
 
 use super::error::BackupError;
-use super::limits::UNKNOWN_TTL_MS;
 use super::manifest::{Chunk, GroupChanges};
 use super::repository::Repository;
-use super::restore::leases::LeaseTimes;
+use super::restore::leases::{KeyTtl, LeaseTimes};
 
 /// Operations by the id that their namespace has in the backup.
 pub(super) type Ops = BTreeMap<NamespaceId, Vec<BatchOp>>;
@@ -27,7 +26,7 @@ pub(super) type Ops = BTreeMap<NamespaceId, Vec<BatchOp>>;
 pub(super) struct SavedKey {
     pub(super) key: Bytes,
     pub(super) row: Row,
-    pub(super) ttl_ms: Option<u64>,
+    pub(super) ttl: Option<KeyTtl>,
 }
 
 /// Returns the operations that write the keys of a chunk, for the wanted namespaces.
@@ -37,8 +36,7 @@ pub(super) async fn key_ops(
     leases: &LeaseTimes,
     is_wanted: impl Fn(NamespaceId) -> bool,
 ) -> Result<Ops, BackupError> {
-    let puts =
-        |keys: Vec<SavedKey>| keys.iter().map(|it| put(&it.key, &it.row, it.ttl_ms)).collect();
+    let puts = |keys: Vec<SavedKey>| keys.iter().map(|it| put(&it.key, &it.row, it.ttl)).collect();
     let all = saved_keys(repository, chunk, leases, is_wanted).await?;
     Ok(all.into_iter().map(|(namespace, keys)| (namespace, puts(keys))).collect_btree())
 }
@@ -55,16 +53,8 @@ pub(super) async fn saved_keys(
         let found = rows::split_data_key(&row_key).filter(|(namespace, _)| is_wanted(*namespace));
         let Some((namespace, key)) = found else { continue };
         let row = Row::decode(&value).map_err(|error| chunk.damaged(&error.to_string()))?;
-        let ttl_ms = row.lease.map(|lease| leases.get(lease)).transpose()?;
-        // Without its lease the key was deleted while the backup was made.
-        if ttl_ms != Some(None) {
-            let ttl_ms = ttl_ms.flatten().and_then(|ms| leases.ttl_ms(ms));
-            keys.entry(namespace).or_default().push(SavedKey {
-                key: row_key.slice_ref(key),
-                row,
-                ttl_ms,
-            });
-        }
+        let ttl = ttl_of(namespace, &row, leases)?;
+        keys.entry(namespace).or_default().push(SavedKey { key: row_key.slice_ref(key), row, ttl });
     }
     Ok(keys)
 }
@@ -87,31 +77,38 @@ pub(super) async fn change_ops(
         let Some((namespace, key)) = found else { continue };
         let row = value.as_ref().map(Row::decode).transpose();
         let row = row.map_err(|error| chunk.damaged(&error.to_string()))?;
-        ops.entry(namespace).or_default().push(change(key, row.as_ref(), leases)?);
+        let op = match &row {
+            Some(row) => put(key, row, ttl_of(namespace, row, leases)?),
+            None => delete(key),
+        };
+        ops.entry(namespace).or_default().push(op);
     }
     Ok(ops)
 }
 
-fn change(key: &[u8], row: Option<&Row>, leases: &LeaseTimes) -> Result<BatchOp, BackupError> {
-    if let Some(row) = row {
-        let Some(lease) = row.lease else { return Ok(put(key, row, None)) };
-        // A key with a lease of its own was written again, or deleted, before that lease was read.
-        // Another unknown lease ended before it was read, and with it all its keys.
-        let ttl_ms = leases.get(lease)?.or_else(|| lease.is_own().then_some(UNKNOWN_TTL_MS));
-        if let Some(ttl_ms) = ttl_ms {
-            return Ok(put(key, row, leases.ttl_ms(ttl_ms)));
-        }
-    }
-    let op = Op { delete64: Some(URL_SAFE_NO_PAD.encode(key)), ..Op::default() };
-    Ok(BatchOp { op, ..BatchOp::default() })
+fn ttl_of(
+    namespace: NamespaceId,
+    row: &Row,
+    leases: &LeaseTimes,
+) -> Result<Option<KeyTtl>, BackupError> {
+    let lifetime = row.lease.map(|lease| leases.lifetime(namespace, lease)).transpose()?;
+    Ok(lifetime.and_then(|lifetime| leases.key_ttl(lifetime)))
 }
 
-fn put(key: &[u8], row: &Row, ttl_ms: Option<u64>) -> BatchOp {
+fn delete(key: &[u8]) -> BatchOp {
+    let op = Op { delete64: Some(URL_SAFE_NO_PAD.encode(key)), ..Op::default() };
+    BatchOp { op, ..BatchOp::default() }
+}
+
+fn put(key: &[u8], row: &Row, ttl: Option<KeyTtl>) -> BatchOp {
     let op = Op {
         put64: Some(URL_SAFE_NO_PAD.encode(key)),
         value64: Some(STANDARD.encode(&row.value)),
         content_type: row.content_type.clone(),
-        ttl: ttl_ms.map(|ms| format!("{ms}ms")),
+        ttl: ttl.map(|KeyTtl { left_ms, full_ms }| match full_ms {
+            Some(full_ms) => format!("{left_ms}ms/{full_ms}ms"),
+            None => format!("{left_ms}ms"),
+        }),
         ..Op::default()
     };
     BatchOp { op, ..BatchOp::default() }

@@ -9,14 +9,16 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 
 use tetrarch_client::ClientError;
+use tetrarch_model::rows::LEASE;
 use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
 use tetrarch_wire::{CutView, NamespaceDetails};
 
 use super::create::BackupReader;
 use super::error::BackupError;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
-use super::manifest::{GroupChanges, GroupRows, HighestRevision, settings};
+use super::manifest::{GroupChanges, GroupRows, HighestRevision, is_recorded, settings};
 use super::retry::{RetryBudget, is_retryable_read, retry_read};
 
 /// The code of the error for changes that no replica has any more.
@@ -123,10 +125,19 @@ impl BackupReader<'_> {
         mut followed: Vec<GroupChanges>,
     ) -> Result<ChangesToMoment, BackupError> {
         let mut tries = 1;
+        let mut before = first.to_vec();
         loop {
             let (cut, namespaces) = self.cut().await?;
-            self.follow_recorded(first, &namespaces);
-            let gone = match self.changes_to(cut, namespaces, &indexes(groups, &followed)).await {
+            let changes = if has_history_changed(&before, &namespaces) {
+                // Only a part of its changes was recorded or followed.
+                before = namespaces;
+                self.follow_recorded(&before, &[]);
+                Err(BackupError::Gone(groups.iter().map(|rows| rows.group).collect()))
+            } else {
+                self.follow_recorded(&before, &namespaces);
+                self.changes_to(cut, namespaces, &indexes(groups, &followed)).await
+            };
+            let gone = match changes {
                 Err(BackupError::Gone(gone)) if tries < MOMENT_TRIES => gone,
                 Ok(mut moment) => {
                     followed.append(&mut moment.changes);
@@ -157,10 +168,14 @@ impl BackupReader<'_> {
             if page.group != group || page.last <= stored.last {
                 return Err(BackupError::Rows { group, source: None });
             }
-            for change in page.changes {
-                // A lease has the index of its page.
-                let is_lease = change.key.first() == Some(&tetrarch_model::rows::LEASE);
-                if change.index > until && !is_lease || self.is_unrecorded(&change.key) {
+            for mut change in page.changes {
+                // A cluster without the lease log looks leases up, and gives them the index of their page.
+                let is_looked_up = !self.has_lease_log && change.key.first() == Some(&LEASE);
+                if planted::active(Bug::BackupReadsLeasesLate) && change.key.first() == Some(&LEASE)
+                {
+                    change.index = change.index.min(until);
+                }
+                if (change.index > until && !is_looked_up) || self.is_unrecorded(&change.key) {
                     continue;
                 }
                 if let Some(value) = &change.value {
@@ -214,6 +229,13 @@ impl BackupReader<'_> {
 fn indexes(groups: &[GroupRows], followed: &[GroupChanges]) -> BTreeMap<u64, u64> {
     let rows = groups.iter().map(|group| (group.group, group.applied));
     rows.chain(followed.iter().map(|changes| (changes.group, changes.last))).collect_btree()
+}
+
+/// Returns whether the history of a namespace was turned on or off between two lists.
+fn has_history_changed(before: &[NamespaceDetails], after: &[NamespaceDetails]) -> bool {
+    let was_recorded: BTreeMap<u64, bool> =
+        before.iter().map(|namespace| (namespace.id, is_recorded(namespace))).collect_btree();
+    after.iter().any(|namespace| was_recorded.get(&namespace.id) == Some(&!is_recorded(namespace)))
 }
 
 fn is_gone(error: &ClientError) -> bool {

@@ -141,7 +141,7 @@ async fn read_all(
     for namespace in namespaces.iter().filter(|namespace| namespace.mode == "eventual") {
         eventual.extend(reader.eventual(namespace).await?);
     }
-    let late_leases = reader.late_leases().await?;
+    let late_leases = reader.late_leases(moment.is_some()).await?;
     reader.finish_uploads().await?;
     // A namespace whose rows were deleted meanwhile must not look whole.
     let now = reader.namespaces().await?;

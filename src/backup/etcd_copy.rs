@@ -18,6 +18,7 @@ use futures_util::TryStreamExt;
 
 use tetrarch_client::{Client, ClientError, Item, ScanRequest};
 use tetrarch_etcd_client::{EtcdClient, Status};
+use tetrarch_model::etcd::KeyValue;
 use tetrarch_model::floor::SHORT_REVISION_MAX;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{
@@ -27,6 +28,7 @@ use tetrarch_wire::{
 
 use crate::limits::ETCD_PAGE_KEYS;
 use crate::restore::etcd::{Load, long_revisions_warning};
+use crate::restore::leases::Lifetime;
 use crate::retry::RetryBudget;
 use read::Contents;
 
@@ -41,6 +43,11 @@ pub enum EtcdCopyError {
         "etcd has compacted the revision that was being copied; stop its clients, and try again"
     )]
     Compacted,
+    /// A key has left a lease that was revoked before it could be read.
+    #[error(
+        "the key {0:?} has moved to another lease during the copy; stop etcd's clients, and try again"
+    )]
+    Moved(String),
     /// The cluster has refused a request, or has not answered.
     #[error("cannot write the namespace: {0}")]
     Cluster(#[from] ClientError),
@@ -197,7 +204,10 @@ impl EtcdCopy<'_> {
     }
 
     async fn fill(&mut self) -> Result<(), EtcdCopyError> {
-        let leases = Load { leases: read::leases(self.source).await?, keys: Vec::new() };
+        // Their holders cannot renew them until they are pointed at the cluster, so each gets its full TTL.
+        let ttls = read::leases(self.source).await?.into_iter();
+        let leases = ttls.map(|(id, ttl_ms)| (id, Lifetime::whole(ttl_ms))).collect_btree();
+        let leases = Load { leases, keys: Vec::new() };
         // This creates also those that have no key.
         self.write(&leases.keys_request(self.name)).await?;
         let written = self.copy_keys(&leases.leases).await?;
@@ -220,12 +230,24 @@ impl EtcdCopy<'_> {
             .await?)
     }
 
-    /// Copies the keys, except those whose leases have ended since the revision.
-    async fn copy_keys(&mut self, leases: &BTreeMap<i64, u64>) -> Result<Contents, EtcdCopyError> {
+    /// Copies the keys, except those that have ended with their leases since the revision.
+    async fn copy_keys(
+        &mut self,
+        leases: &BTreeMap<i64, Lifetime>,
+    ) -> Result<Contents, EtcdCopyError> {
         let mut contents = Contents::default();
         let mut pages = pin!(read::pages(self.source, self.copied.source_revision));
         while let Some(mut keys) = pages.try_next().await? {
-            keys.retain(|it| it.lease == 0 || leases.contains_key(&it.lease));
+            let is_copied = |key: &KeyValue| key.lease == 0 || leases.contains_key(&key.lease);
+            for key in keys.iter().filter(|key| !is_copied(key)) {
+                if read::lease_of(self.source, &key.key).await?.is_some_and(|now| now != key.lease)
+                {
+                    return Err(EtcdCopyError::Moved(
+                        String::from_utf8_lossy(&key.key).into_owned(),
+                    ));
+                }
+            }
+            keys.retain(is_copied);
             for it in &keys {
                 contents.add(&it.key, &it.value, it.revision);
             }

@@ -1,13 +1,19 @@
-//! The lease rows of a group as a backup stores them: each with the time that its keys have left.
+//! The lease rows of a group as a backup stores them: each with its deadline on the group's lease clock, and its TTL.
 //!
-//! Promises: a key lives no shorter after a restore than it had left when its group was read. A lease
-//! that was renewed keeps its whole ttl, since its holder was about to renew it again.
+//! In the group, a lease counts from a log index, which only the checkpoints of the lease clock give a time. A stored
+//! row states that time itself, so a restore needs only a reading of the clock to know the time left.
+//!
+//! The field `ttl_ms` is what the tools of releases up to 0.5.0 give a restored key: the time left, or the full TTL if
+//! the lease was renewed or belongs to etcd's API.
+//!
+//! Promises: a stored row has the deadline and the full TTL that the lease had when its group was read.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use tetrarch_model::codec;
+use tetrarch_model::lease_clock::renewed_at;
 use tetrarch_model::rows::{ETCD_LEASE, TTL_SUMMARY_KEY};
 use tetrarch_model::rows::{lease_key, split_lease_key};
 use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
@@ -31,7 +37,7 @@ impl LeaseRows {
         if let Some(id) = split_lease_key(key) {
             let lease = LeaseRow::decode(value)?;
             if TtlEntry::of(id, &lease).is_some() {
-                return Ok(Some(self.with_remaining_time(id, lease)));
+                return Ok(Some(self.stored(id, lease)));
             }
             self.leases.push((id, lease));
         } else if key.first() == Some(&ETCD_LEASE) {
@@ -45,18 +51,28 @@ impl LeaseRows {
     /// Returns the other rows to store, in the order in which they were added.
     pub(super) fn into_rows(mut self) -> impl Iterator<Item = (Bytes, Bytes)> {
         let leases = std::mem::take(&mut self.leases);
-        leases
-            .into_iter()
-            .map(move |(id, lease)| (lease_key(id), self.with_remaining_time(id, lease)))
+        leases.into_iter().map(move |(id, lease)| (lease_key(id), self.stored(id, lease)))
     }
 
-    fn with_remaining_time(&self, id: LeaseId, mut lease: LeaseRow) -> Bytes {
-        let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
-        if !lease.remote && lease.renewed == lease.granted && !self.named.contains(&id) {
-            lease.ttl_ms =
-                lease.ttl_ms.saturating_sub(self.clock.age_ms(lease.renewed)).max(least_ms);
-        }
-        lease.encode()
+    /// Returns the reading of the lease clock, in milliseconds.
+    pub(super) const fn clock_ms(&self) -> u64 {
+        self.clock.reading.time_ms
+    }
+
+    fn stored(&self, id: LeaseId, lease: LeaseRow) -> Bytes {
+        // A lease without a checkpoint gets one from the later changes.
+        let start_ms = self.clock.start_ms(lease.renewed).filter(|_| !lease.remote);
+        let Some(start_ms) = start_ms else { return lease.encode() };
+        let is_renewed = lease.renewed != lease.granted && !lease.is_resumed();
+        let ttl_ms = if is_renewed || self.named.contains(&id) {
+            lease.full_ttl_ms()
+        } else {
+            let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
+            lease.ttl_ms.saturating_sub(self.clock.age_ms(lease.renewed)).max(least_ms)
+        };
+        let deadline_ms = start_ms.saturating_add(lease.ttl_ms);
+        let renewed = renewed_at(deadline_ms.saturating_sub(ttl_ms));
+        LeaseRow { renewed, ..lease.resumed(ttl_ms) }.encode()
     }
 }
 
@@ -69,7 +85,7 @@ mod tests {
     #[test]
     fn keys_of_the_ttl_index_are_not_kept_in_memory() {
         let id = LeaseId::own(tetrarch_model::Slot::of_hash(0), 1);
-        let renewed = tetrarch_model::lease_clock::renewed_at(10_000);
+        let renewed = renewed_at(10_000);
         let row = LeaseRow { ttl_ms: 60_000, granted: renewed, renewed, remote: false, keys: 1 };
         let (mut rows, mut summary) = (LeaseRows::default(), TtlSummary::default());
         summary.add(&TtlEntry::of(id, &row).unwrap());
@@ -94,7 +110,13 @@ mod tests {
         let reading = ClockReading { index: 7, time_ms: 40_000 };
         rows.add(LEASE_CLOCK_KEY, &codec::encode(&reading, &[])).unwrap();
         rows.add(&lease_checkpoint_key(5), &codec::encode(&10_000_u64, &[])).unwrap();
-        let ttls = rows.into_rows().map(|(_, row)| LeaseRow::decode(&row).unwrap().ttl_ms);
-        assert_eq!(ttls.collect::<Vec<_>>(), [30_000, 1_000, 60_000, 60_000]);
+        let clock = rows.clock.clone();
+        let stored: Vec<_> =
+            rows.into_rows().map(|(_, row)| LeaseRow::decode(&row).unwrap()).collect();
+        let field = |of: &dyn Fn(&LeaseRow) -> u64| stored.iter().map(of).collect::<Vec<_>>();
+        assert_eq!(field(&|row| row.ttl_ms), [30_000, 1_000, 60_000, 60_000]);
+        assert_eq!(field(&LeaseRow::full_ttl_ms), [60_000, 5_000, 60_000, 60_000]);
+        let left_ms = |row: &LeaseRow| row.ttl_ms.saturating_sub(clock.age_ms(row.renewed));
+        assert_eq!(field(&left_ms), [30_000, 0, 30_000, 60_000]);
     }
 }

@@ -47,6 +47,7 @@ mod schedule;
 mod sources;
 mod store_errors;
 mod survey;
+mod unrecorded;
 mod uploads;
 mod waits;
 
@@ -74,4 +75,5 @@ pub use restore::{Counts, Restored, restore, restore_warning, unfinished, verify
 pub use retention::{KeptFor, Removal};
 pub use schedule::{Host, Schedule, ScheduleStatus, run_schedule};
 pub use sources::{Choice, NamespaceSource, Part, Unfinished};
+pub use unrecorded::unrecorded_writes;
 pub use waits::Waits;

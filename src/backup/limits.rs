@@ -80,6 +80,9 @@ pub const RESTORE_LEASES_IN_MEMORY_MAX: usize = 262_144;
 /// minutes, unless a namespace says otherwise.
 pub const FOLLOW_EVERY: Duration = Duration::from_secs(30);
 
+/// Leases of etcd's API that one request gives their time left.
+pub const RESTORE_RESUMED_LEASES_MAX: usize = 1_024;
+
 /// Most times that all groups are brought to one moment, if the cluster loses changes before they are read.
 pub const MOMENT_TRIES: u32 = 3;
 
@@ -232,7 +235,7 @@ pub const AT_GAP_QUIET_MAX_MS: u64 = 5 * 60 * 1_000;
 /// Longest pause of an archive after another process had the lock of the location.
 pub const ARCHIVE_LOCKED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a restored key lives, in milliseconds, if its lease had ended before it could be read.
+/// How long a restored key lives, in milliseconds, if the backup does not know its lease.
 pub const UNKNOWN_TTL_MS: u64 = 60 * 60 * 1_000;
 
 /// The shortest interval that an archive announces to its cluster, which warns after twice that time. An archive

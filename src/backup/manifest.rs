@@ -36,7 +36,7 @@ pub struct Manifest {
     pub groups: Vec<GroupRows>,
     /// The exports of eventual namespaces.
     pub eventual: Vec<EventualExport>,
-    /// The leases that were granted after the rows of their group were read.
+    /// The leases that were granted after the rows of their group were read, unless the changes have them.
     pub late_leases: Vec<LateLease>,
     /// The changes after the rows of each group, up to the moment of the backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -142,6 +142,10 @@ pub struct GroupRows {
     /// The highest revision or fencing token, if the group has had a restored namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub highest_revision: Option<u64>,
+    /// The reading of the group's lease clock, in milliseconds. It is there if the cluster had the lease log, so that the
+    /// changes have all grants, renewals and ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_clock_ms: Option<u64>,
     /// The number of keys and leases.
     pub rows: u64,
     /// The sum of the rows' hashes.
@@ -182,6 +186,11 @@ impl Manifest {
         let rows = self.groups.iter().flat_map(|group| group.keys.iter().chain(&group.leases));
         let changes = self.changes.iter().flat_map(|changes| &changes.chunks);
         rows.chain(changes).chain(self.eventual.iter().flat_map(|export| &export.parts))
+    }
+
+    /// Returns whether the changes of the backup include those of leases.
+    pub(crate) fn has_lease_log(&self) -> bool {
+        self.groups.iter().all(|group| group.lease_clock_ms.is_some())
     }
 
     /// Returns the index up to which the backup has each group.

@@ -49,6 +49,8 @@ pub struct Archive {
     indexes: BTreeMap<u64, u64>,
     namespaces: Vec<NamespaceDetails>,
     access: Option<SavedAccess>,
+    /// Whether its changes include those of leases.
+    has_lease_log: bool,
     parts: Parts,
 }
 
@@ -69,6 +71,7 @@ impl Archive {
         let (moment_ms, indexes) = (backup.moment_ms?, backup.indexes());
         let mut parts = Parts::default();
         parts.add_chunks(backup.chunks());
+        let has_lease_log = backup.has_lease_log();
         let Manifest { cluster, lineage, members, id, namespaces, access, .. } = backup;
         Some(Self {
             cluster,
@@ -80,6 +83,7 @@ impl Archive {
             indexes,
             namespaces,
             access,
+            has_lease_log,
             parts,
         })
     }
@@ -288,9 +292,12 @@ impl Archive {
             }
             _ => false,
         };
-        if reader.nodes.view.cluster != self.cluster || !is_continued {
+        let is_upgraded = reader.has_lease_log && !self.has_lease_log;
+        if reader.nodes.view.cluster != self.cluster || !is_continued || is_upgraded {
             return Err(BackupError::Gone(Vec::new()));
         }
+        // The endpoint may not know yet that the upgrade is finalized.
+        reader.has_lease_log = self.has_lease_log;
         let moment = reader.moment(&self.indexes).await?;
         let namespaces = moment.namespaces;
         // After a point from a clock that was ahead, all further points would be dated in the future.
@@ -313,7 +320,7 @@ impl Archive {
             self.add_idle(repository, moment.wall_ms).await?;
             return Ok((self, Archived::Nothing));
         }
-        let late_leases = reader.late_leases().await?;
+        let late_leases = reader.late_leases(true).await?;
         reader.finish_uploads().await?;
         let point = Point {
             changes: moment.changes,

@@ -7,7 +7,7 @@
 //! Promises: everything that a restore needs is read and checked before it writes anything. It writes only
 //! into namespaces without keys. Clients cannot use them until all are complete. The cluster stores the
 //! source and the progress of each, so that any process with the same source continues from there. A key
-//! with a lease lives as long as the backup says of that lease (`lease_rows`).
+//! with a lease gets the TTL and the time left that this had at the restore point (`leases`).
 //!
 //! A cluster of release 0.2.0, or one whose upgrade is not finalized, cannot close namespaces. There a
 //! restore is a series of ordinary writes, and fails if a client has created one of its keys first.
@@ -15,6 +15,7 @@
 mod blocks;
 pub(super) mod capacity;
 pub(super) mod etcd;
+mod lease_table;
 pub(super) mod leases;
 pub(super) mod requests;
 mod steps;
@@ -32,6 +33,8 @@ use super::limits::READ_PARALLEL_MAX;
 use super::manifest::Manifest;
 use super::repository::Repository;
 use super::sources::{Part, Unfinished};
+use super::unrecorded::unrecorded_writes;
+use requests::Requests;
 use targets::{Target, restores};
 use tetrarch_client::Client;
 use tetrarch_model::rows;
@@ -158,6 +161,8 @@ pub async fn restore(
 ) -> Result<Restored, BackupError> {
     let client = &client.clone().with_throttle();
     let known = restores(client).await?;
+    let time = client.cluster_time().await.map_err(failed("cannot read the cluster's format"))?;
+    let resumes_ttls = time.is_some_and(|time| time.has_lease_log());
     let mut targets = targets::find(parts, client, &known).await?;
     for (part, targets) in parts.iter().zip(&targets) {
         // The first run has checked it, and each chunk is checked again when it is read.
@@ -170,6 +175,9 @@ pub async fn restore(
     if namespaces == 0 {
         return Ok(restored);
     }
+    for part in parts {
+        restored.warnings.extend(unrecorded_writes(repository, part.manifest).await?);
+    }
     let mut run = if known.supported {
         let (run, floor) = begin(parts, &mut targets, client).await?;
         let warning = |part: &Part<'_>| part.manifest.floor_warning(floor, env.clock.wall_ms());
@@ -181,7 +189,7 @@ pub async fn restore(
         }
         None
     };
-    let mut writer = Writer::new(repository, client, run, progress, env);
+    let mut writer = Writer::new(Requests { repository, client, run, resumes_ttls, env }, progress);
     let written = async {
         // Each run completes at least one round.
         while writer.write_parts(parts, &mut targets).await? == Stop::NewRunNeeded {
@@ -198,10 +206,7 @@ pub async fn restore(
         BackupError::Skipped(_) | BackupError::Seen(_) => error,
         _ => BackupError::Partial(Box::new(error)),
     })?;
-    if writer.has_dropped_ttl {
-        let warning = "keys whose lease had more than 366 days left were restored without a TTL, and do not expire";
-        restored.warnings.push(warning.to_owned());
-    }
+    restored.warnings.extend(writer.warnings.iter().map(ToString::to_string));
     restored.counts = Counts { namespaces, bytes: writer.bytes, ..Counts::default() };
     for target in targets.into_iter().flatten() {
         restored.warnings.extend(topology::restore(&target, client).await);

@@ -5,6 +5,7 @@
 //! Verify reads every key of a file or journal
 //! at **every** endpoint, without routing to leaders, and fails on any difference.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
+use super::deadline_clock::DeadlineClock;
 use super::import::progress;
 use super::input::open;
 use super::journal::Acked;
@@ -20,7 +22,9 @@ use super::records::{Format, OCTETS, Record, bytes_of, record_json};
 use super::source::{self, SourceArgs};
 use super::{CommandError, ConnectionArgs, journal, print, quote, tsv};
 use crate::limits;
-use tetrarch_client::{Client, ClientError, Exported, Item, ReadMode, ScanRequest};
+use tetrarch_client::{
+    Client, ClientError, Exported, ExportedWithTtl, Item, ReadMode, ScanRequest,
+};
 use tetrarch_runtime::Env;
 use tetrarch_wire::Sibling;
 
@@ -81,7 +85,8 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
     if args.format == Format::Deb822 {
         return Err(CommandError::usage("export supports only the formats ndjson and tsv"));
     }
-    let source = Source { client: args.connection.client(env)?, args: &args };
+    let client = args.connection.client(env)?;
+    let source = Source { clock: DeadlineClock::new(client.clone(), env), client, args: &args };
     let mut output = ExportOutput::default();
     match &args.keys {
         Some(path) => source.export_named(path, &mut output).await?,
@@ -144,7 +149,8 @@ struct ExportOutput {
 }
 
 impl ExportOutput {
-    fn add(&mut self, exported: Exported, args: &ExportArgs) -> Result<(), CommandError> {
+    fn add(&mut self, key: ExportedWithTtl, args: &ExportArgs) -> Result<(), CommandError> {
+        let ExportedWithTtl { exported, ttl_ms, .. } = key;
         self.newer += u64::from(matches!(exported, Exported::Newer(..)));
         let (count, key, what) = match exported {
             Exported::Value(row, expires_at_ms) | Exported::Newer(row, expires_at_ms) => {
@@ -154,6 +160,7 @@ impl ExportOutput {
                     value: row.value.unwrap_or_default(),
                     content_type: row.content_type.filter(|text| text != OCTETS),
                     expires_at_ms,
+                    ttl_ms,
                     is_leased: row.lease.is_some(),
                     ..Record::default()
                 };
@@ -191,6 +198,7 @@ impl ExportOutput {
 /// The client and namespace from which records are read.
 struct Source<'a> {
     client: Client,
+    clock: DeadlineClock,
     args: &'a ExportArgs,
 }
 
@@ -199,18 +207,36 @@ impl Source<'_> {
         self.args.concurrency.clamp(1, limits::IMPORT_CONCURRENCY_MAX)
     }
 
+    /// Writes a key, unless it has a deadline that no reliable clock confirms.
+    async fn add(
+        &self,
+        key: ExportedWithTtl,
+        output: &mut ExportOutput,
+    ) -> Result<(), CommandError> {
+        let has_deadline =
+            matches!(key.exported, Exported::Value(_, Some(_)) | Exported::Newer(_, Some(_)));
+        // An eventual value has no lease, and its deadline is stored.
+        let has_lease = matches!(&key.exported, Exported::Value(row, _) | Exported::Newer(row, _) if row.lease.is_some());
+        if has_deadline && has_lease && self.args.format == Format::Ndjson {
+            self.clock.now().await.map_err(CommandError::failed)?;
+        }
+        output.add(key, self.args)
+    }
+
     async fn export_all(&self, output: &mut ExportOutput) -> Result<(), CommandError> {
         let prefix = self.args.prefix.clone().into();
         let request = ScanRequest { prefix, ..ScanRequest::default() };
         let bar = progress(None);
         let keys = match self.args.format {
             Format::Ndjson => {
-                self.client.export(&self.args.ns, request, self.concurrency()).boxed()
+                self.client.export_with_ttls(&self.args.ns, request, self.concurrency()).boxed()
             }
             // The format has no deadlines, so no lease is read.
             _ => {
                 let value = async |(item, deadline_ms)| match item {
-                    Item::Row(row) => Ok::<_, ClientError>(Some(Exported::Value(row, deadline_ms))),
+                    Item::Row(row) => {
+                        Ok::<_, ClientError>(Some(Exported::Value(row, deadline_ms).into()))
+                    }
                     Item::Prefix(_) => Ok(None),
                 };
                 self.client
@@ -221,7 +247,7 @@ impl Source<'_> {
         };
         let mut keys = keys.map_err(|error| CommandError::read(&error));
         while let Some(exported) = keys.try_next().await? {
-            output.add(exported, self.args)?;
+            self.add(exported, output).await?;
             bar.inc(1);
         }
         bar.finish_and_clear();
@@ -239,13 +265,13 @@ impl Source<'_> {
         let reads = stream::iter(lines).map(async |line| {
             let key = key_of(&line.map_err(|e| CommandError::file("read", keys, &e))?)?;
             self.client
-                .export_key(&self.args.ns, key)
+                .export_key_with_ttl(&self.args.ns, key)
                 .await
                 .map_err(|error| CommandError::read(&error))
         });
         let mut reads = std::pin::pin!(reads.buffered(self.concurrency()));
         while let Some(exported) = reads.try_next().await? {
-            output.add(exported, self.args)?;
+            self.add(exported, output).await?;
         }
         Ok(())
     }
@@ -262,17 +288,27 @@ fn single(key: &[u8], siblings: Option<&Vec<Sibling>>) -> Result<(), CommandErro
     )))
 }
 
-/// Returns the hash of each key's last value, without the keys that have expired, and the number of
-/// malformed records.
-fn hashes(mut records: source::Source, now_ms: u64) -> (Acked, u64) {
-    let (mut hashes, mut malformed) = (Acked::new(), 0_usize);
+/// What a file says that the cluster must have.
+#[derive(Default)]
+struct Expected {
+    /// The hash of each key's last value.
+    hashes: Acked,
+    /// The deadlines of those of these values that have one.
+    deadlines: HashMap<Vec<u8>, u64>,
+    malformed: u64,
+}
+
+fn read_expected(mut records: source::Source) -> Expected {
+    let mut expected = Expected::default();
+    let mut malformed = 0_usize;
     for record in records.by_ref() {
         match record {
-            Ok(record) if record.expires_at_ms.is_some_and(|at| at <= now_ms) => {
-                hashes.remove(&record.key[..]);
-            }
             Ok(record) => {
-                hashes.insert(record.key.to_vec(), journal::hash(&record.value));
+                expected.hashes.insert(record.key.to_vec(), journal::hash(&record.value));
+                match record.expires_at_ms {
+                    Some(at_ms) => expected.deadlines.insert(record.key.to_vec(), at_ms),
+                    None => expected.deadlines.remove(&record.key[..]),
+                };
             }
             Err(bad) => {
                 malformed += 1;
@@ -283,7 +319,7 @@ fn hashes(mut records: source::Source, now_ms: u64) -> (Acked, u64) {
         }
     }
     records.omissions().take_notes().into_iter().for_each(print::note);
-    (hashes, malformed as u64)
+    Expected { malformed: malformed as u64, ..expected }
 }
 
 /// Reads what the endpoints must have, and counts the records that cannot be checked.
@@ -295,8 +331,14 @@ async fn expected(args: &VerifyArgs, env: &Env) -> Result<(Acked, u64), CommandE
     }
     args.source.check()?;
     let records = args.source.open(args.file.clone().unwrap_or_default(), env).await?;
-    let now_ms = env.clock.wall_ms();
-    Ok(env.tasks.blocking(move || hashes(records, now_ms)).await)
+    let Expected { mut hashes, deadlines, malformed } =
+        env.tasks.blocking(move || read_expected(records)).await;
+    if !deadlines.is_empty() {
+        let clock = DeadlineClock::new(args.connection.client(env)?, env);
+        let now_ms = clock.now().await.map_err(CommandError::failed)?.now_ms;
+        hashes.retain(|key, _| deadlines.get(key).is_none_or(|at_ms| *at_ms > now_ms));
+    }
+    Ok((hashes, malformed))
 }
 
 pub(super) async fn verify(args: VerifyArgs, env: &Env) -> Result<(), CommandError> {

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::deadline_clock::DeadlineClock;
 use super::journal::{self, Acked, Journal};
 use super::load::{Counts, Import};
 use super::records::Record;
@@ -92,6 +93,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     let client = args.connection.client(env)?.with_throttle();
     let records = args.source.open(args.file, env).await?;
     let import = Arc::new(Import {
+        clock: DeadlineClock::new(client.clone(), env),
         client,
         ns: args.ns,
         repeat_unknown: args.repeat_unknown,

@@ -20,6 +20,7 @@ mod cert;
 mod cluster;
 mod cluster_grid;
 mod connection;
+mod deadline_clock;
 mod dev;
 mod documents;
 mod error;

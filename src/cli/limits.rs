@@ -89,6 +89,9 @@ pub const TOP_ENTRIES_MAX: usize = 16 * 1024;
 /// Bytes by which `kv top` tells keys apart: those of the longest key of the native API.
 pub const TOP_KEY_BYTES_MAX: usize = 4 * 1024;
 
+/// How far the clock of a cluster's only node may be from this machine's while keys with deadlines are copied.
+pub const ONLY_NODE_CLOCK_ERROR_MAX: Duration = Duration::from_secs(60);
+
 /// The lowest `expires_at_ms` of an import. A lower one is in seconds, or a duration.
 pub(crate) const IMPORT_DEADLINE_MS_MIN: u64 = 100_000_000_000;
 

@@ -1,7 +1,8 @@
 //! The writes of an import, and the outcome of each record.
 //!
-//! Promises: each record is counted once, by its outcome. An expired record is not written. When no
-//! node answers, the cluster takes no writes, or the namespace does not exist, the remaining records are not sent.
+//! Promises: each record is counted once, by its outcome. A record that has expired by the cluster time is not
+//! written. When that time is unknown, no node answers, the cluster takes no writes, or the namespace does not exist,
+//! the remaining records are not sent.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,12 +15,13 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use super::deadline_clock::{DeadlineClock, DeadlineTime};
 use super::journal::{self, Journal};
 use super::omissions::Omissions;
 use super::records::Record;
 use super::{CommandError, print, quote};
 use crate::limits::IMPORT_FAILURES_SHOWN;
-use tetrarch_client::{BatchOp, BatchResult, Client, ClientError, WriteOptions, ops};
+use tetrarch_client::{BatchOp, BatchResult, Client, ClientError, ops};
 use tetrarch_runtime::{Env, limits};
 use tetrarch_wire::Outcome;
 
@@ -63,6 +65,7 @@ pub(super) struct Import {
     /// Cancelled when reading stops too.
     pub(super) is_over: CancellationToken,
     pub(super) bar: ProgressBar,
+    pub(super) clock: DeadlineClock,
     pub(super) env: Env,
 }
 
@@ -90,10 +93,25 @@ fn overload(result: &BatchResult) -> Option<String> {
     result.detail.clone().filter(|_| result.code.as_deref() == Some("overloaded"))
 }
 
-/// The remaining time to live of a record.
-fn remaining_ttl(record: &Record, now_ms: u64) -> Option<Duration> {
-    let remaining = Duration::from_millis(record.expires_at_ms?.saturating_sub(now_ms));
-    Some(remaining.clamp(limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX))
+/// Returns the put of a record that has not expired.
+fn put_of(record: &Record, time: Option<DeadlineTime>) -> BatchOp {
+    let mut op = ops::put(&record.key, &record.value);
+    op.content_type.clone_from(&record.content_type);
+    op.ttl = time.and_then(|time| ttl_text(record, time));
+    BatchOp { op, ..BatchOp::default() }
+}
+
+/// Returns the `ttl` of a record with a deadline: the time left, and the full TTL if that is known.
+fn ttl_text(record: &Record, time: DeadlineTime) -> Option<String> {
+    let left_ms = within_ttl_limits(record.expires_at_ms?.saturating_sub(time.now_ms));
+    Some(match record.ttl_ms.map(within_ttl_limits) {
+        Some(ttl_ms) if time.resumes_ttls && ttl_ms > left_ms => format!("{left_ms}ms/{ttl_ms}ms"),
+        _ => format!("{left_ms}ms"),
+    })
+}
+
+fn within_ttl_limits(ms: u64) -> u128 {
+    Duration::from_millis(ms).clamp(limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX).as_millis()
 }
 
 impl Import {
@@ -124,24 +142,27 @@ impl Import {
         }
     }
 
+    /// Returns the cluster time if a record has a deadline. Stops the import if that time is unknown.
+    async fn time_for(&self, records: &[Record]) -> Option<DeadlineTime> {
+        if records.iter().all(|record| record.expires_at_ms.is_none()) {
+            return None;
+        }
+        let time = self.clock.now().await;
+        time.inspect_err(|reason| self.stop(format!("the import was stopped: {reason}"))).ok()
+    }
+
     /// Writes records in their order.
     pub(super) async fn write(&self, mut records: Vec<Record>) {
+        let time = self.time_for(&records).await;
         if self.is_stopped() {
             add(&self.counts.not_applied, u64::try_from(records.len()).unwrap_or(u64::MAX));
             return;
         }
-        let now_ms = self.env.clock.wall_ms();
+        let now_ms = time.map_or(0, |time| time.now_ms);
         let read = records.len();
         records.retain(|record| record.expires_at_ms.is_none_or(|at| at > now_ms));
         add(&self.counts.expired, u64::try_from(read - records.len()).unwrap_or(u64::MAX));
-        let put = |record: &Record| {
-            let mut op = ops::put(&record.key, &record.value);
-            op.content_type.clone_from(&record.content_type);
-            op.ttl = remaining_ttl(record, now_ms)
-                .map(|remaining| format!("{}ms", remaining.as_millis()));
-            BatchOp { op, ..BatchOp::default() }
-        };
-        let ops: Vec<_> = records.iter().map(put).collect();
+        let ops: Vec<_> = records.iter().map(|record| put_of(record, time)).collect();
         let (answers, acknowledged) = (of(&self.counts.answers), of(&self.counts.acknowledged));
         let mut refusal = None;
         let mut results = std::pin::pin!(self.client.batch(&self.ns, stream::iter(ops)));
@@ -227,27 +248,28 @@ impl Import {
     async fn write_again(&self, record: Record) {
         let mut last = None;
         for _ in 0..UNKNOWN_TRIES_MAX {
+            let time = self.time_for(std::slice::from_ref(&record)).await;
+            if time.is_none() && record.expires_at_ms.is_some() {
+                break;
+            }
             add(&self.counts.repeated, 1);
-            let options = WriteOptions {
-                ttl: remaining_ttl(&record, self.env.clock.wall_ms()),
-                content_type: record.content_type.clone(),
-                ..WriteOptions::default()
-            };
-            let value = record.value.clone();
-            match self.client.put_with(&self.ns, &record.key, value, &options).await {
-                Ok(_) => {
+            let put = stream::iter([put_of(&record, time)]);
+            match std::pin::pin!(self.client.batch(&self.ns, put)).next().await {
+                Some(Ok(result)) if result.status < 400 => {
                     return self.acknowledged(&record.key, journal::hash(&record.value));
                 }
-                Err(error) if error.outcome() == Outcome::Unknown => {
-                    last = Some(error);
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
                 // The first try may have taken effect even if this one certainly did not.
-                Err(error) => {
+                Some(Ok(result)) if result.outcome != Outcome::Unknown => {
+                    let reason = result.detail.unwrap_or_default();
+                    return self.fail_write(&self.counts.unknown, &record, &reason);
+                }
+                Some(Err(error)) if error.outcome() != Outcome::Unknown => {
                     self.stop_if_silent(&error);
                     return self.fail_write(&self.counts.unknown, &record, &error.to_string());
                 }
+                unknown => last = unknown.and_then(Result::err),
             }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
         if let Some(error) = last {
             self.stop_if_silent(&error);
@@ -389,8 +411,10 @@ mod tests {
     async fn full_disk_stops_an_import_that_makes_no_progress() {
         let (env, endpoints) = (Env::tokio(), vec!["unused.invalid:1".to_owned()]);
         let options = ClientOptions { endpoints, timeout: Duration::from_secs(1), pinned: true };
+        let client = Client::new(options, &env).unwrap();
         let import = Import {
-            client: Client::new(options, &env).unwrap(),
+            clock: DeadlineClock::new(client.clone(), &env),
+            client,
             ns: String::new(),
             repeat_unknown: false,
             counts: Counts::default(),

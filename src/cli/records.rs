@@ -61,6 +61,8 @@ pub(super) struct Record {
     pub(super) content_type: Option<String>,
     /// The expiry of the key, in milliseconds since 1970.
     pub(super) expires_at_ms: Option<u64>,
+    /// The time that a renewal gives a key with an expiry, in milliseconds.
+    pub(super) ttl_ms: Option<u64>,
     /// Whether the key had a lease whose end is not recorded.
     pub(super) is_leased: bool,
     /// Whether the bytes are not text and may have been read wrongly.
@@ -297,7 +299,7 @@ fn loss(name: &str) -> Option<&'static str> {
         "key" | "key64" | "key_b64" | "value" | "value64" | "value_b64" | "content_type"
         | "expires_at_ms" | "lease" | "etag" | "revision" | "created" | "version" | "modified"
         | "context" | "receipt" => None,
-        "ttl" => Some("a key expires only with expires_at_ms; `kv batch` takes a ttl"),
+        "ttl" | "ttl_ms" => Some("a key expires only with expires_at_ms; `kv batch` takes a ttl"),
         "siblings" => Some("only one value of each key is written"),
         "namespace" => Some("all keys are written to the namespace of --ns"),
         "flags" => Some("if the input is from Consul, --format consul decodes its base64"),
@@ -328,9 +330,11 @@ fn ndjson(line: &[u8], number: u64, omissions: &mut Omissions) -> Result<Record,
             "give milliseconds, not seconds, and leave it out for a key that does not expire";
         return Err(format!("expires_at_ms is before 1973: {advice}"));
     }
+    let ttl_ms = object.get("ttl_ms").and_then(Value::as_u64).filter(|_| expires_at_ms.is_some());
     let (key, value) = (bytes_of(&object, "key")?, bytes_of(&object, "value")?);
     for (name, _) in object.as_object().into_iter().flatten() {
-        if let Some(why) = loss(name) {
+        let is_stored = name == "ttl_ms" && ttl_ms.is_some();
+        if let Some(why) = loss(name).filter(|_| !is_stored) {
             omissions.ignore(number, name, why);
         }
     }
@@ -340,6 +344,7 @@ fn ndjson(line: &[u8], number: u64, omissions: &mut Omissions) -> Result<Record,
         value,
         content_type: content_type.filter(|text| text != OCTETS),
         expires_at_ms,
+        ttl_ms,
         is_leased: expires_at_ms.is_none() && object.get("lease").is_some_and(Value::is_string),
         is_doubtful: false,
     })
@@ -375,6 +380,9 @@ pub(super) fn record_json(record: &Record) -> Value {
     }
     if let Some(at) = record.expires_at_ms {
         object.insert("expires_at_ms".to_owned(), json!(at));
+    }
+    if let Some(ms) = record.ttl_ms {
+        object.insert("ttl_ms".to_owned(), json!(ms));
     }
     Value::Object(object)
 }

@@ -26,8 +26,8 @@ use tetrarch_wire::{
     LimitsView, MOVE_PATH, MoveRequest, NAME_PATH, NODES_PATH, NewNode, OVERVIEW_PATH,
     OverviewDocument, REMOVE_PATH, REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder,
     RemoveRequest, ReplaceOrder, ReplaceRequest, ReshardOrder, ReshardingView, RouteView,
-    SETTINGS_PATH, SettingsChange, SettingsView, UNDRAIN_PATH, VERIFY_PATH, VerifyPage,
-    VerifyRequest,
+    SETTINGS_PATH, SettingsChange, SettingsView, TIME_PATH, TimeView, UNDRAIN_PATH, VERIFY_PATH,
+    VerifyPage, VerifyRequest,
 };
 
 impl Client {
@@ -100,6 +100,19 @@ impl Client {
     /// When no endpoint answered.
     pub async fn limits(&self) -> Result<LimitsView, ClientError> {
         self.call(Call::read(LIMITS_PATH.to_owned())).await?.json()
+    }
+
+    /// The time on which the clocks of the cluster agree; `None` if the node has a release up to 0.5.0.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered.
+    pub async fn cluster_time(&self) -> Result<Option<TimeView>, ClientError> {
+        match self.call(Call::read(TIME_PATH.to_owned())).await {
+            Ok(answer) => answer.json().map(Some),
+            Err(error) if error.code() == Some("not_found") => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Whether the node at `endpoint` is ready; one try without a retry.

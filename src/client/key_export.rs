@@ -1,13 +1,15 @@
 //! Reads keys together with their deadlines, as an export needs them.
 //!
-//! Promises: every key of the scan's view is reported, and a value never comes with the deadline of another one. If
-//! the node does not tell a deadline, the client asks the key's lease. If that has ended since the view, the key may
-//! have been written again, so the client reads it anew.
+//! Promises: every key of the scan's view is reported, and a value never comes with the deadline of another one.
+//! Deadlines are cluster times, whatever the clock of this machine says. The nodes tell them with the scan. Those of an
+//! older release do not tell all, and the client then asks the key's lease. If that has ended since the view, the key
+//! may have been written again, so the client reads it anew.
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 
 use super::limits::{EXPORT_LEASE_PAUSE, EXPORT_TRIES_MAX};
+use super::scan::ItemExpiry;
 use super::{Client, ClientError, GetResponse, Item, ReadMode, Row, ScanRequest};
 
 /// A key of an export. A deadline is in milliseconds since 1970.
@@ -24,6 +26,22 @@ pub enum Exported {
     Unread(Bytes),
 }
 
+/// A key of an export, with the length of its TTL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExportedWithTtl {
+    /// The key and its deadline.
+    pub exported: Exported,
+    /// The time that a renewal gives, in milliseconds, if the key expires and that is known.
+    pub ttl_ms: Option<u64>,
+}
+
+impl From<Exported> for ExportedWithTtl {
+    fn from(exported: Exported) -> Self {
+        Self { exported, ttl_ms: None }
+    }
+}
+
 impl Client {
     /// Streams the keys of a scan with their deadlines, which may need `concurrency` requests at a time.
     pub fn export(
@@ -32,26 +50,46 @@ impl Client {
         request: ScanRequest,
         concurrency: usize,
     ) -> impl Stream<Item = Result<Exported, ClientError>> + Send + 'static + use<> {
+        self.export_with_ttls(ns, request, concurrency).map_ok(|key| key.exported)
+    }
+
+    /// Does what [`Client::export`] does, and adds the length of each TTL.
+    pub fn export_with_ttls(
+        &self,
+        ns: &str,
+        request: ScanRequest,
+        concurrency: usize,
+    ) -> impl Stream<Item = Result<ExportedWithTtl, ClientError>> + Send + 'static + use<> {
         let (client, name) = (self.clone(), ns.to_owned());
-        let items = self.scan_stream_with_deadlines(ns, ScanRequest { delimiter: None, ..request });
-        let complete = move |item: Result<(Item, Option<u64>), ClientError>| {
+        let items = self.stream_items(ns, ScanRequest { delimiter: None, ..request }, true);
+        let complete = move |item: Result<(Item, ItemExpiry), ClientError>| {
             let (client, ns) = (client.clone(), name.clone());
             async move {
-                let (Item::Row(row), deadline_ms) = item? else { return Ok(None) };
-                let key = row.key.clone();
-                Ok(Some(match client.with_deadline(row, deadline_ms).await? {
-                    Some(value) => value,
-                    None => match client.export_key(&ns, key).await? {
-                        Exported::Value(row, deadline_ms) => Exported::Newer(row, deadline_ms),
-                        other => other,
-                    },
-                }))
+                let (Item::Row(row), expiry) = item? else { return Ok(None) };
+                client.export_row(&ns, row, expiry).await.map(Some)
             }
         };
         items
             .map(complete)
             .buffered(concurrency.max(1))
-            .filter_map(|it| std::future::ready(it.transpose()))
+            .filter_map(|key| std::future::ready(key.transpose()))
+    }
+
+    async fn export_row(
+        &self,
+        ns: &str,
+        row: Row,
+        expiry: ItemExpiry,
+    ) -> Result<ExportedWithTtl, ClientError> {
+        let key = row.key.clone();
+        if let Some(value) = self.with_expiry(row, expiry).await? {
+            return Ok(value);
+        }
+        let mut newer = self.export_key_with_ttl(ns, key).await?;
+        if let Exported::Value(row, deadline_ms) = newer.exported {
+            newer.exported = Exported::Newer(row, deadline_ms);
+        }
+        Ok(newer)
     }
 
     /// Reads the present value of a key with its deadline.
@@ -60,17 +98,35 @@ impl Client {
     ///
     /// As [`Client::get`].
     pub async fn export_key(&self, ns: &str, key: Bytes) -> Result<Exported, ClientError> {
+        Ok(self.export_key_with_ttl(ns, key).await?.exported)
+    }
+
+    /// Does what [`Client::export_key`] does, and adds the length of the TTL.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::get`].
+    pub async fn export_key_with_ttl(
+        &self,
+        ns: &str,
+        key: Bytes,
+    ) -> Result<ExportedWithTtl, ClientError> {
         let mut ended = None;
         for _ in 0..EXPORT_TRIES_MAX {
-            let Some((response, ttl)) = self.get_with_ttl(ns, &key, ReadMode::Usual).await? else {
-                return Ok(Exported::Missing(key));
+            let Some((response, left)) = self.get_with_ttl(ns, &key, ReadMode::Usual).await? else {
+                return Ok(Exported::Missing(key).into());
             };
             let GetResponse { value, content_type, lease, siblings, .. } = response;
             // A key stays for a moment after the end of its lease in another group.
             if lease.is_some() && lease == ended {
-                return Ok(Exported::Missing(key));
+                return Ok(Exported::Missing(key).into());
             }
             ended.clone_from(&lease);
+            let mut expiry = ItemExpiry::default();
+            if let Some(left_ms) = left.and_then(|left| u64::try_from(left.as_millis()).ok()) {
+                expiry.deadline_ms = Some(self.after(left_ms).await?);
+                expiry.ttl_ms = self.full_ttl_ms(lease.as_deref()).await;
+            }
             let row = Row {
                 key: key.clone(),
                 value: Some(value),
@@ -79,23 +135,27 @@ impl Client {
                 siblings,
                 ..Row::default()
             };
-            let deadline_ms =
-                ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok()).map(|ms| self.after(ms));
-            if let Some(value) = self.with_deadline(row, deadline_ms).await? {
+            if let Some(value) = self.with_expiry(row, expiry).await? {
                 return Ok(value);
             }
         }
-        Ok(Exported::Unread(key))
+        Ok(Exported::Unread(key).into())
     }
 
-    /// Returns a value with its deadline; `None` if that is unknown, since its lease has ended.
-    async fn with_deadline(
+    /// Returns the TTL of a lease, unless that has ended or the user may not read it.
+    async fn full_ttl_ms(&self, lease: Option<&str>) -> Option<u64> {
+        self.lease(lease?).await.ok().map(|lease| lease.ttl_ms)
+    }
+
+    /// Returns a value with its expiry; `None` if that is unknown, since its lease has ended.
+    async fn with_expiry(
         &self,
         row: Row,
-        known_ms: Option<u64>,
-    ) -> Result<Option<Exported>, ClientError> {
-        let (None, Some(id)) = (known_ms, &row.lease) else {
-            return Ok(Some(Exported::Value(row, known_ms)));
+        known: ItemExpiry,
+    ) -> Result<Option<ExportedWithTtl>, ClientError> {
+        let (None, Some(id)) = (known.deadline_ms, &row.lease) else {
+            let exported = Exported::Value(row, known.deadline_ms);
+            return Ok(Some(ExportedWithTtl { exported, ttl_ms: known.ttl_ms }));
         };
         let mut tries = 1;
         loop {
@@ -107,14 +167,18 @@ impl Client {
             if let Some(ms) =
                 lease.expires_in_ms.or((tries == EXPORT_TRIES_MAX).then_some(lease.ttl_ms))
             {
-                return Ok(Some(Exported::Value(row, Some(self.after(ms)))));
+                let exported = Exported::Value(row, Some(self.after(ms).await?));
+                return Ok(Some(ExportedWithTtl { exported, ttl_ms: Some(lease.ttl_ms) }));
             }
             tries += 1;
             tokio::time::sleep(EXPORT_LEASE_PAUSE).await;
         }
     }
 
-    fn after(&self, ms: u64) -> u64 {
-        self.inner.env.clock.wall_ms().saturating_add(ms)
+    /// Returns the cluster time in so many milliseconds. With an older release only this machine's clock is known.
+    async fn after(&self, ms: u64) -> Result<u64, ClientError> {
+        let time = self.cluster_time().await?;
+        let now_ms = time.map_or_else(|| self.inner.env.clock.wall_ms(), |time| time.now_ms);
+        Ok(now_ms.saturating_add(ms))
     }
 }

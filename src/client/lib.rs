@@ -129,7 +129,7 @@ use http_client::HttpClient;
 pub use http_client::{ConnectionOptions, Transport};
 use http2::Http2;
 pub use http2::HttpVersion;
-pub use key_export::Exported;
+pub use key_export::{Exported, ExportedWithTtl};
 pub use keys::{Fetched, GetResponse, ReadMode, WriteOptions, WriteResponse};
 pub use leaders::Leaders;
 pub use leases::{LeaseKeeper, LeaseState};

@@ -92,6 +92,25 @@ impl Client {
         Ok(())
     }
 
+    /// Gives existing leases of such a namespace their TTLs with the time that they have left. It is tried once.
+    ///
+    /// # Errors
+    ///
+    /// 404 when another run has taken over; 400 or 409 until the upgrade to release 0.6.0 is finalized.
+    pub async fn resume_leases(
+        &self,
+        run: u64,
+        namespace: &str,
+        leases: &[tetrarch_wire::RestoredLeaseDetails],
+    ) -> Result<(), ClientError> {
+        let mut body = tetrarch_wire::RestoreKeysDetails::default();
+        namespace.clone_into(&mut body.namespace);
+        body.leases = leases.to_vec();
+        let repeat = Idempotency::Off.repeat(&self.inner.env);
+        let call = self.restore_call(Method::POST, format!("{RESTORES_PATH}/{run}/keys"), repeat);
+        self.call(call.json(&body)).await.map(drop)
+    }
+
     /// Writes a block of sorted keys. `alias` is the name of the namespace after the `prefix` of the run. A block
     /// that may have been written is not sent again, since a late attempt could undo a later write. An empty one
     /// tests whether the cluster takes blocks.

@@ -84,8 +84,17 @@ struct Line {
     count: Option<u64>,
     error: Option<Problem>,
     expires_at_ms: Option<u64>,
+    ttl_ms: Option<u64>,
     #[serde(flatten)]
     fields: Fields,
+}
+
+/// What a scan tells of the expiry of a value, in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ItemExpiry {
+    pub(super) deadline_ms: Option<u64>,
+    /// The time that a renewal gives.
+    pub(super) ttl_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -216,15 +225,15 @@ impl Client {
         ns: &str,
         request: ScanRequest,
     ) -> impl Stream<Item = Result<(Item, Option<u64>), ClientError>> + Send + 'static + use<> {
-        self.stream_items(ns, request, true)
+        self.stream_items(ns, request, true).map_ok(|(item, expiry)| (item, expiry.deadline_ms))
     }
 
-    fn stream_items(
+    pub(super) fn stream_items(
         &self,
         ns: &str,
         request: ScanRequest,
         deadlines: bool,
-    ) -> impl Stream<Item = Result<(Item, Option<u64>), ClientError>> + Send + 'static + use<> {
+    ) -> impl Stream<Item = Result<(Item, ItemExpiry), ClientError>> + Send + 'static + use<> {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
             let path = request.path(&client, &ns, request.fields(), request.limit, None);
@@ -247,7 +256,7 @@ impl Client {
                     break line.count.unwrap_or(seen);
                 } else if let Some(item) = line.fields.item() {
                     seen += 1;
-                    yield (item, line.expires_at_ms);
+                    yield (item, ItemExpiry { deadline_ms: line.expires_at_ms, ttl_ms: line.ttl_ms });
                 }
             };
             if count != seen {

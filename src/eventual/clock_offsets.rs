@@ -11,6 +11,7 @@
 //! included, change this node's time. No clock of another node moves it forward.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -104,6 +105,13 @@ impl ClockOffsets {
         let newest = *self.newest.lock().get(&node)?;
         let now = clock.now();
         (now.since(newest.answered) <= age_max).then(|| newest.earliest_ms(now))
+    }
+
+    /// Returns the times that a peer's clock can show now, if the peer has answered lately.
+    pub(super) fn peer_range_ms(&self, node: NodeId, now: Instant) -> Option<RangeInclusive<u64>> {
+        let newest = *self.newest.lock().get(&node)?;
+        let is_recent = now.since(newest.answered) <= CLOCK_SAMPLE_KEPT;
+        is_recent.then(|| newest.earliest_ms(now)..=newest.latest_ms(now))
     }
 
     /// `wall_ms` must have been read before this call, so that a pause between the two adds no lead.

@@ -94,9 +94,6 @@ pub const EXPIRY_STEP_KEYS: usize = 256;
 /// Further deadlines and bytes that the step checks for each waiting command and byte, so that it keeps up.
 pub const EXPIRY_LOAD_FACTOR: usize = 4;
 
-/// How far the clocks of a majority may differ while a mode switch converts TTLs.
-pub const AGREED_CLOCKS_SPREAD_MS: u64 = 5_000;
-
 /// Clock comparisons that are remembered for each peer. The largest lead among them contains the
 /// least network delay.
 pub const CLOCK_SAMPLES_MAX: usize = 16;

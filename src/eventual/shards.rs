@@ -72,6 +72,16 @@ pub struct Shards {
     following: tokio::sync::Mutex<bool>,
 }
 
+const fn leaves(state: NodeState) -> bool {
+    matches!(state, NodeState::Leaving | NodeState::Replaced { .. })
+}
+
+/// Returns the nodes that are neither being removed nor replaced.
+pub(crate) fn lasting_nodes(catalog: &Catalog) -> BTreeSet<NodeId> {
+    let lasting = catalog.present_nodes().filter(|(_, known)| !leaves(known.state));
+    lasting.map(|(node, _)| node).collect_btree()
+}
+
 /// Returns the settings of a namespace's shard.
 fn shard_settings(
     catalog: &Catalog,
@@ -80,9 +90,7 @@ fn shard_settings(
     replica_state: ReplicaState,
 ) -> ShardSettings {
     let present = catalog.present_nodes();
-    let leaves = |state| matches!(state, NodeState::Leaving | NodeState::Replaced { .. });
-    let lasting = catalog.present_nodes().filter(|(_, known)| !leaves(known.state));
-    let lasting: BTreeSet<NodeId> = lasting.map(|(node, _)| node).collect_btree();
+    let lasting = lasting_nodes(catalog);
     let topology = catalog.topology_of(entry);
     let readers = readers(&topology, &holders(&catalog.nodes));
     let member = |node, known: &NodeEntry| {
@@ -187,6 +195,16 @@ impl Shards {
     pub fn clock_heard(&self, node: NodeId, theirs_ms: u64, asked: Instant) {
         let answered = self.config.env.clock.now();
         self.clocks.record(node, ClockReading { asked, theirs_ms, answered });
+    }
+
+    /// Brings the cluster time up to date with the recorded clocks of some peers. `None` stands for unknown peers.
+    pub(crate) fn update_cluster_time(&self, peers: Option<&BTreeSet<NodeId>>) {
+        let env = &self.config.env;
+        let now = env.clock.now();
+        let known = peers.into_iter().flatten();
+        let times: Vec<_> =
+            known.filter_map(|node| self.clocks.peer_range_ms(*node, now)).collect();
+        env.cluster_clock().compare(&*env.clock, &times, peers.map(|peers| peers.len() + 1));
     }
 
     /// Returns by how many milliseconds this node's clock is ahead of most clocks.

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use crate::limits::{
-    AGREED_CLOCKS_SPREAD_MS, EXPIRY_CLOCK_STEP_WAIT, MAX_DRIFT_MS, STEADY_TIME_STORE_EVERY,
-    SWITCH_DOWNTIME_MAX_MS,
+    EXPIRY_CLOCK_STEP_WAIT, MAX_DRIFT_MS, STEADY_TIME_STORE_EVERY, SWITCH_DOWNTIME_MAX_MS,
 };
 use tetrarch_model::eventual::ClockState;
 use tetrarch_runtime::Instant;
+use tetrarch_runtime::limits::AGREED_CLOCKS_SPREAD_MS;
 
 /// A [`ClockState`] at a moment of this run.
 #[derive(Clone, Copy, Debug)]

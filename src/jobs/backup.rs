@@ -1,8 +1,11 @@
 //! The rows of a group and their changes, for a backup.
 //!
 //! Promises: the rows are those of one index, which reflects every write that was acknowledged before
-//! the request. Writes continue meanwhile. Relies on: checkpoints (`storage`).
+//! the request. Writes continue meanwhile. The changes include those of leases and of the lease clock, each at its
+//! index. They are refused if any is missing: after a gap in the history, a restore, or the start of the lease log.
+//! Relies on: checkpoints (`storage`).
 
+mod lease_lookup;
 pub(crate) mod limits;
 mod relay;
 mod relay_server;
@@ -10,32 +13,35 @@ mod streams;
 
 pub(crate) use relay::RelayRequest;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use crate::Jobs;
 use crate::limits::GROUP_CHANGES_BYTES;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::etcd::Partition;
+use tetrarch_model::lease_log::{CHANGE_LEASE_CONTROL, LEASE_LOG, LeaseChanges, LeaseLogStart};
 use tetrarch_model::load::history_gap;
-use tetrarch_model::rows::{DATA, ETCD_PARTITION, HISTORY_GAP_KEY, kind_rows, lease_key};
-use tetrarch_model::ttl_control_record::ttl_lease_of;
-use tetrarch_model::{GroupId, LeaseId, LeaseRow, NodeId, Row, split_data_key};
-use tetrarch_placement::RejectionCode;
+use tetrarch_model::rows::{
+    DATA, ETCD_PARTITION, HISTORY_GAP_KEY, LEASE_LOG_KEY, TOTALS_KEY, kind_rows,
+};
+use tetrarch_model::{GroupId, GroupTotals, NodeId, split_data_key};
+use tetrarch_placement::{Catalog, Feature, RejectionCode};
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_service::access::admission::catalog_behind;
 use tetrarch_service::error::{ErrorKind, ExpiredCursor, ServiceError};
 use tetrarch_service::etcd::deletions::EtcdDeletions;
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::local_groups::LocalGroups;
-use tetrarch_service::replica_read::ttl_states::{
-    TtlReader, TtlState, TtlVersion, recorded_deadlines,
-};
+use tetrarch_service::replica_read::ttl_states::recorded_ttls;
 use tetrarch_service::replica_read::{read_index, scan_error};
 use tetrarch_service::request::Context;
+use tetrarch_service::routing::epoch_fence::holders_of;
 use tetrarch_service::{Coordinator, internal};
 use tetrarch_storage::checkpoint::{ChangePage, CheckpointRows, KeyChange, RowStream};
-use tetrarch_storage::state::HistoryTrimmed;
+use tetrarch_storage::state::{Change, HistoryTrimmed};
 
 /// The rows of a local replica, which no checkpoint has yet.
 pub struct GroupRows {
@@ -94,7 +100,7 @@ impl GroupRows {
 }
 
 impl Jobs {
-    /// Returns the changes of keys in the local replica of a group after an index: all up to the last index
+    /// Returns the changes of keys and leases in the local replica of a group after an index: all up to the last index
     /// of the page, which may be lower than that of the replica.
     ///
     /// # Errors
@@ -119,21 +125,25 @@ impl Jobs {
             ))
         })?;
         self.coordinator.wait_for_min_epoch(self.coordinator.min_epoch(group)).await?;
-        let (deadlines, now_ms) =
-            (recorded_deadlines(&found.changes), self.service.env().clock.wall_ms());
-        let changes = found
-            .changes
-            .into_iter()
-            .filter(|it| !it.is_control_record())
-            .map(KeyChange::from)
-            .collect();
+        // After the changes, so that it knows every gap among them.
+        let catalog = Arc::clone(&self.service.newest_routes(context).await?.catalog);
+        check_generations(&catalog, group, after)?;
+        let has_lease_log = catalog.allows(Feature::LeaseLog);
+        let ended = recorded_ttls(&found.changes);
+        let now_ms = self.service.env().cluster_time().ms;
+        let changes = changed_rows(group, found.changes)?;
         let mut page = ChangePage { group: group.0, last: found.upto, changes };
         let groups = Arc::clone(&self.coordinator.groups);
-        // There may be a lease for each change, and rows that are not in memory.
+        // These read rows that are not in memory.
         let complete = move || {
             check_no_gap(&*groups, group, after)?;
             check_served(&*groups, &page)?;
-            add_leases(&*groups, &mut page, &deadlines, now_ms).map(|()| page)
+            if has_lease_log {
+                check_lease_log(&*groups, group, after)?;
+            } else {
+                lease_lookup::add_leases(&*groups, &mut page, &ended, now_ms)?;
+            }
+            Ok(page)
         };
         self.service.env().tasks.blocking(complete).await
     }
@@ -183,11 +193,86 @@ impl Jobs {
     }
 }
 
+/// Returns the changed keys, and the rows that the records of the lease log stand for.
+fn changed_rows(group: GroupId, changes: Vec<Change>) -> Result<Vec<KeyChange>, ServiceError> {
+    let mut rows = Vec::with_capacity(changes.len());
+    for change in changes {
+        let is_of_leases = split_data_key(&change.key).is_some_and(|(id, _)| id == LEASE_LOG);
+        if change.change_kind == CHANGE_LEASE_CONTROL {
+            let record = LeaseChanges::decode(&change.before.unwrap_or_default());
+            for (key, value) in record.map_err(|error| internal(group, &error.to_string()))?.rows()
+            {
+                rows.push(KeyChange { index: change.index, key, value });
+            }
+        } else if !change.is_control_record() && !is_of_leases {
+            rows.push(KeyChange::from(change));
+        }
+    }
+    Ok(rows)
+}
+
+/// Reads a row of the local replica.
+fn row_of(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    key: &[u8],
+) -> Result<Option<Bytes>, ServiceError> {
+    groups.get(group, key).map(|row| row.value).map_err(|error| internal(group, &error.to_string()))
+}
+
+/// Fails if the history of a namespace in a group was off after an index: the changes are then of another generation
+/// than the rows that the reader has.
+fn check_generations(catalog: &Catalog, group: GroupId, after: u64) -> Result<(), ServiceError> {
+    for (name, entry) in &catalog.namespaces {
+        let was_off = entry.recorded_since > 0 && entry.history_ms > 0;
+        if !was_off
+            || planted::active(Bug::HistoryGapIgnored)
+            || !holders_of(catalog, entry).contains(&group)
+        {
+            continue;
+        }
+        if catalog.history_start_ms(entry.id).is_none() {
+            let reason = format!("the history of namespace {name:?} is still being started: retry");
+            return Err(ErrorKind::Unavailable { reason }.into());
+        }
+        let start = catalog.history_start_index(entry.id, group);
+        if after < start {
+            return Err(changes_gone(format!(
+                "the history of namespace {name:?} was off before index {start} of group {group}: read all rows again"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the lease log lacks changes after an index.
+fn check_lease_log(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    after: u64,
+) -> Result<(), ServiceError> {
+    let unreadable = |error: &dyn fmt::Display| internal(group, &error.to_string());
+    // Before the start, since a request may begin the log with the first lease in between.
+    let totals = row_of(groups, group, TOTALS_KEY)?.as_ref().map(GroupTotals::decode).transpose();
+    let leases = totals.map_err(|error| unreadable(&error))?.map_or(0, |totals| totals.leases);
+    let start = LeaseLogStart::of_row(row_of(groups, group, LEASE_LOG_KEY)?.as_ref());
+    match start.map_err(|error| unreadable(&error))?.after {
+        None if leases > 0 => {
+            let reason = format!("group {group} is about to begin recording its leases: retry");
+            Err(ErrorKind::Unavailable { reason }.into())
+        }
+        Some(start) if after < start => Err(changes_gone(format!(
+            "the changes of group {group} before index {start} lack its leases: read all rows again"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Fails if the changes after an index lack the keys of a finished restore. The caller has read the changes before,
 /// so that they cannot reach beyond a gap that this check misses.
 fn check_no_gap(groups: &dyn LocalGroups, group: GroupId, after: u64) -> Result<(), ServiceError> {
     let unreadable = |error: &dyn fmt::Display| internal(group, &error.to_string());
-    let row = groups.get(group, HISTORY_GAP_KEY).map_err(|error| unreadable(&error))?.value;
+    let row = row_of(groups, group, HISTORY_GAP_KEY)?;
     let gap = history_gap(row.as_ref()).map_err(|error| unreadable(&error))?;
     if after < gap {
         return Err(changes_gone(format!(
@@ -210,54 +295,6 @@ fn check_served(groups: &dyn LocalGroups, page: &ChangePage) -> Result<(), Servi
                 );
                 return Err(changes_gone(reason));
             }
-        }
-    }
-    Ok(())
-}
-
-/// Adds the leases of changed keys that the group owns. Without them it is not known how long the keys live. A TTL that
-/// has ended is given with the time that it would have left; `deadlines` has those that the page has replaced.
-fn add_leases(
-    groups: &dyn LocalGroups,
-    page: &mut ChangePage,
-    deadlines: &BTreeMap<LeaseId, u64>,
-    now_ms: u64,
-) -> Result<(), ServiceError> {
-    let group = GroupId(page.group);
-    let unreadable = |error: &dyn fmt::Display| internal(group, &error.to_string());
-    let get =
-        |key: &[u8]| groups.get(group, key).map(|row| row.value).map_err(|it| unreadable(&it));
-    let mut leases = BTreeMap::new();
-    for change in &page.changes {
-        let Some(value) = &change.value else { continue };
-        let row = Row::decode(value).map_err(|error| unreadable(&error))?;
-        leases.extend(row.lease.map(|id| (id, TtlVersion::of(|| change.key.clone(), &row))));
-    }
-    let mut reader = TtlReader::new(groups, group);
-    let with_time = |ms: u64| {
-        Some(
-            LeaseRow { ttl_ms: ms.max(1), granted: 0, renewed: 0, remote: false, keys: 1 }.encode(),
-        )
-    };
-    for (lease, version) in leases {
-        let row = match (deadlines.get(&lease), version) {
-            (Some(deadline_ms), _) => with_time(deadline_ms.saturating_sub(now_ms)),
-            (None, None) => get(&lease_key(lease))?,
-            (None, Some(version)) => match reader.state(&version).map_err(|it| unreadable(&it))? {
-                TtlState::Running(left_ms) => {
-                    get(&lease_key(lease))?.or_else(|| with_time(left_ms))
-                }
-                TtlState::Replaced(deadline_ms) => with_time(deadline_ms.saturating_sub(now_ms)),
-                TtlState::Expired(_) => with_time(0),
-                // Before catalog format 4 there are no control records. The next lease has the same TTL as a rule.
-                TtlState::Unrecorded | TtlState::NotFound(_) => {
-                    let next = get(&version.key)?.as_ref().and_then(ttl_lease_of);
-                    next.map(|next| get(&lease_key(next))).transpose()?.flatten()
-                }
-            },
-        };
-        if row.is_some() {
-            page.changes.push(KeyChange { index: page.last, key: lease_key(lease), value: row });
         }
     }
     Ok(())

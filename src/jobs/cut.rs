@@ -35,7 +35,7 @@ use tetrarch_service::{across_resharding, no_catalog};
 /// One index of each group but the system group, all of one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// The wall clock of this node at that moment, in milliseconds since 1970.
+    /// The cluster time at that moment, in milliseconds since 1970.
     pub wall_ms: u64,
     /// The index of each group.
     pub groups: BTreeMap<GroupId, u64>,
@@ -74,7 +74,7 @@ impl Jobs {
     ) -> Result<Option<Cut>, ServiceError> {
         let mut before = self.service.indexes(ids, context).await?;
         for _ in 1..CUT_READINGS_MAX {
-            let wall_ms = self.service.env().clock.wall_ms();
+            let wall_ms = self.service.env().cluster_time().ms;
             let is_whole =
                 !self.service.transactions_since(&before, context).await?.has_unfinished(|_| true);
             self.refuse_deletions(&before, context).await?;

@@ -1,22 +1,22 @@
-//! Records in the catalog when histories begin, and drops the retired parents of long histories by the wall clock.
+//! Records in the catalog when histories begin, repairs such times, and drops the retired parents of long histories.
 //!
 //! The task acts at the leader of the system group, and keeps no state. Promises: the time of a gap is read after the
-//! groups have executed the last request that was routed before its end. Times are the median of the clocks of the
-//! system group, so one wrong clock among three neither hides a history nor deletes one. A group without a quorum
-//! leaves only its own namespaces without a time.
+//! groups have executed the last request that was routed before its end. Times are cluster times, so one wrong clock
+//! among three neither hides a history nor deletes one. A time that was stored while no majority of the clocks agreed
+//! is repaired as soon as it is known to lie in the future. A group without a quorum leaves only its own namespaces
+//! without a time.
 
 mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 
-use self::limits::{CLOCK_CALL_MAX, HISTORY_STARTS_ATTEMPT_MAX, HISTORY_STARTS_TICK};
+use self::limits::{HISTORY_STARTS_ATTEMPT_MAX, HISTORY_STARTS_TICK};
 use crate::Jobs;
-use tetrarch_eventual::stream::WALL_CLOCK;
-use tetrarch_model::{GroupId, NamespaceId, NodeId};
+use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
+use tetrarch_runtime::limits::AGREED_CLOCKS_SPREAD_MS;
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
@@ -57,19 +57,12 @@ impl Jobs {
                 _ => Vec::new(),
             };
             let indexes = self.service.indexes(&asked, &self.history_starts_context()).await?;
-            // Of two clocks in the middle, the later one is the safe choice.
-            let times = self.system_clocks(catalog).await;
-            let median = times.get(times.len() / 2).copied();
-            let epoch = catalog.epoch;
-            median.map(|at_ms| CatalogCommand::NoteTime { epoch, at_ms, except, indexes })
-        } else if catalog.expired_lineage(self.service.env().clock.wall_ms()).is_some() {
-            // A silent node counts as one whose clock is behind.
-            let times = self.system_clocks(catalog).await;
-            let of_majority = times.iter().rev().nth(system_voters(catalog).len() / 2).copied();
-            let expired = of_majority.and_then(|now_ms| catalog.expired_lineage(now_ms));
-            expired.map(|id| CatalogCommand::Reshard(ReshardCommand::DropParents(id)))
+            // Of clocks that disagree, the latest one is the safe choice.
+            let at_ms = self.service.env().cluster_time().latest_ms;
+            Some(CatalogCommand::NoteTime { epoch: catalog.epoch, at_ms, except, indexes })
         } else {
-            None
+            let now_ms = self.service.env().cluster_time().known_ms();
+            now_ms.and_then(|now_ms| command_due(catalog, now_ms))
         };
         if let Some(command) = command {
             self.service.change(&command, &self.history_starts_context()).await?;
@@ -103,26 +96,16 @@ impl Jobs {
         tracing::debug!(%group, %error, "cannot start the histories of a group, retrying");
         Some(group)
     }
-
-    /// Returns the wall clocks of the voters of the system group that answer, in ascending order.
-    async fn system_clocks(&self, catalog: &Catalog) -> Vec<u64> {
-        let voters = system_voters(catalog).iter();
-        let calls: Vec<_> = voters.map(|node| self.wall_clock_of(*node)).collect();
-        let mut times: Vec<u64> = join_all(calls).await.into_iter().flatten().collect();
-        times.sort_unstable();
-        times
-    }
-
-    async fn wall_clock_of(&self, node: NodeId) -> Option<u64> {
-        if node == self.service.node() {
-            return Some(self.service.env().clock.wall_ms());
-        }
-        WALL_CLOCK.call(&*self.coordinator.transport, node, &(), CLOCK_CALL_MAX).await.ok()
-    }
 }
 
-fn system_voters(catalog: &Catalog) -> &[NodeId] {
-    catalog.groups.get(&GroupId::SYSTEM).map(|entry| entry.replicas.as_slice()).unwrap_or_default()
+/// Returns the command that is due at a cluster time, which was read after the catalog.
+fn command_due(catalog: &Catalog, now_ms: u64) -> Option<CatalogCommand> {
+    let is_misdated = catalog.has_time_after(now_ms.saturating_add(AGREED_CLOCKS_SPREAD_MS));
+    if is_misdated && catalog.allows(Feature::HistoryGenerations) {
+        return Some(CatalogCommand::RepairTimes { epoch: catalog.epoch, now_ms });
+    }
+    let expired = catalog.expired_lineage(now_ms)?;
+    Some(CatalogCommand::Reshard(ReshardCommand::DropParents(expired)))
 }
 
 /// Returns the groups of the namespaces whose gaps have no time, each with the epoch at which its last gap ended.

@@ -72,7 +72,7 @@ impl Jobs {
         // Each step is a command with an idempotency key of its own.
         let context = &Context { idempotency_key: None, ..context.clone() };
         let catalog = self.restores(context).await?;
-        let wall_ms = self.service.env().clock.wall_ms();
+        let wall_ms = self.service.env().cluster_time().ms;
         let floors = Floors::choose(&catalog, &targets, (revisions_above, etcd_above), wall_ms)?;
         let floor = floors.common;
         // The clients of a namespace that is in use must not notice a restore that is refused.

@@ -28,6 +28,7 @@ pub mod inherited;
 mod key;
 mod lease;
 mod lease_clock;
+mod lease_log;
 mod lease_reserve;
 mod load;
 mod lock;
@@ -199,17 +200,17 @@ pub fn apply(
         Command::Maintenance(maintenance) | Command::TimedMaintenance(maintenance, _) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = maintenance::run(&mut batch, maintenance)?;
-            Ok(with_time(batch.finish(Reply::Maintenance(reply)), command))
+            finish_with_control_records(batch, Reply::Maintenance(reply), command)
         }
         Command::LeaseClock(record) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             lease_clock::record(&mut batch, record, &[])?;
-            Ok(batch.finish(Reply::None))
+            finish_with_control_records(batch, Reply::None, command)
         }
         Command::IndexTtls(asked) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             lease_clock::record(&mut batch, &asked.record, &asked.starts)?;
-            Ok(batch.finish(Reply::None))
+            finish_with_control_records(batch, Reply::None, command)
         }
         Command::Settle(asked) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
@@ -217,6 +218,7 @@ pub fn apply(
             finish_with_control_records(batch, reply, command)
         }
         Command::Inherited(change) => inherited::apply(view, change),
+        Command::StartLeaseLog => lease_log::start(EntryWriteBatch::new(metadata, view, index, 0)),
         Command::HistoryGap => Ok(load::note_gap(index)),
         Command::LastBackup(last) => Ok(last.store()),
         Command::Lineage(change) => change.apply(view, index),
@@ -320,16 +322,19 @@ fn apply_request(
     finish_with_control_records(batch, reply, command)
 }
 
-/// Returns the outcome of an entry that writes keys, with its time and the deadlines of the values that it replaces.
+/// Returns the outcome of an entry, with its time, the deadlines of the values that it replaces, and its changes of
+/// leases.
 fn finish_with_control_records(
     mut batch: EntryWriteBatch<'_>,
     reply: Reply,
     command: &Command,
 ) -> Result<Outcome, ApplyError> {
-    let (view, is_format_4) = (batch.view, batch.rules.has_lease_reserve);
+    let (view, rules) = (batch.view, batch.rules);
     let ended = std::mem::take(&mut batch.changes.ended_ttls);
+    let lease_records = lease_log::take_records(&mut batch)?;
     let mut outcome = with_time(batch.finish(reply), command);
-    crate::ttl_control_record::add(view, &mut outcome.effects, &ended, is_format_4)?;
+    crate::ttl_control_record::add(view, &mut outcome.effects, &ended, rules)?;
+    lease_log::insert(&mut outcome.effects, lease_records);
     Ok(outcome)
 }
 

@@ -68,6 +68,8 @@ pub enum Command<B = Bytes> {
     TimedMaintenance(Maintenance, u64),
     /// Changes the lineage of the backups (group 0 only). Needs catalog format 5.
     Lineage(LineageChange),
+    /// Begins the [lease log](crate::lease_log) of a group that has leases already. Needs catalog format 6.
+    StartLeaseLog,
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -85,7 +87,7 @@ pub struct Ownership {
 pub struct Request<B = Bytes> {
     /// The epoch of the catalog by which it was routed.
     pub epoch: u64,
-    /// The wall clock of the node that accepted it, in milliseconds since 1970. Informational only.
+    /// The cluster time at the node that accepted it, in milliseconds since 1970.
     pub at_ms: u64,
     /// Set when repeated requests must take effect only once.
     pub idempotency_key: Option<ScopedIdempotencyKey<B>>,
@@ -336,7 +338,11 @@ impl Command {
     /// Estimates the encoded length, so that the buffer is allocated once.
     fn bytes(&self) -> usize {
         match self {
-            Self::SetOwnership { .. } | Self::HistoryGap | Self::Settle(_) | Self::Lineage(_) => 0,
+            Self::SetOwnership { .. }
+            | Self::HistoryGap
+            | Self::Settle(_)
+            | Self::Lineage(_)
+            | Self::StartLeaseLog => 0,
             Self::LeaseClock(record) => 8 * record.unused_checkpoints.len(),
             Self::IndexTtls(asked) => 20 * asked.starts.len(),
             Self::Inherited(change) => change.bytes(),
@@ -367,6 +373,7 @@ impl Command {
             Command::IndexTtls(asked) => Self::IndexTtls(asked),
             Command::Inherited(change) => Self::Inherited(change),
             Command::HistoryGap => Self::HistoryGap,
+            Command::StartLeaseLog => Self::StartLeaseLog,
             Command::LastBackup(last) => Self::LastBackup(last),
             Command::Lineage(change) => Self::Lineage(change),
             Command::Settle(asked) => Self::Settle(asked),

@@ -150,6 +150,11 @@ pub enum GrantKind {
     Any,
     /// Only the one that has the id. The time to live 0 ends it.
     Existing,
+    /// As `Existing`, but the lease has only this much of its time to live left. Needs catalog format 6.
+    Resumed {
+        /// The time left, in milliseconds.
+        left_ms: u64,
+    },
 }
 
 /// The result of an [`EtcdRequest`].

@@ -80,9 +80,10 @@ impl FromStr for LeaseId {
 /// The row that a group stores for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRow {
-    /// Time to live after each renewal, in milliseconds; 0 for a remote lease.
+    /// Time to live from `renewed` on, in milliseconds; 0 for a remote lease.
     pub ttl_ms: u64,
-    /// Log index of the grant; for a remote lease, of the first key or lock that depended on it.
+    /// Log index of the grant; for a remote lease, of the first key or lock that depended on it. A
+    /// [resumed](Self::resumed) lease has its full TTL here.
     pub granted: u64,
     /// Log index of the last grant or renewal, or its [time](crate::lease_clock::renewed_at). It equals `granted`
     /// until the first renewal.
@@ -95,7 +96,34 @@ pub struct LeaseRow {
 
 const WHAT: &str = "lease";
 
+/// What `granted` of a resumed lease has beyond its full TTL. No log index and no stated time is this high.
+const RESUMED: u64 = 1 << 56;
+
 impl LeaseRow {
+    /// Returns the row of a *resumed* lease: a copy that has only some time left, until a renewal gives it the full TTL
+    /// of this one. Needs catalog format 6. Older backup tools read it as a lease whose TTL is the time left.
+    #[must_use]
+    pub const fn resumed(self, left_ms: u64) -> Self {
+        Self { ttl_ms: left_ms, granted: RESUMED.saturating_add(self.full_ttl_ms()), ..self }
+    }
+
+    /// Returns whether the lease is [resumed](Self::resumed), and was not renewed since.
+    pub const fn is_resumed(&self) -> bool {
+        self.granted >= RESUMED
+    }
+
+    /// Returns the time to live that a renewal gives, in milliseconds.
+    pub const fn full_ttl_ms(&self) -> u64 {
+        if self.is_resumed() { self.granted - RESUMED } else { self.ttl_ms }
+    }
+
+    /// Returns the row after a renewal at a log index.
+    #[must_use]
+    pub const fn renewed_at(self, index: u64) -> Self {
+        let granted = if self.is_resumed() { 0 } else { self.granted };
+        Self { ttl_ms: self.full_ttl_ms(), granted, renewed: index, ..self }
+    }
+
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
         codec::encode(self, &[])
@@ -182,6 +210,14 @@ mod tests {
     fn a_lease_row_reads_back_as_written() {
         let row = LeaseRow { ttl_ms: 9, granted: 3, renewed: 4, remote: true, keys: 7 };
         assert_eq!(LeaseRow::decode(&row.encode()), Ok(row));
+    }
+
+    #[test]
+    fn resumed_lease_gets_its_full_ttl_with_a_renewal() {
+        let row = LeaseRow { ttl_ms: 20, granted: 3, renewed: 3, remote: false, keys: 1 };
+        let resumed = row.resumed(9).resumed(6);
+        assert_eq!((resumed.ttl_ms, resumed.full_ttl_ms()), (6, 20));
+        assert_eq!(resumed.renewed_at(8), LeaseRow { granted: 0, renewed: 8, ..row });
     }
 
     #[test]

@@ -28,7 +28,9 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{ApplyError, View};
 use super::codec::{self, CodecError};
-use super::rows::{LEASE_CHECKPOINT, LEASE_CLOCK_KEY, kind_rows, split_lease_checkpoint_key};
+use super::rows::{
+    LEASE_CHECKPOINT, LEASE_CLOCK_KEY, kind_rows, lease_checkpoint_key, split_lease_checkpoint_key,
+};
 
 /// No log index is this high.
 const STATED_TIME: u64 = 1 << 55;
@@ -106,6 +108,22 @@ impl StoredClock {
             view.scan(LEASE_CLOCK_KEY, &kind_rows(LEASE_CHECKPOINT).1, usize::MAX)?
         {
             clock.add_row(&key, &value)?;
+        }
+        Ok(clock)
+    }
+
+    /// Reads only what [`Self::age_ms`] needs for one renewal.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub fn read_for(view: &dyn View, renewed: u64) -> Result<Self, ApplyError> {
+        let mut clock = Self { reading: ClockReading::read(view)?, marks: BTreeMap::new() };
+        if stated_start_ms(renewed).is_none() {
+            let (_, end) = kind_rows(LEASE_CHECKPOINT);
+            for (key, value) in view.scan(&lease_checkpoint_key(renewed), &end, 1)? {
+                clock.add_row(&key, &value)?;
+            }
         }
         Ok(clock)
     }

@@ -23,6 +23,7 @@ mod json;
 mod last_backup;
 pub mod lease;
 pub mod lease_clock;
+pub mod lease_log;
 pub mod limits;
 pub mod load;
 pub mod lock;

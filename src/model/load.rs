@@ -16,6 +16,12 @@ const WHAT: &str = "block";
 /// Most bytes of the three lengths and the TTL of an encoded row.
 const ROW_OVERHEAD_BYTES_MAX: usize = 20;
 
+/// Most bytes that a full TTL adds to that.
+const FULL_TTL_BYTES_MAX: usize = 10;
+
+/// The bit in the encoded `ttl_ms` of a row that says that its full TTL follows the row. No TTL is this long.
+const FULL_TTL_FOLLOWS: u64 = 1 << 41;
+
 /// A key with its value. A block is a series of them in postcard, in ascending order of their keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockRow<'a> {
@@ -29,6 +35,9 @@ pub struct BlockRow<'a> {
     pub content_type: &'a str,
     /// The time to live in milliseconds; 0 for none.
     pub ttl_ms: u64,
+    /// The time to live that a renewal gives, if that is longer. Needs catalog format 6.
+    #[serde(skip)]
+    pub full_ttl_ms: Option<u64>,
 }
 
 /// Writes a slice at once, which serde would write byte by byte.
@@ -39,7 +48,12 @@ fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Erro
 impl BlockRow<'_> {
     /// Returns the most bytes that the row takes in a block.
     pub const fn bytes(&self) -> usize {
-        self.key.len() + self.value.len() + self.content_type.len() + ROW_OVERHEAD_BYTES_MAX
+        let full_ttl = if self.full_ttl_ms.is_some() { FULL_TTL_BYTES_MAX } else { 0 };
+        self.key.len()
+            + self.value.len()
+            + self.content_type.len()
+            + ROW_OVERHEAD_BYTES_MAX
+            + full_ttl
     }
 
     pub(crate) fn media_type(&self) -> Option<String> {
@@ -49,7 +63,10 @@ impl BlockRow<'_> {
     /// Returns the put of a row of this block.
     pub(crate) fn op(&self, slot: Slot, block: &Bytes) -> KeyOp {
         let (key, value) = (block.slice_ref(self.key), block.slice_ref(self.value));
-        let expiry = if self.ttl_ms == 0 { KeyExpiry::None } else { KeyExpiry::Ttl(self.ttl_ms) };
+        let expiry = match self.ttl_ms {
+            0 => KeyExpiry::None,
+            left_ms => KeyExpiry::of_copy(left_ms, self.full_ttl_ms),
+        };
         let op = WriteOp::Put { value, content_type: self.media_type(), expiry };
         KeyOp { slot, key, precondition: Precondition::None, op, return_row: ReturnRow::Nothing }
     }
@@ -61,8 +78,24 @@ impl BlockRow<'_> {
 /// Never: postcard can write every row.
 pub fn encode_block<'a>(rows: impl Iterator<Item = BlockRow<'a>> + Clone) -> Bytes {
     let block = Vec::with_capacity(rows.clone().map(|row| row.bytes()).sum());
-    rows.fold(block, |block, row| postcard::to_io(&row, block).expect("a vector takes every row"))
-        .into()
+    rows.fold(block, |block, row| append_row(block, row).expect("a vector takes every row")).into()
+}
+
+fn append_row(block: Vec<u8>, row: BlockRow<'_>) -> postcard::Result<Vec<u8>> {
+    let Some(full_ttl_ms) = row.full_ttl_ms else { return postcard::to_io(&row, block) };
+    let marked = BlockRow { ttl_ms: row.ttl_ms | FULL_TTL_FOLLOWS, ..row };
+    postcard::to_io(&(marked, full_ttl_ms), block)
+}
+
+/// Returns the first row of some bytes, and the bytes after it.
+fn take_row(bytes: &[u8]) -> postcard::Result<(BlockRow<'_>, &[u8])> {
+    let (row, rest) = postcard::take_from_bytes::<BlockRow<'_>>(bytes)?;
+    if row.ttl_ms & FULL_TTL_FOLLOWS == 0 {
+        return Ok((row, rest));
+    }
+    let (full_ttl_ms, rest) = postcard::take_from_bytes(rest)?;
+    let ttl_ms = row.ttl_ms & !FULL_TTL_FOLLOWS;
+    Ok((BlockRow { ttl_ms, full_ttl_ms: Some(full_ttl_ms), ..row }, rest))
 }
 
 /// The rows of a block. They end with the first error.
@@ -86,8 +119,7 @@ impl<'a> Iterator for BlockRows<'a> {
         if self.rest.is_empty() {
             return None;
         }
-        let reason = match postcard::take_from_bytes::<BlockRow<'a>>(std::mem::take(&mut self.rest))
-        {
+        let reason = match take_row(std::mem::take(&mut self.rest)) {
             Ok((row, rest)) if row.key > self.last_key => {
                 (self.rest, self.last_key) = (rest, row.key);
                 return Some(Ok(row));
@@ -115,6 +147,11 @@ impl Load {
         let missing =
             || CodecError::Malformed { what: WHAT, reason: "a row has no slot".to_owned() };
         BlockRows::of(&self.block).map(move |row| Ok((*slots.next().ok_or_else(missing)?, row?)))
+    }
+
+    /// Returns whether a row has a full TTL.
+    pub(crate) fn has_resumed_ttls(&self) -> bool {
+        BlockRows::of(&self.block).flatten().any(|row| row.full_ttl_ms.is_some())
     }
 
     /// Returns the rows as puts.

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::command::{Action, Command};
-use super::etcd::EtcdOp;
+use super::etcd::{EtcdOp, Grant, GrantKind};
 use super::op::{HolderProof, KeyExpiry, LeaseOp, LockOp, RowTest, Txn, WriteOp};
 use super::reshard::{MovedRow, Reshard};
 use super::transaction::Settle;
@@ -18,12 +18,16 @@ impl Command {
         match self {
             Self::SetOwnership { .. } | Self::Catalog(_) | Self::Maintenance(_) => 1,
             Self::Request(request) => request.action.min_format(),
-            Self::RequestV2(asked) if asked.rules.has_lease_reserve => 4,
+            Self::RequestV2(asked) if asked.rules.has_lease_log => 6,
+            Self::RequestV2(asked) if asked.rules.has_lease_reserve => {
+                asked.request.action.min_format().max(4)
+            }
             Self::RequestV2(asked) => asked.request.action.min_format().max(3),
             Self::Settle(Settle::Finish { outcome, .. }) if outcome.decided_at.is_some() => 4,
             Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
             Self::IndexTtls(_) | Self::HistoryGap | Self::TimedMaintenance(..) => 4,
             Self::Lineage(_) => 5,
+            Self::StartLeaseLog => 6,
             Self::Reshard(step) => step.min_format(),
         }
     }
@@ -38,11 +42,17 @@ impl Command {
 }
 
 impl Action {
-    fn min_format(&self) -> u64 {
+    /// Returns the first format of the catalog in which every node can apply the action.
+    pub fn min_format(&self) -> u64 {
+        let of_writes = self.writes().map(|op| op.op.min_format());
+        of_writes.fold(self.format_of_kind(), u64::max)
+    }
+
+    fn format_of_kind(&self) -> u64 {
         match self {
-            Self::Key(_, op) => op.op.min_format(),
-            Self::Many(_, ops) => ops.iter().map(|op| op.op.min_format()).max().unwrap_or(1),
-            Self::Catalog(_)
+            Self::Key(..)
+            | Self::Many(..)
+            | Self::Catalog(_)
             | Self::Lock(
                 _,
                 LockOp::Acquire { .. }
@@ -51,11 +61,12 @@ impl Action {
             | Self::Lease(LeaseOp::Grant { .. } | LeaseOp::Renew { .. } | LeaseOp::Revoke { .. }) => {
                 1
             }
-            Self::Txn(_, txn) => txn.min_format(),
+            Self::Txn(_, txn) => txn.format_of_tests(),
             Self::Lease(LeaseOp::GrantTo { .. }) => 3,
             Self::Etcd(asked) => asked.op.min_format(),
-            Self::Prepare(_, asked) => asked.part.txn.min_format().max(3),
-            Self::Commit(_, asked) => asked.part.txn.min_format().max(3),
+            Self::Prepare(_, asked) => asked.part.txn.format_of_tests().max(3),
+            Self::Commit(_, asked) => asked.part.txn.format_of_tests().max(3),
+            Self::Load(_, asked) if asked.has_resumed_ttls() => 6,
             Self::Note(..)
             | Self::KeyedMany(..)
             | Self::Load(..)
@@ -69,6 +80,7 @@ impl Action {
 impl EtcdOp {
     const fn min_format(&self) -> u64 {
         match self {
+            Self::Grant(Grant { kind: GrantKind::Resumed { .. }, .. }) => 6,
             Self::Txn(_)
             | Self::Put(_)
             | Self::Grant(_)
@@ -85,6 +97,7 @@ impl Reshard {
         let of_row = |row: &MovedRow| match row {
             MovedRow::Named { .. } | MovedRow::Lease(..) | MovedRow::Record(..) => 3,
             MovedRow::RecordV3(..) | MovedRow::TimedLease(..) | MovedRow::CopyTime(_) => 4,
+            MovedRow::FullTtl(..) => 6,
         };
         match self {
             Self::Probe | Self::Drain { .. } | Self::Seal { .. } | Self::Unseal { .. } => 3,
@@ -95,7 +108,7 @@ impl Reshard {
 }
 
 impl Txn {
-    fn min_format(&self) -> u64 {
+    fn format_of_tests(&self) -> u64 {
         let of_test = |test: &RowTest| match test {
             RowTest::Exists(_)
             | RowTest::Tag(_)
@@ -106,8 +119,7 @@ impl Txn {
             RowTest::Number(..) => 3,
             RowTest::LockHeld(..) => 4,
         };
-        let steps = self.writes().map(|op| op.op.min_format());
-        self.compare.iter().map(|compare| of_test(&compare.test)).chain(steps).max().unwrap_or(1)
+        self.compare.iter().map(|compare| of_test(&compare.test)).max().unwrap_or(1)
     }
 }
 
@@ -115,6 +127,8 @@ impl WriteOp {
     /// Returns the first format of the catalog in which every node can apply the write.
     pub const fn min_format(&self) -> u64 {
         match self {
+            Self::Put { expiry: KeyExpiry::Resumed { .. }, .. }
+            | Self::PatchWithExpiry { expiry: KeyExpiry::Resumed { .. }, .. } => 6,
             Self::Put {
                 expiry: KeyExpiry::None | KeyExpiry::Lease(_) | KeyExpiry::Ttl(_), ..
             }

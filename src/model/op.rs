@@ -17,6 +17,7 @@ use super::id::{NamespaceId, Slot};
 use super::lease::{LeaseId, LeaseUser};
 use super::number::Decimal;
 use super::rows::{data_key, lock_key};
+use tetrarch_runtime::planted::{self, Bug};
 
 /// The settings of a namespace, as the sender of the request knew them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,6 +172,24 @@ pub enum KeyExpiry {
     Keep,
     /// As `Keep`, but a key without either gets this TTL. Needs catalog format 4.
     KeepOrTtl(u64),
+    /// The key is a copy, and has a time to live of its own of which a part has passed. Needs catalog format 6.
+    Resumed {
+        /// The time to live that a renewal gives, in milliseconds.
+        ttl_ms: u64,
+        /// The time until the key expires without a renewal.
+        left_ms: u64,
+    },
+}
+
+impl KeyExpiry {
+    /// Returns the expiry of a copy that has some time left, of a TTL that may be unknown.
+    pub fn of_copy(left_ms: u64, ttl_ms: Option<u64>) -> Self {
+        let is_shortened = planted::active(Bug::CopyShortensTtl);
+        match ttl_ms {
+            Some(ttl_ms) if ttl_ms > left_ms && !is_shortened => Self::Resumed { ttl_ms, left_ms },
+            _ => Self::Ttl(left_ms),
+        }
+    }
 }
 
 /// Computes a new value from the old one. A missing key starts from JSON `null`, 0 or no bytes.

@@ -88,6 +88,8 @@ pub enum MovedRow {
     TimedLease(LeaseId, MovedLease, u64),
     /// In the last import: at least how many milliseconds the copy has taken. Needs catalog format 4.
     CopyTime(u64),
+    /// After a lease that is [resumed](super::LeaseRow::resumed): its full TTL. Needs catalog format 6.
+    FullTtl(LeaseId, u64),
 }
 
 /// A lease, without the indexes and the clock of its parent.
@@ -193,7 +195,7 @@ impl MovedRow {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Named { key, row, .. } => key.len() + row.as_ref().map_or(0, Bytes::len) + 12,
-            Self::Lease(..) | Self::TimedLease(..) | Self::CopyTime(_) => 56,
+            Self::Lease(..) | Self::TimedLease(..) | Self::CopyTime(_) | Self::FullTtl(..) => 56,
             Self::Record(key, row) | Self::RecordV3(key, row) => key.len() + row.len() + 8,
         }
     }

@@ -21,6 +21,7 @@
 //! | `0x0c` | durations of the copies that have filled a child | |
 //! | `0x0d` | index before which the history lacks restored keys | |
 //! | `0x0e` | lineage of the backups | |
+//! | `0x0f` | start of the lease log | |
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
@@ -96,6 +97,9 @@ pub const HISTORY_GAP_KEY: &[u8] = &[0x0d];
 
 /// Row key of the [`BackupLineage`](super::BackupLineage) (group 0 only).
 pub const BACKUP_LINEAGE_KEY: &[u8] = &[0x0e];
+
+/// Row key of the group's [`LeaseLogStart`](super::lease_log::LeaseLogStart).
+pub const LEASE_LOG_KEY: &[u8] = &[0x0f];
 
 /// Kind byte of users' keys.
 pub const DATA: u8 = 0x10;

@@ -11,6 +11,7 @@ use super::access::AccessState;
 use super::catalog_codec::VERSION_WITH_PLACEMENT;
 use super::departures::Departure;
 use super::floors::Floor;
+use super::generations::Generations;
 use super::history_times::HistoryTimes;
 use super::mode_switch::ModeSwitch;
 use super::placement_state::PlacementState;
@@ -77,6 +78,9 @@ pub struct Catalog {
     /// The nodes that should lead no group. Empty before format 5.
     #[serde(skip)]
     pub drained: BTreeSet<NodeId>,
+    /// The namespaces that succeed earlier ones. Empty before format 6.
+    #[serde(skip)]
+    pub generations: Generations,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -245,6 +249,7 @@ impl Catalog {
             own_members_from: None,
             history_times: HistoryTimes::default(),
             drained: BTreeSet::new(),
+            generations: Generations::default(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }

@@ -16,6 +16,7 @@ use super::departures::Departure;
 use super::etcd_urls::EtcdListeners;
 use super::feature::CATALOG_FORMAT;
 use super::floors::Floor;
+use super::generations::Generations;
 use super::history_times::{ErasedIndexes, HistoryTimes};
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
@@ -61,6 +62,12 @@ struct Format5 {
     drained: BTreeSet<NodeId>,
     erased: ErasedIndexes,
     finished_runs: FinishedRuns,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Format6 {
+    format_5: Format5,
+    generations: Generations,
 }
 
 impl Format2 {
@@ -134,6 +141,19 @@ impl Format5 {
     }
 }
 
+impl Format6 {
+    fn of(mut catalog: Catalog) -> Self {
+        Self {
+            generations: std::mem::take(&mut catalog.generations),
+            format_5: Format5::of(catalog),
+        }
+    }
+
+    fn into_catalog(self) -> Catalog {
+        Catalog { generations: self.generations, ..self.format_5.into_catalog() }
+    }
+}
+
 fn open<T: DeserializeOwned>(version: u8, bytes: &Bytes) -> Result<T, CodecError> {
     let (fields, tail) = codec::decode_as(version, WHAT, bytes)?;
     codec::no_tail(WHAT, &tail)?;
@@ -148,7 +168,8 @@ impl Catalog {
             2 => codec::encode_as(self.finalized_format, &Format2::of(self.clone())),
             3 => codec::encode_as(self.finalized_format, &Format3::of(self.clone())),
             4 => codec::encode_as(self.finalized_format, &Format4::of(self.clone())),
-            _ => codec::encode_as(self.finalized_format, &Format5::of(self.clone())),
+            5 => codec::encode_as(self.finalized_format, &Format5::of(self.clone())),
+            _ => codec::encode_as(self.finalized_format, &Format6::of(self.clone())),
         }
     }
 
@@ -160,7 +181,8 @@ impl Catalog {
             2 => open::<Format2>(version, bytes)?.into_catalog(),
             3 => open::<Format3>(version, bytes)?.into_catalog(),
             4 => open::<Format4>(version, bytes)?.into_catalog(),
-            CATALOG_FORMAT => open::<Format5>(version, bytes)?.into_catalog(),
+            5 => open::<Format5>(version, bytes)?.into_catalog(),
+            CATALOG_FORMAT => open::<Format6>(version, bytes)?.into_catalog(),
             found => return Err(CodecError::Newer { what: WHAT, found, known: CATALOG_FORMAT }),
         };
         Ok(Self { finalized_format: version.max(VERSION_WITH_PLACEMENT), ..catalog })

@@ -97,6 +97,7 @@ impl Catalog {
             CatalogCommand::NoteTime { epoch, at_ms, except, indexes } => {
                 Ok(self.note_time_and_indexes(*epoch, *at_ms, except, indexes))
             }
+            CatalogCommand::RepairTimes { epoch, now_ms } => Ok(self.repair_times(*epoch, *now_ms)),
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {
                 return self.apply_authorized(by, command);
@@ -197,6 +198,7 @@ impl Catalog {
             | CatalogCommand::SetEtcdUrls { .. }
             | CatalogCommand::SetName(_)
             | CatalogCommand::NoteTime { .. }
+            | CatalogCommand::RepairTimes { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
         }
     }

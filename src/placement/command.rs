@@ -224,6 +224,13 @@ pub enum CatalogCommand {
         /// An index of each group with keys, after its last transaction without marks and before the time; or none.
         indexes: BTreeMap<GroupId, u64>,
     },
+    /// Replaces the times of gaps and reshardings that a wrong clock has put into the future. Needs format 6.
+    RepairTimes {
+        /// Only the catalog of this epoch is repaired: a later one may have later events.
+        epoch: u64,
+        /// The cluster time, read after that catalog, in milliseconds since 1970.
+        now_ms: u64,
+    },
 }
 
 /// A change that moves replicas. The catalog must have format 2.

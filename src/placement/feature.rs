@@ -17,7 +17,7 @@ use super::topology::Topology;
 ///
 /// The format says what every node must understand, in the catalog and elsewhere. Release 0.1.0 knows
 /// format 1, and each later release one more: release 0.4.0 knows format 4.
-pub const CATALOG_FORMAT: u64 = 5;
+pub const CATALOG_FORMAT: u64 = 6;
 
 /// Something that an older release does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +118,10 @@ pub enum Feature {
     VersionDetails,
     /// Relays of writes that need memory, and reads of etcd's API that a follower serves for its zone.
     NearReplicas,
+    /// Commands 5: the lease log, the full TTLs of replaced values, and copies that keep a TTL with its time left.
+    LeaseLog,
+    /// Ids of versions that name their history, a fence before recording stops, and the repair of stored times.
+    HistoryGenerations,
 }
 
 impl Feature {
@@ -172,6 +176,7 @@ impl Feature {
             | Self::AdminEvents
             | Self::VersionDetails
             | Self::NearReplicas => 5,
+            Self::LeaseLog | Self::HistoryGenerations => 6,
         }
     }
 }
@@ -251,6 +256,7 @@ impl CatalogCommand {
             | Self::SetEtcdUrls { .. }
             | Self::SetName(_) => 3,
             Self::NoteTime { .. } => Feature::KeyHistory.min_format(),
+            Self::RepairTimes { .. } => Feature::HistoryGenerations.min_format(),
         }
     }
 }

@@ -184,6 +184,40 @@ impl Catalog {
         }
     }
 
+    /// Notes that the present change turns the history of a namespace off. See [`Self::is_recorded`].
+    pub(super) fn end_history(&mut self, namespace: NamespaceId) {
+        if self.allows(Feature::HistoryGenerations) {
+            self.history_times.starts.insert(namespace, EventTime::Pending(self.epoch + 1));
+        }
+    }
+
+    /// Returns whether the history of a namespace needs its writes. After it was turned off, it does until its groups
+    /// are fenced: a reader that meets an unrecorded write then also learns that its catalog is outdated.
+    pub fn is_recorded(&self, entry: &NamespaceEntry) -> bool {
+        entry.history_ms > 0
+            || matches!(self.history_times.starts.get(&entry.id), Some(EventTime::Pending(_)))
+    }
+
+    /// Returns whether a gap or a resharding has a time after this one.
+    pub fn has_time_after(&self, ms: u64) -> bool {
+        let HistoryTimes { starts, commits, dropped, .. } = &self.history_times;
+        starts.values().chain(commits.values()).chain(dropped).any(|time| time.ms() > Some(ms))
+    }
+
+    /// Applies a [`CatalogCommand::RepairTimes`]. Each event was before the present, so that is a safe time for it.
+    pub(super) fn repair_times(&mut self, epoch: u64, now_ms: u64) -> Change {
+        if epoch != self.epoch || !self.has_time_after(now_ms) {
+            return Change::None;
+        }
+        let HistoryTimes { starts, commits, dropped, .. } = &mut self.history_times;
+        for time in starts.values_mut().chain(commits.values_mut()).chain(dropped) {
+            if time.ms() > Some(now_ms) {
+                *time = EventTime::At(now_ms);
+            }
+        }
+        Change::Made
+    }
+
     /// Notes that the namespaces from an id on were created at a time, before which they have no history.
     pub fn date_new_namespaces(&mut self, first: NamespaceId, at_ms: u64) {
         if self.allows(Feature::VersionDetails) {

@@ -26,6 +26,7 @@ mod drain;
 mod etcd_urls;
 mod feature;
 mod floors;
+pub mod generations;
 mod history_times;
 mod joining;
 pub mod limits;

@@ -219,6 +219,7 @@ impl Catalog {
         let switch = self.new_switch(entry.id, settings, to)?;
         let next = NamespaceEntry { epoch: switch.epoch, switch: Some(switch), ..entry.clone() };
         self.inherit_floor(next.id, self.next_namespace);
+        self.begin_generation(self.next_namespace);
         self.namespaces.insert(name.to_owned(), next);
         self.next_namespace = NamespaceId(self.next_namespace.0 + 1);
         Ok(Change::Made)

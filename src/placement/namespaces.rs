@@ -155,6 +155,7 @@ impl Catalog {
         };
         self.namespaces.insert(name.to_owned(), entry);
         self.set_first_floor(name, id, layout);
+        self.note_created(name, id);
         self.next_namespace = self.next_namespace.max(NamespaceId(id.0 + 1));
         Ok(Change::Made)
     }
@@ -204,6 +205,8 @@ impl Catalog {
         if entry.history_ms == 0 && next.history_ms > 0 {
             next.recorded_since = epoch;
             self.begin_history(&next);
+        } else if entry.history_ms > 0 && next.history_ms == 0 && next.mode == Mode::Linearizable {
+            self.end_history(next.id);
         }
         next.epoch = epoch;
         self.namespaces.insert(name.to_owned(), next);
@@ -223,6 +226,7 @@ impl Catalog {
         let Some(entry) = self.namespaces.remove(name) else { return unknown(name) };
         self.restores.remove(name, entry.id);
         self.keep_floor_of_name(name, &entry);
+        self.note_deleted(name);
         self.deleted_namespaces.insert(entry.id, self.epoch + 1);
         if let Some(hidden) = entry.hidden() {
             self.deleted_namespaces.insert(hidden.id, self.epoch + 1);
@@ -234,6 +238,7 @@ impl Catalog {
         if self.deleted_namespaces.remove(&namespace).is_some() {
             self.restores.forget(namespace);
             self.history_times.forget(namespace);
+            self.generations.forget(namespace);
             return Ok(Change::Made);
         }
         if self.entries().any(|entry| entry.id == namespace) {

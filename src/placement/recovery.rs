@@ -80,6 +80,9 @@ impl Catalog {
                 entry.recorded_since = next.epoch;
             }
         }
+        for entry in self.entries() {
+            next.begin_generation(entry.id);
+        }
         let OnlyNode { node, address, incarnation } = only;
         next.nodes.insert(node, NodeEntry { address, incarnation, state: NodeState::Active });
         for entry in next.groups.values_mut() {

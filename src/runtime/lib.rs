@@ -14,6 +14,7 @@
 mod backoff;
 pub mod buffers;
 pub mod clock;
+mod cluster_clock;
 mod collect;
 mod cpu_load;
 pub mod descriptors;
@@ -46,6 +47,7 @@ pub use backoff::Backoff;
 /// The name of [`Instant`] in released versions.
 pub use clock::Instant as Moment;
 pub use clock::{Clock, Instant};
+pub use cluster_clock::{ClusterClock, ClusterTime, TimeSource};
 pub use collect::CollectBTree;
 pub use cpu_load::CpuLoad;
 pub use directory_lock::DirectoryLock;
@@ -81,6 +83,16 @@ impl Env {
     /// Returns whether the node is so short of CPU that waiting for a larger batch pays.
     pub fn is_short_of_cpu(&self) -> bool {
         self.tasks.cpu_load().is_short(&*self.clock)
+    }
+
+    /// Returns the node's source of the cluster time.
+    pub fn cluster_clock(&self) -> &ClusterClock {
+        self.tasks.cluster_clock()
+    }
+
+    /// Returns the wall time of a majority of the nodes. Use it for every time that is stored, or compared with one.
+    pub fn cluster_time(&self) -> ClusterTime {
+        self.cluster_clock().read(&*self.clock)
     }
 
     /// Creates an environment for tests: tokio's clock, which they can pause, and seeded randomness.

@@ -88,3 +88,12 @@ pub const BUFFER_POOL_TICKS: u64 = 5;
 /// How long after its start a name lookup can serve a later connection attempt. With the defaults of glibc, each silent
 /// name server costs 5 s for each search domain.
 pub const LOOKUP_KEPT_MAX: Duration = Duration::from_secs(60);
+
+/// How far the clocks of a majority may differ, and still agree.
+pub const AGREED_CLOCKS_SPREAD_MS: u64 = 5_000;
+
+/// How far a node's clock may be from those of a majority before the node uses their time instead.
+pub const CLUSTER_TIME_TOLERANCE_MS: u64 = 500;
+
+/// How long the last agreement of a majority overrules the clock of a node that cannot compare it again.
+pub const CLOCK_AGREEMENT_KEPT: Duration = Duration::from_secs(30);

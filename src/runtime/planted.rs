@@ -212,6 +212,18 @@ pub enum Bug {
     LostPagesEmpty,
     /// The first pages of a scan do not wait for transactions that may have committed.
     FirstPagesIgnoreIntents,
+    /// A node takes its own wall clock for the cluster time.
+    OwnClockDecides,
+    /// A backup has leases as they were a moment after its keys.
+    BackupReadsLeasesLate,
+    /// A restore point does not have the renewals since its full backup.
+    RenewalsNotLogged,
+    /// A copy of a key takes the time that it has left for the length of its TTL.
+    CopyShortensTtl,
+    /// Archives, scans and watches go on across a gap in the history.
+    HistoryGapIgnored,
+    /// The versions of a key have the same ids before and after a mode switch.
+    VersionIdsRepeat,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

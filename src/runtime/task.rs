@@ -46,6 +46,8 @@ struct Shared {
     waits: CancellationToken,
     progress: Progress,
     cpu_load: CpuLoad,
+    /// It is here since [`Env`](crate::Env) is released, and so gets no new field.
+    cluster_clock: crate::ClusterClock,
     fatal: parking_lot::Mutex<Option<String>>,
     inline: bool,
     /// How often the inline tasks of each name have run, while a test counts that.
@@ -58,7 +60,19 @@ impl Default for Shared {
         let retries = stop.child_token();
         let waits = retries.child_token();
         let (is_stopping, progress, cpu_load, fatal, runs) = Default::default();
-        Self { is_stopping, stop, retries, waits, progress, cpu_load, fatal, inline: false, runs }
+        let cluster_clock = crate::ClusterClock::default();
+        Self {
+            is_stopping,
+            stop,
+            retries,
+            waits,
+            progress,
+            cpu_load,
+            cluster_clock,
+            fatal,
+            inline: false,
+            runs,
+        }
     }
 }
 
@@ -184,6 +198,10 @@ impl Tasks {
     /// Returns the load of the workers that run these tasks.
     pub fn cpu_load(&self) -> &CpuLoad {
         &self.0.cpu_load
+    }
+
+    pub(crate) fn cluster_clock(&self) -> &crate::ClusterClock {
+        &self.0.cluster_clock
     }
 
     /// Ends waits for an event (a lock, a change): the first step of a stop.

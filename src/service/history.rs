@@ -1,9 +1,9 @@
 //! Lists the versions of a key, and reads one of them.
 //!
 //! Promises: both are linearizable, and follow the key through reshardings. A state that the history cannot
-//! determine is refused. The id of a version is the log index of its change, plus the floor of a restored namespace,
-//! so that no id from before the restore names a version. Relies on the caller to reserve [`HISTORY_READ_BYTES`], and
-//! on the catalog for the time at which a history begins.
+//! determine is refused. The id of a version is the log index of its change, plus a base for each generation of the
+//! history, so that no id from before a restore or a mode switch names a version. Relies on the caller to reserve
+//! [`HISTORY_READ_BYTES`], and on the catalog for the time at which a history begins.
 
 pub mod deadlines;
 pub mod limits;
@@ -96,8 +96,13 @@ impl VersionPage {
             }
             newer_id = *id;
         }
-        let found = deadlines.if_finalized(&asked).await?;
-        fields.into_iter().zip(found).for_each(|(field, ms)| *field = ms);
+        if deadlines.are_served().await?
+            && deadlines.query_context.env.cluster_time().known_ms().is_some()
+        {
+            for (field, expiry) in fields.into_iter().zip(deadlines.read(&asked).await?) {
+                *field = expiry.deadline_ms();
+            }
+        }
         Ok(())
     }
 }
@@ -179,7 +184,7 @@ impl Service {
                 self.with_catalog(|it| it.namespace(name).map(|entry| entry.history_ms))
         {
             let age_ms = history_ms - RETRY_MARGIN_MS_MAX.min(history_ms / 10);
-            *earliest_ms = self.env().clock.wall_ms().saturating_sub(age_ms).max(*earliest_ms);
+            *earliest_ms = self.env().cluster_time().ms.saturating_sub(age_ms).max(*earliest_ms);
         }
         error
     }
@@ -203,7 +208,9 @@ impl Service {
                 return Err(ErrorKind::Rejected { code: ErrorCode::WatchOff, reason }.into());
             }
             if let Some(start_ms) = catalog.history_start_ms(namespace.id) {
-                let kept_ms = self.env().clock.wall_ms().saturating_sub(history_ms);
+                // Without the time, the replicas decide what is too old.
+                let now_ms = self.env().cluster_time().known_ms().unwrap_or(0);
+                let kept_ms = now_ms.saturating_sub(history_ms);
                 return Ok((namespace, catalog, start_ms.max(kept_ms)));
             }
             let later = self.query_context.catalog_at(catalog.epoch + 1, context.deadline).await;
@@ -259,10 +266,8 @@ impl Service {
         }
         let start_index = |group| (group, catalog.history_start_index(namespace.id, group));
         let erased = sources.iter().map(|source| start_index(source.group)).collect_btree();
-        let floor =
-            catalog.floors.get(&namespace.id).filter(|_| catalog.allows(Feature::VersionDetails));
         let log = KeyLog {
-            id_base: floor.map_or(0, |floor| floor.number),
+            id_base: catalog.version_id_base(namespace.id),
             reader: Arc::clone(&self.query_context.reader),
             deadline: context.deadline,
             key: data_key(namespace.id, key),

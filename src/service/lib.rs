@@ -19,6 +19,7 @@
 pub mod access;
 mod catalog_change;
 pub mod causal_cut;
+pub mod cluster_time;
 mod compat;
 mod current_routes;
 pub mod cursor;

@@ -65,6 +65,12 @@ pub const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
 /// The first pause of a request whose groups were just replaced: the new ones serve one commit later.
 pub const RESHARDED_PAUSE: Duration = Duration::from_millis(5);
 
+/// How long a request that needs the cluster time waits for the first comparison of the clocks.
+pub const CLUSTER_TIME_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How often it looks for the result.
+pub const CLUSTER_TIME_POLL: Duration = Duration::from_millis(20);
+
 /// The interval at which a node without a replica looks for the successor of a suspected leader.
 pub const LEADER_SEARCH_EVERY: Duration = Duration::from_millis(50);
 

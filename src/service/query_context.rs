@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::access::changes_epoch::EpochReader;
 use super::cursor::SnapshotPosition;
-use super::error::{ErrorKind, ServiceError};
+use super::error::{ErrorKind, ExpiredCursor, ServiceError};
 use super::local_groups::LocalGroups;
 use super::replica_read::ReplicaReader;
 use super::replica_read::namespace_groups::NamespaceGroups;
@@ -60,9 +60,8 @@ impl QueryContext {
         }
     }
 
-    /// Returns whether the namespace is still the one that was looked up, by a catalog that is at
-    /// least as new as the one that a group knew when it responded. If not, another namespace has
-    /// its name now.
+    /// Returns whether the namespace and its history are still those that were looked up, by a catalog that is at
+    /// least as new as the one that a group knew when it responded.
     #[boxed]
     pub async fn is_current(
         &self,
@@ -70,11 +69,56 @@ impl QueryContext {
         epoch: u64,
         deadline: Instant,
     ) -> Result<bool, ServiceError> {
+        Ok(self.outdated_by(namespace, epoch, deadline).await?.is_none())
+    }
+
+    /// Does what [`Self::is_current`] does, but fails with the reason.
+    pub(crate) async fn check_current(
+        &self,
+        namespace: &NamespaceGroups,
+        epoch: u64,
+        deadline: Instant,
+    ) -> Result<(), ServiceError> {
+        self.outdated_by(namespace, epoch, deadline).await?.map_or(Ok(()), |kind| Err(kind.into()))
+    }
+
+    /// Returns the error for a watch whose namespace was replaced, or has lost its history, while the watch began. A
+    /// repeated request finds the new state.
+    pub(crate) fn outdated_watch(&self, namespace: &NamespaceGroups) -> ServiceError {
+        let name = namespace.name.clone();
+        let catalog = self.local_groups.catalog().borrow().clone();
+        if catalog
+            .is_some_and(|now| now.namespace(&name).is_some_and(|entry| entry.id == namespace.id))
+        {
+            let reason =
+                format!("the history of namespace {name:?} was turned off meanwhile: retry");
+            return ErrorKind::Unavailable { reason }.into();
+        }
+        ErrorKind::NamespaceNotFound { name }.into()
+    }
+
+    /// Returns why rows that were read at an epoch must not be shown.
+    async fn outdated_by(
+        &self,
+        namespace: &NamespaceGroups,
+        epoch: u64,
+        deadline: Instant,
+    ) -> Result<Option<ErrorKind>, ServiceError> {
         if epoch <= namespace.epoch {
-            return Ok(true);
+            return Ok(None);
         }
         self.catalog_at(epoch, deadline).await?;
-        Ok(self.namespace_groups(&namespace.name, deadline).await?.id == namespace.id)
+        let now = self.namespace_groups(&namespace.name, deadline).await?;
+        if now.id != namespace.id {
+            return Ok(Some(ErrorKind::NamespaceNotFound { name: namespace.name.clone() }));
+        }
+        // A view would show the writes that were not recorded.
+        Ok(namespace.has_lost_history(&now).then(|| ErrorKind::CursorGone {
+            expired: ExpiredCursor::View,
+            reason: "the namespace's history was turned off during the read: begin again"
+                .to_owned(),
+            restart: None,
+        }))
     }
 
     /// Fetches the newest catalog if a cursor names a group that this node does not route to yet; returns whether

@@ -347,7 +347,7 @@ pub fn namespace_spec(catalog: &Catalog, entry: &NamespaceEntry) -> NamespaceSpe
     NamespaceSpec {
         id: entry.id,
         ordered: entry.layout == Layout::Ordered,
-        recorded: entry.history_ms > 0 || has_transactions,
+        recorded: has_transactions || catalog.is_recorded(entry),
         quota: entry.quota,
         value_bytes_max: entry.limits.value_bytes_max,
     }

@@ -303,6 +303,9 @@ pub const HISTORY_CURSOR_GRACE_MS: u64 = 60_000;
 /// For how long the result of a search for the oldest served change is used: a twentieth of the history, in this range.
 pub const HISTORY_SEARCH_EVERY_MS: std::ops::RangeInclusive<u64> = 250..=60_000;
 
+/// Most floors of one group for which a process remembers that their time was in the future.
+pub const HISTORY_REPAIRED_FLOORS_MAX: usize = 1_024;
+
 /// Most bytes of the block indexes of history files in memory: those of about 4 GiB of files.
 pub const HISTORY_INDEX_BYTES_MAX: usize = 32 * 1024 * 1024;
 

@@ -37,6 +37,7 @@ mod resharding;
 mod restores;
 mod rollback;
 mod scans;
+mod time;
 mod timeline;
 mod tolerance;
 mod trace;
@@ -102,15 +103,16 @@ pub use released::{
 };
 pub use resharding::{RESHARDING_PATH, ReshardOrder, ReshardingView};
 pub use restores::{
-    RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreProgress,
-    RestoreRequest, RestoreRun, RestoreSource, RestoreTarget, RestoredKey, RestoredLease,
-    RestoresView, UnfinishedRestore,
+    RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreKeysDetails,
+    RestoreProgress, RestoreRequest, RestoreRun, RestoreSource, RestoreTarget, RestoredKey,
+    RestoredLease, RestoredLeaseDetails, RestoresView, UnfinishedRestore,
 };
 pub use rollback::*;
 pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,
     WatchRow,
 };
+pub use time::{TIME_PATH, TimeSourceView, TimeView};
 pub use timeline::{ClusterEvent, LoadPoint, TIMELINE_PATH, TimelineView};
 pub use tolerance::{
     DiskView, OverviewDocument, ProcessView, StatusDocument, ToleranceView, TransactionLoad,

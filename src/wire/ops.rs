@@ -154,7 +154,10 @@ pub struct Op {
     #[serde(default)]
     #[cfg_attr(
         feature = "openapi",
-        schema(nullable = false, pattern = "^(keep|(keep,)?[0-9]{1,15}(ms|s|m|h))$")
+        schema(
+            nullable = false,
+            pattern = "^(keep|(keep,|[0-9]{1,15}(ms|s|m|h)/)?[0-9]{1,15}(ms|s|m|h))$"
+        )
     )]
     pub ttl: Option<String>,
     /// For a patch: a JSON Merge Patch.

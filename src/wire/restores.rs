@@ -140,7 +140,6 @@ pub struct RestoresView {
 
 /// Keys and leases that a run writes into a namespace with the layout `etcd` or `kubernetes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RestoreKeys {
     /// The name of the namespace.
@@ -155,7 +154,6 @@ pub struct RestoreKeys {
 
 /// A lease of etcd's API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RestoredLease {
     /// Its id, which is not 0.
@@ -165,6 +163,48 @@ pub struct RestoredLease {
     /// Whether it is only changed if it exists, and not created. The time to live 0 then ends it.
     #[serde(default)]
     pub existing: bool,
+}
+
+/// Keys and leases that a run writes into a namespace with the layout `etcd` or `kubernetes`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoreKeys))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RestoreKeysDetails {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The leases, which are created or renewed first. They include those of all keys here.
+    #[serde(default)]
+    pub leases: Vec<RestoredLeaseDetails>,
+    /// The keys, each once.
+    #[serde(default)]
+    pub keys: Vec<RestoredKey>,
+}
+
+/// A lease of etcd's API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoredLease))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RestoredLeaseDetails {
+    /// Its id, which is not 0.
+    pub id: i64,
+    /// Its time to live, in milliseconds.
+    pub ttl_ms: u64,
+    /// Whether it is only changed if it exists, and not created. The time to live 0 then ends it.
+    #[serde(default)]
+    pub existing: bool,
+    /// With `existing`: the time that it has left until its first renewal, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub left_ms: Option<u64>,
+}
+
+impl RestoredLeaseDetails {
+    /// Returns an existing lease that has a part of its time to live left.
+    pub const fn resumed(id: i64, ttl_ms: u64, left_ms: u64) -> Self {
+        Self { id, ttl_ms, existing: true, left_ms: Some(left_ms) }
+    }
 }
 
 /// A key with the revisions that it keeps. They are not above the floor of the run.

@@ -40,7 +40,8 @@ fn problem(subject: Subject, title: String, remedy: &str) -> Problem {
         since_ms: None,
         effect:
             "No write is refused. In eventual namespaces the earlier of two concurrent writes can \
-                 win, and the other is listed as lost. Times in logs differ."
+                 win, and the other is listed as lost. Times in logs differ. Unless a majority \
+                 agrees, exports, imports and rollbacks of keys with a TTL are refused."
                 .to_owned(),
         remedy: remedy.to_owned(),
         command: None,

@@ -60,6 +60,8 @@ pub(crate) struct BackupReader<'a> {
     unrecorded: BTreeSet<u64>,
     /// Whether the cluster took transactions across groups when the backup began.
     pub(crate) has_transactions: bool,
+    /// Whether the cluster recorded the changes of leases when the backup began.
+    pub(crate) has_lease_log: bool,
     /// The number of stored keys, by group and namespace.
     pub(super) key_counts: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// What the backup is known to lack.
@@ -73,8 +75,13 @@ impl<'a> BackupReader<'a> {
         source: Source<'a>,
         env: &'a Env,
     ) -> Result<Self, BackupError> {
+        let nodes = Nodes::open(source.client.clone(), env).await?;
+        let time =
+            retry_read("cannot read the cluster's format", env, || nodes.client.cluster_time())
+                .await?;
         Ok(Self {
-            nodes: Nodes::open(source.client.clone(), env).await?,
+            nodes,
+            has_lease_log: time.is_some_and(|time| time.has_lease_log()),
             repository,
             uploads: Uploads::default(),
             limiter: RateLimiter::new(source, env),
@@ -140,14 +147,21 @@ impl<'a> BackupReader<'a> {
         namespace.is_some_and(|namespace| self.unrecorded.contains(&namespace))
     }
 
-    /// Returns the leases of keys whose own group was read before they were granted.
-    pub(crate) async fn late_leases(&self) -> Result<Vec<LateLease>, BackupError> {
+    /// Returns the leases of keys whose own group was read before they were granted. There are none if the backup has
+    /// followed the lease log of all groups to one moment.
+    pub(crate) async fn late_leases(
+        &self,
+        has_moment: bool,
+    ) -> Result<Vec<LateLease>, BackupError> {
         let mut late = Vec::new();
+        if has_moment && self.has_lease_log {
+            return Ok(late);
+        }
         for id in self.used.difference(&self.known) {
             let (what, name) = (format!("cannot read the lease {id}"), id.to_string());
             match retry_read(&what, self.env, || self.client().lease(&name)).await {
                 Ok(lease) => late.push(LateLease { id: id.0, ttl_ms: lease.ttl_ms }),
-                // It has ended, and its keys were deleted.
+                // It has ended. A restore warns if a key has it.
                 Err(BackupError::Cluster { source, .. }) if source.is_missing_lease() => {}
                 Err(error) => return Err(error),
             }

@@ -89,6 +89,7 @@ impl BackupReader<'_> {
             group,
             applied: 0,
             highest_revision: None,
+            lease_clock_ms: None,
             rows: 0,
             digest: 0,
             keys: Vec::new(),
@@ -129,6 +130,7 @@ impl BackupReader<'_> {
         }
         // The node frees its permit, and the connection can be used again. The rows are whole in any case.
         drop(download.next().await);
+        stored.lease_clock_ms = self.has_lease_log.then(|| lease_rows.clock_ms());
         for (key, value) in lease_rows.into_rows() {
             kept.add(&key, &value);
             if let Some(chunk) = leases.add(&key, &value) {

@@ -18,7 +18,7 @@ use super::read::{self, Contents, call};
 use crate::limits::{
     CLOCK_ERROR_S, ETCD_CALLS_PARALLEL_MAX, ETCD_QUOTA_WARN_BYTES, ETCD_RENEW_EVERY, ETCD_TXN_BYTES,
 };
-use tetrarch_client::{Client, ClientError, Item, Row, ScanRequest};
+use tetrarch_client::{Client, ClientError, Item, ReadMode, Row, ScanRequest};
 use tetrarch_etcd_client::messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, PutRequest, Request, TxnRequest,
 };
@@ -63,6 +63,9 @@ pub enum EtcdExportError {
         "the cluster does not list lease {0} with its etcd id: use the role admin, and upgrade all nodes"
     )]
     UnknownLease(String),
+    /// A key has left a lease that was revoked before it could be read.
+    #[error("the key {0:?} has moved to another lease during the copy: stop the clients")]
+    Moved(String),
     /// The target does not have what was written.
     #[error(
         "etcd does not have exactly the keys and leases that were written: keep its clients away"
@@ -310,16 +313,20 @@ impl EtcdExport<'_> {
         })
     }
 
-    /// Returns the id of a key's lease, or 0; `None` if the lease has ended since the snapshot.
+    /// Returns the id of a key's lease, or 0; `None` if the key has ended with its lease since the snapshot.
     async fn lease_of(&self, row: &Row, leases: &Leases) -> Result<Option<i64>, EtcdExportError> {
         let Some(native) = &row.lease else { return Ok(Some(0)) };
         if let Some(lease) = leases.get(native) {
             return Ok(Some(lease.id));
         }
         match self.client.lease(native).await {
-            Err(error) if error.is_missing_lease() => Ok(None),
-            Err(error) => Err(error.into()),
-            Ok(_) => Err(EtcdExportError::UnknownLease(native.clone())),
+            Err(error) if error.is_missing_lease() => {}
+            Err(error) => return Err(error.into()),
+            Ok(_) => return Err(EtcdExportError::UnknownLease(native.clone())),
+        }
+        match self.client.get(&self.namespace.name, &row.key, ReadMode::Usual).await? {
+            Some(now) if now.lease != row.lease => Err(EtcdExportError::Moved(shown(&row.key))),
+            _ => Ok(None),
         }
     }
 

@@ -74,6 +74,12 @@ pub(super) async fn leases(etcd: &EtcdClient) -> Result<BTreeMap<i64, u64>, Stat
     Ok(times.into_iter().flatten().collect_btree())
 }
 
+/// Returns the lease that a key has now, or 0; `None` if the key does not exist.
+pub(super) async fn lease_of(etcd: &EtcdClient, key: &Bytes) -> Result<Option<i64>, Status> {
+    let found = call(etcd, &RangeRequest { key: key.clone(), ..RangeRequest::default() }).await?;
+    Ok(found.kvs.first().map(|found| found.lease))
+}
+
 /// Returns all keys of a revision. With 0, each page is of the newest one.
 pub(super) fn pages(
     etcd: &EtcdClient,

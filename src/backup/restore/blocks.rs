@@ -160,7 +160,8 @@ fn row_of(saved: &SavedKey) -> BlockRow<'_> {
         key: &saved.key,
         value: &saved.row.value,
         content_type: saved.row.content_type.as_deref().unwrap_or_default(),
-        ttl_ms: saved.ttl_ms.unwrap_or(0),
+        ttl_ms: saved.ttl.map_or(0, |ttl| ttl.left_ms),
+        full_ttl_ms: saved.ttl.and_then(|ttl| ttl.full_ms),
     }
 }
 

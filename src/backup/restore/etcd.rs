@@ -12,9 +12,11 @@ use tetrarch_client::Client;
 use tetrarch_model::etcd::KeyValue;
 use tetrarch_model::floor::SHORT_REVISION_MAX;
 use tetrarch_model::{NamespaceId, Row, rows};
-use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease};
+use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::limits::LEASE_TTL_MIN;
+use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease, RestoredLeaseDetails};
 
-use super::leases::LeaseTimes;
+use super::leases::{LeaseTimes, Lifetime};
 use super::steps::Step;
 use super::targets::Target;
 use crate::error::BackupError;
@@ -39,11 +41,11 @@ pub(super) async fn revision_warning(target: &Target<'_>, client: &Client) -> Op
     floor.is_none_or(|floor| floor > SHORT_REVISION_MAX).then(|| long_revisions_warning(name))
 }
 
-/// The keys of one namespace, and the times to live of their leases in milliseconds.
+/// The keys of one namespace, and the lifetimes of their leases.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     pub(crate) keys: Vec<KeyValue>,
-    pub(crate) leases: BTreeMap<i64, u64>,
+    pub(crate) leases: BTreeMap<i64, Lifetime>,
 }
 
 impl Load {
@@ -68,45 +70,66 @@ impl Load {
         }
     }
 
-    /// Returns the request that gives the leases their own times, once all keys are written.
+    /// Returns the request that gives the leases their full TTLs, once all keys are written.
     pub(crate) fn leases_request(&self, namespace: &str) -> RestoreKeys {
-        let leases = self.leases.iter().map(|(id, ttl_ms)| RestoredLease {
+        let leases = self.leases.iter().map(|(id, lifetime)| RestoredLease {
             id: *id,
-            ttl_ms: *ttl_ms,
+            ttl_ms: lifetime.ttl_ms,
             existing: true,
         });
         RestoreKeys { namespace: namespace.to_owned(), leases: leases.collect(), keys: Vec::new() }
+    }
+
+    /// Removes and returns the leases that have only a part of their TTL left.
+    pub(super) fn take_resumed(&mut self) -> Vec<RestoredLeaseDetails> {
+        let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
+        let mut resumed = Vec::new();
+        self.leases.retain(|id, lifetime| {
+            let left_ms = lifetime.left_ms.max(least_ms);
+            let is_whole = left_ms >= lifetime.ttl_ms;
+            if !is_whole {
+                resumed.push(RestoredLeaseDetails::resumed(*id, lifetime.ttl_ms, left_ms));
+            }
+            is_whole
+        });
+        resumed
     }
 }
 
 /// The leases of one namespace after all steps.
 #[derive(Debug, Default)]
 pub(super) struct FinalLeases {
-    times: BTreeMap<i64, u64>,
-    of_keys: BTreeMap<Vec<u8>, i64>,
+    ids: BTreeSet<i64>,
+    of_keys: BTreeMap<Vec<u8>, (i64, Lifetime)>,
 }
 
 impl FinalLeases {
     /// Adds the next step.
-    pub(super) fn add(&mut self, load: Load) {
-        self.times.extend(load.leases);
-        for KeyValue { key, lease, .. } in load.keys {
-            match lease {
-                0 => self.of_keys.remove(&*key),
-                _ => self.of_keys.insert(key.to_vec(), lease),
+    pub(super) fn add(&mut self, load: &Load) {
+        self.ids.extend(load.leases.keys());
+        for KeyValue { key, lease, .. } in &load.keys {
+            match load.leases.get(lease) {
+                Some(lifetime) => self.of_keys.insert(key.to_vec(), (*lease, *lifetime)),
+                None => self.of_keys.remove(&**key),
             };
         }
     }
 
-    /// Returns their times. A lease without keys gets 0, since the backup does not tell whether it was revoked.
-    pub(super) fn finish(mut self) -> Load {
-        let used: BTreeSet<i64> = self.of_keys.into_values().collect();
-        self.times
-            .iter_mut()
-            .filter(|(id, _)| !used.contains(id))
-            .for_each(|(_, ttl_ms)| *ttl_ms = 0);
-        Load { keys: Vec::new(), leases: self.times }
+    /// Returns their lifetimes. A lease without keys is ended, since its keys alone tell its id.
+    pub(super) fn finish(self) -> Load {
+        let mut leases: BTreeMap<i64, Lifetime> =
+            self.ids.into_iter().map(|id| (id, Lifetime::default())).collect_btree();
+        for (id, lifetime) in self.of_keys.into_values() {
+            keep_longest(&mut leases, id, lifetime);
+        }
+        Load { keys: Vec::new(), leases }
     }
+}
+
+/// Notes the lifetime of a lease. Clients may have used its id for an earlier lease too, which has ended.
+fn keep_longest(leases: &mut BTreeMap<i64, Lifetime>, id: i64, lifetime: Lifetime) {
+    let known = leases.entry(id).or_default();
+    *known = lifetime.max(*known);
 }
 
 /// Returns what a step writes, for the wanted namespaces.
@@ -130,17 +153,16 @@ pub(super) async fn loads(
         let (key, load) = (row_key.slice_ref(key), loads.entry(namespace).or_default());
         let row = row.as_ref().map(Row::decode).transpose();
         let row = row.map_err(|error| step.chunk.damaged(&error.to_string()))?;
-        let ttl_ms = row.as_ref().and_then(|row| row.lease).map(|id| leases.get(id)).transpose()?;
-        // A lease that the backup lacks has ended while it was made, and with it all its keys.
-        match row.filter(|_| ttl_ms != Some(None)) {
-            Some(row) => {
-                let version = KeyValue::of(key, row);
-                load.leases.extend(ttl_ms.flatten().map(|ttl_ms| (version.lease, ttl_ms)));
-                load.keys.push(version);
-            }
-            None if step.has_changes => load.keys.push(KeyValue { key, ..KeyValue::default() }),
-            None => {}
+        let Some(row) = row else {
+            load.keys.push(KeyValue { key, ..KeyValue::default() });
+            continue;
+        };
+        let lifetime = row.lease.map(|id| leases.lifetime(namespace, id)).transpose()?;
+        let version = KeyValue::of(key, row);
+        if let Some(lifetime) = lifetime {
+            keep_longest(&mut load.leases, version.lease, lifetime);
         }
+        load.keys.push(version);
     }
     Ok(loads)
 }

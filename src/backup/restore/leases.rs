@@ -1,62 +1,87 @@
-//! How long the keys of each lease of a backup live.
+//! Computes the TTL and the time left of each key of a backup, as of the backup's restore point.
 //!
-//! Why it exists: every key with a `ttl` has a lease, so a backup can have as many leases as keys.
-//! Promises: at most `RESTORE_LEASES_IN_MEMORY_MAX` leases are in memory. The others are in a temporary
-//! file without a name, in sorted runs, with one id in memory for each block of a run.
+//! The row of a key only names its lease. This module replays the leases and the lease clock of each group: first the
+//! rows of the full backup, then the changes up to the restore point.
+//!
+//! ```text
+//! full backup     the clock reads 100 s; the lease has a TTL of 40 s, and counts from 75 s
+//! change          the lease is renewed, and counts from 110 s
+//! change          the clock reads 126 s
+//! restore point   24 s are left of 40 s
+//! ```
+//!
+//! Promises: no key is left out because of its lease. One whose lease had ended gets the shortest TTL. If the backup
+//! cannot tell what has become of a lease, the key gets `UNKNOWN_TTL_MS`, and the restore warns. That happens only
+//! without the lease log, or to keys that were read at a time of their own.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tetrarch_model::{LeaseId, LeaseRow, rows};
+use bytes::Bytes;
+
+use tetrarch_model::lease_clock::renewed_at;
+use tetrarch_model::{LeaseId, LeaseRow, NamespaceId, StoredClock, rows};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_storage::checkpoint::KeyChange;
 
+use super::lease_table::{LeaseTable, SavedLease};
 use crate::error::BackupError;
-use crate::limits::RESTORE_LEASES_IN_MEMORY_MAX;
-use crate::manifest::{Chunk, Manifest};
+use crate::limits::{RESTORE_LEASES_IN_MEMORY_MAX, UNKNOWN_TTL_MS};
+use crate::manifest::{Chunk, GroupChanges, GroupRows, Manifest, is_recorded};
 use crate::repository::Repository;
 
-/// The leases in a block of the file.
-const BLOCK_LEASES: usize = 256;
+/// What stands for the renewal of a lease whose age is not known: a time that no lease clock reaches.
+const NOT_AGING: u64 = renewed_at(u64::MAX);
 
-/// An id and a time, of 8 bytes each.
-const LEASE_BYTES: usize = 16;
-
-/// The time to live of each lease, in milliseconds.
-#[derive(Debug)]
-pub(crate) struct LeaseTimes {
-    in_memory_max: usize,
-    /// The leases that were added last.
-    newest: BTreeMap<u64, u64>,
-    file: Option<File>,
-    file_bytes: u64,
-    /// The blocks of each run, from the oldest run on.
-    runs: Vec<Vec<Block>>,
-    /// Whether a key has lost its lease, because no TTL is that long.
-    pub(super) has_dropped_ttl: AtomicBool,
+/// The times of a key's lease at the restore point, in milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lifetime {
+    /// The time left.
+    pub(crate) left_ms: u64,
+    /// The time that a renewal gives; 0 if the lease has ended.
+    pub(crate) ttl_ms: u64,
 }
 
-/// Leases in the file, in the order of their ids.
-#[derive(Clone, Copy, Debug)]
-struct Block {
-    first: u64,
-    last: u64,
-    offset: u64,
-    leases: usize,
+impl Lifetime {
+    /// Returns the lifetime of a lease that has all of its TTL left.
+    pub(crate) const fn whole(ttl_ms: u64) -> Self {
+        Self { left_ms: ttl_ms, ttl_ms }
+    }
+}
+
+/// The TTL with which a key is written, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeyTtl {
+    pub(crate) left_ms: u64,
+    /// The time that a renewal gives, if that is longer and the cluster accepts it.
+    pub(crate) full_ms: Option<u64>,
+}
+
+/// The leases of a backup at its restore point.
+#[derive(Debug)]
+pub(crate) struct LeaseTimes {
+    table: LeaseTable,
+    clocks: BTreeMap<u64, StoredClock>,
+    /// The namespaces whose keys are of the same moment as the leases.
+    exact: BTreeSet<NamespaceId>,
+    /// Whether the target cluster accepts a TTL with its time left.
+    resumes_ttls: bool,
+    /// Whether a key has lost its lease, because no TTL is that long.
+    has_dropped_ttl: AtomicBool,
+    /// Whether a key has had a granted lease of which the backup knows nothing.
+    has_unknown_lease: AtomicBool,
 }
 
 impl LeaseTimes {
-    fn new(in_memory_max: usize) -> Self {
+    fn new(exact: BTreeSet<NamespaceId>, resumes_ttls: bool) -> Self {
         Self {
-            in_memory_max,
-            newest: BTreeMap::new(),
-            file: None,
-            file_bytes: 0,
-            runs: Vec::new(),
+            table: LeaseTable::new(RESTORE_LEASES_IN_MEMORY_MAX),
+            clocks: BTreeMap::new(),
+            exact,
+            resumes_ttls,
             has_dropped_ttl: AtomicBool::new(false),
+            has_unknown_lease: AtomicBool::new(false),
         }
     }
 
@@ -64,128 +89,242 @@ impl LeaseTimes {
     pub(super) async fn read(
         repository: &Repository,
         manifest: &Manifest,
+        resumes_ttls: bool,
     ) -> Result<Self, BackupError> {
-        let mut times = Self::new(RESTORE_LEASES_IN_MEMORY_MAX);
+        let mut times = Self::new(exact_namespaces(manifest), resumes_ttls);
         for late in &manifest.late_leases {
-            times.insert(LeaseId(late.id), late.ttl_ms)?;
+            let (ttl_ms, full_ttl_ms) = (late.ttl_ms, late.ttl_ms);
+            let lease =
+                SavedLease { renewed: NOT_AGING, ttl_ms, full_ttl_ms, ..SavedLease::default() };
+            times.insert(LeaseId(late.id), lease)?;
         }
-        for chunk in manifest.groups.iter().flat_map(|group| &group.leases) {
-            for (key, value) in repository.rows(chunk).await? {
-                let lease = LeaseRow::decode(&value);
-                let lease = lease.map_err(|error| chunk.damaged(&error.to_string()))?;
-                // The group of a key knows of a remote lease only that it exists.
-                if let Some(id) = rows::split_lease_key(&key).filter(|_| !lease.remote) {
-                    times.insert(id, lease.ttl_ms)?;
+        for group in &manifest.groups {
+            times.clocks.entry(group.group).or_default().reading.time_ms =
+                group.lease_clock_ms.unwrap_or(0);
+            for chunk in &group.leases {
+                for (key, value) in repository.rows(chunk).await? {
+                    times.add_row(group, chunk, &key, &value)?;
                 }
             }
         }
-        for chunk in manifest.changes.iter().flat_map(|changes| &changes.chunks) {
-            for (id, ttl_ms) in changed_leases(repository, chunk).await? {
-                times.insert(id, ttl_ms)?;
+        for changes in &manifest.changes {
+            for chunk in &changes.chunks {
+                for change in repository.changes(chunk).await? {
+                    times.add_change(changes, chunk, &change)?;
+                }
             }
         }
         Ok(times)
     }
 
-    /// Adds a lease, or replaces its time.
-    fn insert(&mut self, id: LeaseId, ttl_ms: u64) -> Result<(), BackupError> {
-        if self.newest.len() >= self.in_memory_max {
-            self.write_run().map_err(BackupError::TemporaryFile)?;
+    /// Adds a lease of the full backup.
+    fn add_row(
+        &mut self,
+        group: &GroupRows,
+        chunk: &Chunk,
+        key: &[u8],
+        value: &Bytes,
+    ) -> Result<(), BackupError> {
+        let mut lease =
+            LeaseRow::decode(value).map_err(|error| chunk.damaged(&error.to_string()))?;
+        if group.lease_clock_ms.is_none() {
+            lease.renewed = NOT_AGING;
         }
-        self.newest.insert(id.0, ttl_ms);
-        Ok(())
+        rows::split_lease_key(key).map_or(Ok(()), |id| self.add_lease(group.group, id, &lease))
     }
 
-    fn write_run(&mut self) -> std::io::Result<()> {
-        let file = match self.file.take() {
-            Some(file) => file,
-            None => tempfile::tempfile()?,
-        };
-        let file = self.file.insert(file);
-        let leases: Vec<(u64, u64)> = std::mem::take(&mut self.newest).into_iter().collect();
-        let mut run = Vec::new();
-        for block in leases.chunks(BLOCK_LEASES) {
-            let Some(((first, _), (last, _))) = block.first().zip(block.last()) else { continue };
-            let numbers = block.iter().flat_map(|(id, ttl_ms)| [id, ttl_ms]);
-            let bytes: Vec<u8> = numbers.flat_map(|number| number.to_be_bytes()).collect();
-            file.write_all(&bytes)?;
-            let (first, last) = (*first, *last);
-            run.push(Block { first, last, offset: self.file_bytes, leases: block.len() });
-            self.file_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        }
-        self.runs.push(run);
-        Ok(())
-    }
-
-    /// Returns the TTL for a key with this time left. A lease of etcd's API may be longer than a TTL can be, and
-    /// its key must not expire early.
-    pub(crate) fn ttl_ms(&self, left_ms: u64) -> Option<u64> {
-        let ms = u128::from(left_ms).max(LEASE_TTL_MIN.as_millis());
-        let fits = ms <= LEASE_TTL_MAX.as_millis();
-        self.has_dropped_ttl.fetch_or(!fits, Ordering::Relaxed);
-        u64::try_from(ms).ok().filter(|_| fits)
-    }
-
-    /// Returns the time of a lease; `None` if the backup does not have the lease.
-    pub(crate) fn get(&self, LeaseId(id): LeaseId) -> Result<Option<u64>, BackupError> {
-        let known = self.newest.get(&id).copied();
-        let (None, Some(file)) = (known, &self.file) else { return Ok(known) };
-        for run in self.runs.iter().rev() {
-            let block = run.get(run.partition_point(|block| block.last < id));
-            let Some(block) = block.filter(|block| block.first <= id) else { continue };
-            let mut bytes = vec![0; block.leases * LEASE_BYTES];
-            file.read_exact_at(&mut bytes, block.offset).map_err(BackupError::TemporaryFile)?;
-            let leases = bytes.as_chunks::<8>().0.as_chunks::<2>().0;
-            let at = leases.binary_search_by_key(&id.to_be_bytes(), |[id, _]| *id);
-            if let Some([_, ttl_ms]) = at.ok().and_then(|at| leases.get(at)) {
-                return Ok(Some(u64::from_be_bytes(*ttl_ms)));
+    /// Adds a change of a lease or of the lease clock; ignores any other.
+    fn add_change(
+        &mut self,
+        changes: &GroupChanges,
+        chunk: &Chunk,
+        change: &KeyChange,
+    ) -> Result<(), BackupError> {
+        let damaged = |error: tetrarch_model::CodecError| chunk.damaged(&error.to_string());
+        match (rows::split_lease_key(&change.key), &change.value) {
+            (Some(id), Some(row)) => {
+                self.add_lease(changes.group, id, &LeaseRow::decode(row).map_err(damaged)?)
             }
+            // The tools of older releases also store the leases of a page that are later than their restore point.
+            (Some(id), None) if change.index <= changes.last => self.end_lease(id),
+            (None, Some(row)) => self
+                .clocks
+                .entry(changes.group)
+                .or_default()
+                .add_row(&change.key, row)
+                .map_err(damaged),
+            (_, None) => Ok(()),
         }
-        Ok(None)
+    }
+
+    fn add_lease(&mut self, group: u64, id: LeaseId, row: &LeaseRow) -> Result<(), BackupError> {
+        // The group of a key knows of a remote lease only that it exists.
+        if row.remote {
+            return Ok(());
+        }
+        let LeaseRow { renewed, ttl_ms, .. } = *row;
+        let full_ttl_ms = row.full_ttl_ms();
+        self.insert(id, SavedLease { group, renewed, ttl_ms, full_ttl_ms, has_ended: false })
+    }
+
+    fn end_lease(&mut self, id: LeaseId) -> Result<(), BackupError> {
+        let known = self.table.get(id).map_err(BackupError::TemporaryFile)?;
+        known.map_or(Ok(()), |lease| self.insert(id, SavedLease { has_ended: true, ..lease }))
+    }
+
+    fn insert(&mut self, id: LeaseId, lease: SavedLease) -> Result<(), BackupError> {
+        self.table.insert(id, lease).map_err(BackupError::TemporaryFile)
+    }
+
+    /// Returns the lifetime of a key's lease.
+    pub(crate) fn lifetime(
+        &self,
+        namespace: NamespaceId,
+        id: LeaseId,
+    ) -> Result<Lifetime, BackupError> {
+        let is_exact = self.exact.contains(&namespace);
+        Ok(match self.table.get(id).map_err(BackupError::TemporaryFile)? {
+            // A key that was read at a time of its own may have left its lease before that ended.
+            Some(lease) if !(lease.has_ended && is_exact) => {
+                let age_ms =
+                    self.clocks.get(&lease.group).map_or(0, |clock| clock.age_ms(lease.renewed));
+                Lifetime { left_ms: lease.ttl_ms.saturating_sub(age_ms), ttl_ms: lease.full_ttl_ms }
+            }
+            _ if is_exact => Lifetime::default(),
+            _ => {
+                // A later change replaces the key of an unknown single-key lease, as a rule.
+                self.has_unknown_lease.fetch_or(!id.is_own(), Ordering::Relaxed);
+                Lifetime::whole(UNKNOWN_TTL_MS)
+            }
+        })
+    }
+
+    /// Returns the TTL for a key. A lease of etcd's API may be longer than a TTL can be, and its key must not expire
+    /// early: it gets none.
+    pub(crate) fn key_ttl(&self, lifetime: Lifetime) -> Option<KeyTtl> {
+        let fits = |ms: &u64| u128::from(*ms) <= LEASE_TTL_MAX.as_millis();
+        let left_ms =
+            lifetime.left_ms.max(u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX));
+        if !fits(&left_ms) {
+            self.has_dropped_ttl.store(true, Ordering::Relaxed);
+            return None;
+        }
+        let is_longer = self.resumes_ttls && lifetime.ttl_ms > left_ms;
+        Some(KeyTtl { left_ms, full_ms: is_longer.then_some(lifetime.ttl_ms).filter(fits) })
+    }
+
+    /// Returns what the operator must know about the TTLs that were given so far.
+    pub(super) fn warnings(&self) -> Vec<&'static str> {
+        let dropped = "keys whose lease had more than 366 days left were restored without a TTL, and do not expire";
+        let unknown = "the backup lacks leases that ended while it was made: keys that still had one expire in an \
+                       hour, unless they are written again";
+        let all = [(&self.has_dropped_ttl, dropped), (&self.has_unknown_lease, unknown)];
+        all.into_iter()
+            .filter(|(is_due, _)| is_due.load(Ordering::Relaxed))
+            .map(|(_, text)| text)
+            .collect()
     }
 }
 
-/// Returns how long the keys of the leases in a chunk of changes live, in milliseconds.
-async fn changed_leases(
-    repository: &Repository,
-    chunk: &Chunk,
-) -> Result<Vec<(LeaseId, u64)>, BackupError> {
-    let mut leases = Vec::new();
-    for KeyChange { key, value, .. } in repository.changes(chunk).await? {
-        let Some((id, value)) = rows::split_lease_key(&key).zip(value) else { continue };
-        let lease = LeaseRow::decode(&value).map_err(|error| chunk.damaged(&error.to_string()))?;
-        // The group of a key knows of a remote lease only that it exists.
-        if !lease.remote {
-            leases.push((id, lease.ttl_ms));
-        }
-    }
-    Ok(leases)
+/// Returns the namespaces that a backup has followed, together with the lease log, to its restore point.
+fn exact_namespaces(manifest: &Manifest) -> BTreeSet<NamespaceId> {
+    let has_moment = manifest.moment_ms.is_some() && manifest.has_lease_log();
+    let all = manifest.namespaces.iter();
+    let followed = all
+        .filter(|namespace| has_moment && (is_recorded(namespace) || namespace.layout == "spread"));
+    followed.map(|namespace| NamespaceId(namespace.id)).collect_btree()
 }
 
 #[cfg(test)]
 mod tests {
+    use tetrarch_model::ClockReading;
+    use tetrarch_model::lease_log::LeaseChanges;
+
     use super::*;
 
-    #[test]
-    fn time_beyond_the_longest_ttl_is_dropped_and_noted() {
-        let times = LeaseTimes::new(1);
-        let ttl = |ms| (times.ttl_ms(ms), times.has_dropped_ttl.load(Ordering::Relaxed));
-        assert_eq!([5_000, u64::MAX].map(ttl), [(Some(5_000), false), (None, true)]);
+    const EXACT: NamespaceId = NamespaceId(1);
+    const OWN_MOMENT: NamespaceId = NamespaceId(2);
+    const LEASE: LeaseId = LeaseId(7);
+
+    /// Replays entries of group 1, whose restore point is at index 50.
+    fn replayed(entries: &[(u64, LeaseChanges)]) -> LeaseTimes {
+        let mut times = LeaseTimes::new([EXACT].into(), true);
+        let changes = GroupChanges {
+            group: 1,
+            after: 0,
+            last: 50,
+            highest_revision: None,
+            chunks: Vec::new(),
+        };
+        let chunk = Chunk { sha256: String::new(), bytes: 0 };
+        for (index, entry) in entries {
+            for (key, value) in entry.rows() {
+                times
+                    .add_change(&changes, &chunk, &KeyChange { index: *index, key, value })
+                    .unwrap();
+            }
+        }
+        times
+    }
+
+    fn renewal(index: u64) -> (u64, LeaseChanges) {
+        let row = LeaseRow { ttl_ms: 40_000, granted: 1, renewed: index, remote: false, keys: 1 };
+        (index, LeaseChanges { leases: vec![(LEASE, Some(row))], ..LeaseChanges::default() })
+    }
+
+    fn end(index: u64) -> (u64, LeaseChanges) {
+        (index, LeaseChanges { leases: vec![(LEASE, None)], ..LeaseChanges::default() })
+    }
+
+    fn reading(index: u64, time_ms: u64) -> (u64, LeaseChanges) {
+        let reading = Some(ClockReading { index, time_ms });
+        (
+            index,
+            LeaseChanges { leases: Vec::new(), checkpoint: Some((index - 1, time_ms)), reading },
+        )
     }
 
     #[test]
-    fn leases_beyond_the_memory_limit_keep_their_newest_time() {
-        let (mut times, mut model) = (LeaseTimes::new(700), BTreeMap::new());
-        let mut random = fastrand::Rng::with_seed(7);
-        for ttl_ms in 0..5_000 {
-            let id = random.u64(..4_000);
-            times.insert(LeaseId(id << 40), ttl_ms).unwrap();
-            model.insert(id, ttl_ms);
-            assert!(times.newest.len() <= 700);
-        }
-        assert!(times.runs.len() > 5);
-        for id in 0..=4_000 {
-            assert_eq!(times.get(LeaseId(id << 40)).unwrap(), model.get(&id).copied(), "{id}");
-        }
+    fn time_left_counts_from_the_last_renewal_to_the_restore_point() {
+        let entries = [
+            renewal(1),
+            reading(2, 75_000),
+            renewal(9),
+            reading(10, 110_000),
+            reading(20, 126_000),
+        ];
+        let left_ms = |count| replayed(&entries[..count]).lifetime(EXACT, LEASE).unwrap().left_ms;
+        assert_eq!([1, 3, 4, 5].map(left_ms), [40_000, 40_000, 40_000, 24_000]);
+        let times = replayed(&entries);
+        let ttl = times.key_ttl(times.lifetime(EXACT, LEASE).unwrap());
+        assert_eq!(ttl, Some(KeyTtl { left_ms: 24_000, full_ms: Some(40_000) }));
+    }
+
+    #[test]
+    fn only_an_end_before_the_moment_of_a_key_shortens_its_life() {
+        let (ended, whole) = (Lifetime::default(), Lifetime::whole(40_000));
+        let lifetime = |index, namespace| {
+            replayed(&[renewal(1), end(index)]).lifetime(namespace, LEASE).unwrap()
+        };
+        assert_eq!(
+            [lifetime(50, EXACT), lifetime(51, EXACT), lifetime(50, OWN_MOMENT)],
+            [ended, whole, whole]
+        );
+    }
+
+    #[test]
+    fn key_of_a_missing_lease_is_restored_with_a_warning() {
+        let times = replayed(&[]);
+        assert_eq!(times.key_ttl(times.lifetime(EXACT, LEASE).unwrap()).unwrap().left_ms, 1_000);
+        assert!(times.warnings().is_empty());
+        assert_eq!(times.lifetime(OWN_MOMENT, LEASE).unwrap(), Lifetime::whole(UNKNOWN_TTL_MS));
+        assert_eq!(times.warnings().len(), 1);
+    }
+
+    #[test]
+    fn time_beyond_the_longest_ttl_is_dropped_and_noted() {
+        let times = replayed(&[]);
+        assert_eq!(times.key_ttl(Lifetime::whole(u64::MAX)), None);
+        assert_eq!(times.warnings().len(), 1);
     }
 }

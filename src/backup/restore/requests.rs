@@ -19,7 +19,7 @@ use super::steps::{self, Step};
 use super::targets::Target;
 use crate::apply::{change_ops, key_ops};
 use crate::error::{BackupError, failed};
-use crate::limits::RESTORE_BATCH_OPS_MAX;
+use crate::limits::{RESTORE_BATCH_OPS_MAX, RESTORE_RESUMED_LEASES_MAX};
 use crate::manifest::{Chunk, Manifest};
 use crate::repository::Repository;
 use crate::retry::RetryBudget;
@@ -31,6 +31,8 @@ pub(super) struct Requests<'a> {
     pub(super) client: &'a Client,
     /// `None` if the cluster cannot keep its clients out.
     pub(super) run: Option<u64>,
+    /// Whether the cluster accepts a TTL with its time left.
+    pub(super) resumes_ttls: bool,
     pub(super) env: &'a Env,
 }
 
@@ -57,16 +59,28 @@ pub(super) struct Written {
 impl Requests<'_> {
     /// Records the progress of namespaces in the cluster.
     pub(super) async fn record(&self, targets: &[&mut Target<'_>]) -> Result<(), BackupError> {
-        let Some(run) = self.run else { return Ok(()) };
-        let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
-        let (advance, mut budget) = (RestoreAdvance { namespaces }, RetryBudget::for_write());
-        while let Err(error) = self.client.advance_restore(run, &advance).await {
-            if !error.is_retryable() || !budget.pause().await {
-                return Err(failed("cannot record the progress")(error));
-            }
-            self.client.notify_retry(&error);
-        }
+        let mut budget = RetryBudget::for_write();
+        while !self.try_record(targets, &mut budget).await? {}
         Ok(())
+    }
+
+    /// Does that once, and returns whether it has succeeded. After a failure it pauses, or fails if the budget is used up.
+    pub(super) async fn try_record(
+        &self,
+        targets: &[&mut Target<'_>],
+        budget: &mut RetryBudget,
+    ) -> Result<bool, BackupError> {
+        let Some(run) = self.run else { return Ok(true) };
+        let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
+        let Err(error) = self.client.advance_restore(run, &RestoreAdvance { namespaces }).await
+        else {
+            return Ok(true);
+        };
+        if !error.is_retryable() || !budget.pause().await {
+            return Err(failed("cannot record the progress")(error));
+        }
+        self.client.notify_retry(&error);
+        Ok(false)
     }
 
     /// Writes a chunk without blocks.
@@ -129,31 +143,46 @@ impl Requests<'_> {
             return Ok(false);
         }
         let (leases, mut has_failed_try) =
-            (LeaseTimes::read(self.repository, manifest).await?, false);
+            (LeaseTimes::read(self.repository, manifest, self.resumes_ttls).await?, false);
         let mut all = BTreeMap::<NamespaceId, etcd::FinalLeases>::new();
         for step in steps::rounds(manifest).into_iter().flatten() {
             for (namespace, load) in
                 etcd::loads(self.repository, step, &leases, |id| of_etcd.contains_key(&id)).await?
             {
-                all.entry(namespace).or_default().add(load);
+                all.entry(namespace).or_default().add(&load);
             }
         }
-        for (load, (alias, _)) in
+        for (mut load, (alias, _)) in
             all.into_iter().filter_map(|(id, leases)| Some((leases.finish(), of_etcd.get(&id)?)))
         {
-            has_failed_try |= self.load(&load.leases_request(name_of(alias))).await?;
+            let name = name_of(alias);
+            let resumed = if self.resumes_ttls { load.take_resumed() } else { Vec::new() };
+            has_failed_try |= self.load(&load.leases_request(name)).await?;
+            for leases in resumed.chunks(RESTORE_RESUMED_LEASES_MAX) {
+                let resume = |run| self.client.resume_leases(run, name, leases);
+                has_failed_try |= self.write_to_etcd(name, resume).await?;
+            }
         }
         Ok(has_failed_try)
     }
 
     /// Writes keys or leases of etcd's API; returns whether a try has failed.
     async fn load(&self, keys: &RestoreKeys) -> Result<bool, BackupError> {
+        self.write_to_etcd(&keys.namespace, |run| self.client.restore_keys(run, keys)).await
+    }
+
+    /// Repeats a write of this run into a namespace of etcd's API; returns whether a try has failed.
+    async fn write_to_etcd<F: Future<Output = Result<(), ClientError>>>(
+        &self,
+        namespace: &str,
+        write: impl Fn(u64) -> F,
+    ) -> Result<bool, BackupError> {
         // A cluster without runs has refused to create the namespace.
         let (run, mut budget) =
             (self.run.ok_or(BackupError::Superseded)?, RetryBudget::for_write());
-        while let Err(error) = self.client.restore_keys(run, keys).await {
+        while let Err(error) = write(run).await {
             if !budget.pause_after(&error).await {
-                return Err(cannot_write(&keys.namespace, error));
+                return Err(cannot_write(namespace, error));
             }
             if !error.is_overload() {
                 self.client.notify_retry(&error);

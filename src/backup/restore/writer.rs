@@ -6,14 +6,11 @@
 //! which makes the groups refuse it. Idempotency keys would cost a log entry and a record for each key, so only
 //! a cluster without runs gets them.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_client::Client;
 use tetrarch_model::NamespaceId;
-use tetrarch_runtime::Env;
 
 use super::blocks::{Blocks, joined};
 use super::leases::LeaseTimes;
@@ -23,7 +20,7 @@ use super::targets::Target;
 use crate::error::BackupError;
 use crate::limits::{RESTORE_PARALLEL_MAX, RESTORE_RECORD_EVERY, RESTORE_RECORD_STEPS};
 use crate::manifest::Manifest;
-use crate::repository::Repository;
+use crate::retry::RetryBudget;
 use crate::sources::Part;
 
 /// Writes the parts of a restore, one after the other.
@@ -32,8 +29,8 @@ pub(super) struct Writer<'a> {
     progress: &'a dyn Fn(u64, &str),
     /// The bytes of the chunks that are done.
     pub(super) bytes: u64,
-    /// Whether a key was written without its lease, because no TTL is that long.
-    pub(super) has_dropped_ttl: bool,
+    /// What the operator must know about the TTLs of keys.
+    pub(super) warnings: BTreeSet<&'static str>,
     /// The keys that a client had created first.
     skipped: u64,
     /// The number of the part at which the last run has stopped, and its leases: reading them takes all its changes.
@@ -50,21 +47,8 @@ pub(super) enum Stop {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(
-        repository: &'a Repository,
-        client: &'a Client,
-        run: Option<u64>,
-        progress: &'a dyn Fn(u64, &str),
-        env: &'a Env,
-    ) -> Self {
-        Self {
-            requests: Requests { repository, client, run, env },
-            progress,
-            bytes: 0,
-            has_dropped_ttl: false,
-            skipped: 0,
-            leases: None,
-        }
+    pub(super) fn new(requests: Requests<'a>, progress: &'a dyn Fn(u64, &str)) -> Self {
+        Self { requests, progress, bytes: 0, warnings: BTreeSet::new(), skipped: 0, leases: None }
     }
 
     /// Prepares for another run, which counts the bytes anew.
@@ -117,7 +101,7 @@ impl<'a> Writer<'a> {
         }
         let leases = match self.leases.take() {
             Some((of, leases)) if of == part => leases,
-            _ => LeaseTimes::read(requests.repository, manifest).await?,
+            _ => LeaseTimes::read(requests.repository, manifest, requests.resumes_ttls).await?,
         };
         let blocks = Blocks::if_supported(requests, &native).await?;
         let (mut next, mut recorded) = (first, (first, requests.env.clock.now()));
@@ -161,34 +145,37 @@ impl<'a> Writer<'a> {
                 break;
             }
         }
-        self.has_dropped_ttl |= leases.has_dropped_ttl.load(Ordering::Relaxed);
+        self.warnings.extend(leases.warnings());
         self.leases = (stop == Stop::NewRunNeeded).then_some((part, leases));
         requests.record(&targets).await.map(|()| stop)
     }
 
-    /// Imports the exports of an eventual namespace, in their order.
+    /// Imports the exports of an eventual namespace, in their order, and records that once most nodes have them. An
+    /// import is at first on one node, which may be lost. So it is repeated, at any node, while the record fails.
     async fn import(
         &mut self,
         manifest: &Manifest,
         target: &mut Target<'_>,
     ) -> Result<(), BackupError> {
-        let (requests, name) = (self.requests, &target.namespace.name);
-        let is_done = target.progress.steps == target.source.steps;
-        let exports = manifest.eventual.iter().filter(|export| export.namespace == *name);
-        let mut vectors = Vec::new();
-        for export in exports {
-            if !is_done {
-                let import = requests.import(&export.parts, &target.alias, vectors.is_empty());
+        let name = &target.namespace.name;
+        let exports =
+            Vec::from_iter(manifest.eventual.iter().filter(|export| export.namespace == *name));
+        let mut is_recorded = target.progress.steps == target.source.steps;
+        let mut budget = RetryBudget::for_write();
+        while !is_recorded {
+            let mut vectors = Vec::new();
+            for export in &exports {
+                let import = self.requests.import(&export.parts, &target.alias, vectors.is_empty());
                 vectors.push(import.await?.vector);
             }
-            self.bytes += export.parts.iter().map(|part| part.bytes).sum::<u64>();
-            (self.progress)(self.bytes, &target.progress.name);
+            target.progress.steps = target.source.steps;
+            target.progress.vectors = Some(vectors);
+            is_recorded = self.requests.try_record(&[&mut *target], &mut budget).await?;
         }
-        if is_done {
-            return Ok(());
-        }
-        (target.progress.steps, target.progress.vectors) = (target.source.steps, Some(vectors));
-        requests.record(&[target]).await
+        self.bytes +=
+            exports.iter().flat_map(|export| &export.parts).map(|part| part.bytes).sum::<u64>();
+        (self.progress)(self.bytes, &target.progress.name);
+        Ok(())
     }
 
     /// Ends a restore into a cluster that cannot keep its clients out.

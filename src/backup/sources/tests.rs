@@ -55,6 +55,7 @@ fn plain(minute: u64, namespaces: Vec<NamespaceDetails>) -> Manifest {
         group: 1,
         applied: minute,
         highest_revision: None,
+        lease_clock_ms: None,
         rows: 0,
         digest: 0,
         keys,

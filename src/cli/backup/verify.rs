@@ -102,12 +102,16 @@ async fn verify_sources(
         let read = tetrarch_backup::verify(repository, backup, &on_progress).await;
         progress.end();
         let read = read?;
+        let unrecorded = tetrarch_backup::unrecorded_writes(repository, backup).await?;
+        for warning in &unrecorded {
+            print::note(format!("warning: {warning}"));
+        }
         whole.push(Verified {
             id: backup.id.clone(),
             cluster: backup.cluster.clone(),
             read,
             contents: Contents::of_verified(backup, read.keys),
-            warnings: backup.warnings(),
+            warnings: [backup.warnings(), unrecorded].concat(),
         });
     }
     Ok(())

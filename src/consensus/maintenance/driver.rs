@@ -169,7 +169,7 @@ impl MaintenanceDriver {
         }
         if let Some(step) = state.next_step(&facts, catalog, clock.now()) {
             state.step_started();
-            let command = command_of(&step, catalog, clock.wall_ms());
+            let command = command_of(&step, catalog, self.groups.env().cluster_time().ms);
             self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step, command)));
         }
         if let Some(range) = state.next_ttl_read() {
@@ -243,7 +243,7 @@ impl MaintenanceDriver {
             .get_or_insert_with(|| (catalog.epoch, history_retention::times_ms(catalog)));
         if let Some(floor) = state.history_trim_index(catalog, now) {
             let kept_ms = u64::try_from(catalog.longest_history().as_millis()).unwrap_or(u64::MAX);
-            let older_than_ms = self.groups.env().clock.wall_ms().saturating_sub(kept_ms);
+            let older_than_ms = self.groups.env().cluster_time().ms.saturating_sub(kept_ms);
             self.groups.state().trim_history_older(group.id().0, floor, older_than_ms);
         }
         let lag = group.staleness().age(Some(self.groups.state().applied_index(group.id().0)), now);
@@ -314,6 +314,7 @@ fn command_of(step: &MaintenanceStep, catalog: &Catalog, now_ms: u64) -> Command
             Command::SetOwnership { ranges: ranges.clone(), epoch: *epoch }
         }
         MaintenanceStep::Maintain(work) => catalog.maintenance_command(work.clone(), now_ms),
+        MaintenanceStep::StartLeaseLog => Command::StartLeaseLog,
     }
 }
 
@@ -452,6 +453,10 @@ impl ReplicaFacts for LocalReplica<'_> {
 
     fn ownership(&self) -> Option<Ownership> {
         self.rows().ownership()
+    }
+
+    fn has_lease_log(&self) -> bool {
+        self.rows().has_lease_log()
     }
 
     fn oldest_idempotency_record(&self) -> Option<u64> {

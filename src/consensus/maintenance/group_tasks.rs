@@ -48,6 +48,8 @@ pub trait ReplicaFacts {
     fn ttl_summary(&self) -> Option<TtlSummary>;
     /// Returns the slots that the group owns, and the minimum epoch of requests that it accepts.
     fn ownership(&self) -> Option<Ownership>;
+    /// Returns whether the lease log has begun.
+    fn has_lease_log(&self) -> bool;
     /// Returns the log index of the oldest idempotency record.
     fn oldest_idempotency_record(&self) -> Option<u64>;
 }
@@ -64,6 +66,8 @@ pub enum MaintenanceStep {
     },
     /// Expires leases, and removes old idempotency records and rows of deleted namespaces.
     Maintain(Maintenance),
+    /// Begins the lease log of a group whose leases are from before an upgrade, or from its parents.
+    StartLeaseLog,
 }
 
 /// The state of the newest step.
@@ -85,6 +89,8 @@ pub struct GroupMaintenance {
     indexing: Option<u64>,
     /// Whether the last record had keys to index and has failed, as on a full disk. The next one then has none.
     has_indexing_failed: bool,
+    /// Whether the lease log is known to have begun.
+    has_lease_log: bool,
     expired_remote: BTreeSet<LeaseId>,
     own_window: ExpiryWindow<(LeaseId, u64)>,
     remote_window: ExpiryWindow<LeaseId>,
@@ -110,6 +116,7 @@ impl GroupMaintenance {
             sweep: TtlSweep::default(),
             indexing: None,
             has_indexing_failed: false,
+            has_lease_log: false,
             expired_remote: BTreeSet::new(),
             own_window: ExpiryWindow::new(),
             remote_window: ExpiryWindow::new(),
@@ -189,6 +196,9 @@ impl GroupMaintenance {
         if self.term.is_none() || self.step == StepState::InFlight {
             return None;
         }
+        if self.lacks_lease_log(facts, catalog) {
+            return Some(MaintenanceStep::StartLeaseLog);
+        }
         let floor = if catalog.deleted_namespaces.is_empty() { None } else { facts.ownership() };
         let deletion_epoch = catalog.last_deletion_epoch();
         if let Some(Ownership { ranges, epoch }) = &floor
@@ -217,6 +227,15 @@ impl GroupMaintenance {
             maintenance.expired_leases.extend(self.sweep.take_expired(self.timer.expiry_ms()));
         }
         (maintenance != Maintenance::default()).then_some(MaintenanceStep::Maintain(maintenance))
+    }
+
+    /// Returns whether the group has leases whose changes are not recorded yet.
+    fn lacks_lease_log(&mut self, facts: &dyn ReplicaFacts, catalog: &Catalog) -> bool {
+        if self.has_lease_log || !catalog.allows(Feature::LeaseLog) || self.leases() == 0 {
+            return false;
+        }
+        self.has_lease_log = facts.has_lease_log();
+        !self.has_lease_log
     }
 
     /// Returns the index up to which idempotency records are removed; 0 when there is nothing to

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use tetrarch_model::lease_log::LEASE_LOG;
 use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::Catalog;
-use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
+use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, LEASE_LOG_KEPT_MS_MAX};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::limits::HISTORY_CURSOR_GRACE_MS;
 use tetrarch_storage::state::{Retention, ServedHistory, State};
@@ -43,7 +44,9 @@ impl NamespaceRetention {
                 let served = ServedHistory { age_ms: entry.history_ms, start_ms, start_index: 0 };
                 (entry.id, (served, catalog.erased_indexes(entry.id)))
             });
-            *known = (catalog.epoch, times.collect_btree());
+            let lease_log = ServedHistory { age_ms: lease_log_ms(&catalog), ..Default::default() };
+            let all = times.chain([(LEASE_LOG, (lease_log, BTreeMap::new()))]);
+            *known = (catalog.epoch, all.collect_btree());
         }
         let Some((served, erased)) = known.1.get(&namespace) else {
             return (namespace < catalog.next_namespace).then(ServedHistory::default);
@@ -69,9 +72,19 @@ impl Retention for NamespaceRetention {
     }
 }
 
+/// Returns how long the lease log is kept: a backup that can follow the changes of a namespace needs it too.
+fn lease_log_ms(catalog: &Catalog) -> u64 {
+    let longest_ms = u64::try_from(catalog.longest_history().as_millis()).unwrap_or(u64::MAX);
+    longest_ms.min(LEASE_LOG_KEPT_MS_MAX)
+}
+
 /// Returns all times for which a history is promised, kept or served.
 pub(super) fn times_ms(catalog: &Catalog) -> BTreeSet<u64> {
-    let all = catalog.entries().map(|entry| entry.history_ms).chain([0, HISTORY_KEPT_MIN_MS]);
+    let all = catalog.entries().map(|entry| entry.history_ms).chain([
+        0,
+        HISTORY_KEPT_MIN_MS,
+        lease_log_ms(catalog),
+    ]);
     all.flat_map(|ms| [ms, ms + HISTORY_CURSOR_GRACE_MS]).collect_btree()
 }
 

@@ -62,7 +62,12 @@ fn keys_with_ttl(command: &Bytes) -> i64 {
     }
     let writes = command.request().into_iter().flat_map(|request| request.action.writes());
     writes
-        .map(|op| i64::from(matches!(op.op.expiry(), KeyExpiry::Ttl(_) | KeyExpiry::KeepOrTtl(_))))
+        .map(|op| {
+            i64::from(matches!(
+                op.op.expiry(),
+                KeyExpiry::Ttl(_) | KeyExpiry::KeepOrTtl(_) | KeyExpiry::Resumed { .. }
+            ))
+        })
         .sum()
 }
 

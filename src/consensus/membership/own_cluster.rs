@@ -131,6 +131,7 @@ fn use_by(node: NodeId, command: Option<&Command>) -> Option<&'static str> {
         | Command::Maintenance(_)
         | Command::TimedMaintenance(..)
         | Command::LeaseClock(_)
+        | Command::StartLeaseLog
         | Command::IndexTtls(_) => None,
         Command::LastBackup(_) | Command::Lineage(_) => Some("a backup was made of it"),
         _ => Some("keys, leases or locks were written to it"),
@@ -145,6 +146,7 @@ fn is_own_change(own: NodeId, change: &CatalogCommand) -> bool {
         | CatalogCommand::FoundInZones { .. }
         | CatalogCommand::Reshard(_)
         | CatalogCommand::NoteTime { .. }
+        | CatalogCommand::RepairTimes { .. }
         | CatalogCommand::Finalize { .. } => true,
         CatalogCommand::AddNode { node, .. }
         | CatalogCommand::SetAddress { node, .. }

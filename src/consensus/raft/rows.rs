@@ -63,4 +63,9 @@ impl StoredRows<'_> {
     pub(crate) fn ownership(&self) -> Option<Ownership> {
         Ownership::decode(&self.get(OWNED_KEY).ok()??).ok()
     }
+
+    /// Returns whether the lease log has begun.
+    pub(crate) fn has_lease_log(&self) -> bool {
+        self.get(tetrarch_model::rows::LEASE_LOG_KEY).is_ok_and(|row| row.is_some())
+    }
 }

@@ -17,12 +17,11 @@ use super::commit_batch::CommitBatch;
 use super::rows::{CLOCK_KEY, all_deadlines};
 use super::types::{ReadError, WriteError};
 use super::{Shard, ShardInner};
-use crate::limits::{
-    AGREED_CLOCKS_SPREAD_MS, CLOCK_SAMPLE_KEPT, MAX_DRIFT_MS, SWITCH_CLOCK_STEP_MAX_MS,
-};
+use crate::limits::{CLOCK_SAMPLE_KEPT, MAX_DRIFT_MS, SWITCH_CLOCK_STEP_MAX_MS};
 use crate::steady_time::SteadyTime;
 use tetrarch_model::codec;
 use tetrarch_model::eventual::{Cell, Head, KeyChange, KeyWrite, Record};
+use tetrarch_runtime::limits::AGREED_CLOCKS_SPREAD_MS;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::budget::{DiskPressure, Purpose};
 
@@ -214,6 +213,17 @@ impl Shard {
         let times =
             state.wall_ms.min(state.with_downtime_ms)..=state.wall_ms.max(state.with_downtime_ms);
         is_within(&times, SWITCH_CLOCK_STEP_MAX_MS).then_some(times)
+    }
+
+    /// Returns whether reads hide a value whose deadline may not have passed. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub fn hides_unconfirmed(&self) -> Result<bool, ReadError> {
+        let (certain_ms, used_ms) = (self.inner.certain_time_ms(), self.expiry_time_ms());
+        let (keys, _) = self.keys_expiring(certain_ms, used_ms.max(certain_ms), None, 1)?;
+        Ok(!keys.is_empty())
     }
 
     /// Returns a handle whose reads hide the values that have expired at this time.

@@ -1,37 +1,72 @@
-//! Compares this node's clock with those of the others, so that a node whose clock is ahead can
-//! know.
+//! Compares this node's clock with those of the others, so that a node whose clock is wrong can know.
 //!
-//! A write with a future timestamp wins against every concurrent one; the node that would make it
-//! leaves its lead out. The comparison is one small call to each node every few seconds, for all
-//! namespaces together, and none without a namespace. Promises: network delay makes no node seem
-//! ahead, since the answer is compared with the time of the request. It may hide a lead that is
-//! shorter than the delay.
+//! The results give the cluster time, and the timestamps of eventual writes: one from the future would win against
+//! every concurrent write. The comparison is one small call to each node every few seconds, and more often while the
+//! cluster time is unknown. Promises: network delay makes no node seem ahead, since the answer is compared with the
+//! time of the request. It may hide a lead that is shorter than the delay.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
 use super::rpc_channels::WALL_CLOCK;
 use super::supervisor::Streams;
-use crate::stream::limits::{CLOCKS_EVERY, CONVERGENCE_CALL_MAX};
+use crate::shards::lasting_nodes;
+use crate::stream::limits::{CLOCKS_EVERY, CLOCKS_UNKNOWN_EVERY, CONVERGENCE_CALL_MAX};
 use tetrarch_model::NodeId;
 
-/// Compares the clocks periodically. Never returns.
+/// Compares the clocks periodically, and at once when the nodes change. Never returns.
 pub(super) async fn run(streams: Arc<Streams>) {
     loop {
-        if !streams.shards().all().is_empty() {
-            let others = streams.others();
-            join_all(others.into_iter().map(|node| compare(&streams, node))).await;
+        let peers = lasting_peers(&streams);
+        streams.shards().update_cluster_time(peers.as_ref());
+        let others = streams.others().into_iter();
+        let comparisons = others.map(|node| follow(&streams, node, peers.as_ref()));
+        let round = async {
+            join_all(comparisons).await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = peers_changed(&streams, peers.as_ref()) => {}
+            () = tokio::time::sleep(CLOCKS_EVERY) => {}
+            () = round => {}
         }
-        tokio::time::sleep(CLOCKS_EVERY).await;
     }
 }
 
-async fn compare(streams: &Streams, node: NodeId) {
-    let sent = streams.env().clock.now();
-    let asked = WALL_CLOCK.call(streams.transport().as_ref(), node, &(), CONVERGENCE_CALL_MAX);
-    // A node that does not answer is left out.
-    if let Ok(theirs) = asked.await {
-        streams.shards().clock_heard(node, theirs, sent);
+/// Returns the other nodes whose clocks count for a majority; `None` before the cluster is founded.
+fn lasting_peers(streams: &Streams) -> Option<BTreeSet<NodeId>> {
+    let catalog = streams.catalog().filter(|catalog| catalog.is_founded())?;
+    let mut peers = lasting_nodes(&catalog);
+    peers.remove(&streams.shards().node());
+    Some(peers)
+}
+
+async fn peers_changed(streams: &Streams, known: Option<&BTreeSet<NodeId>>) {
+    let mut catalogs = streams.shards().catalog();
+    catalogs.mark_unchanged();
+    while lasting_peers(streams).as_ref() == known {
+        if catalogs.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Compares the clock with that of one node: once, and again for as long as the cluster time is unknown.
+async fn follow(streams: &Streams, node: NodeId, peers: Option<&BTreeSet<NodeId>>) {
+    loop {
+        let sent = streams.env().clock.now();
+        let asked = WALL_CLOCK.call(streams.transport().as_ref(), node, &(), CONVERGENCE_CALL_MAX);
+        // A node that does not answer is left out.
+        if let Ok(theirs) = asked.await {
+            streams.shards().clock_heard(node, theirs, sent);
+            streams.shards().update_cluster_time(peers);
+        }
+        if streams.env().cluster_time().known_ms().is_some() {
+            return;
+        }
+        tokio::time::sleep(CLOCKS_UNKNOWN_EVERY).await;
     }
 }

@@ -32,6 +32,9 @@ pub const VECTOR_EVERY: Duration = Duration::from_secs(1);
 /// How often nodes compare their clocks: one small call to each node for all namespaces together.
 pub const CLOCKS_EVERY: Duration = Duration::from_secs(5);
 
+/// How often a node compares its clock while it does not know the cluster time.
+pub const CLOCKS_UNKNOWN_EVERY: Duration = Duration::from_millis(200);
+
 /// Ticks of [`VECTOR_EVERY`] for which a subscriber must lack other nodes' operations before a
 /// source relays them. The direct path from their origin takes less.
 pub const RELAY_AFTER_TICKS: u32 = 2;

@@ -10,7 +10,7 @@
 //!   source       one for each namespace and subscriber
 //!
 //!   convergence_check   are the replicas converged, lagging or diverged?
-//!   clock_exchange      is this node's clock ahead of the others?
+//!   clock_exchange      what time do most clocks show?
 //!   first_sync          has this node received what it got by joining?
 //!   sites               which stream carries this node's writes to another site?
 //!   handover            do the others have what this node has accepted?
@@ -58,6 +58,5 @@ mod tests;
 pub use convergence_check::{ConvergenceReport, ConvergenceState, MemberState, ReplicationLag};
 pub use metrics::StreamMetrics;
 pub use namespace_sync::NamespaceSync;
-pub use rpc_channels::WALL_CLOCK;
 pub use rpc_server::EventualRpcServer;
 pub use supervisor::Streams;

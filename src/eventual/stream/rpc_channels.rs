@@ -20,7 +20,7 @@ pub(super) const fn is_own(channel: Channel) -> bool {
 pub(super) const CONVERGE_STREAM: StreamChannel<Subscribe> =
     StreamChannel::new(32, Encoding::POSTCARD_EXACT);
 /// A node's wall clock in milliseconds.
-pub const WALL_CLOCK: CallChannel<(), u64> =
+pub(super) const WALL_CLOCK: CallChannel<(), u64> =
     CallChannel::new(33, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);
 /// The vector and the digests of a node's replica, and its status.
 pub(super) const REPLICA_STATE: CallChannel<NamespaceId, (ReplicaDigest, ReplicaStatus)> =

@@ -19,7 +19,7 @@ use crate::handlers::namespaces::{self, mode_switch};
 use crate::handlers::{
     admin, auth, batch, group_rows, history, last_backup, leases, limits_endpoint, lineage, lists,
     locks, members, openapi, overview, placement, probes, resharding, restores, rollback, scan,
-    timeline, txn, ui, verify, watch,
+    time, timeline, txn, ui, verify, watch,
 };
 use crate::request::access::Need;
 use crate::request::concurrency_limits::LimitClass;
@@ -35,7 +35,7 @@ use tetrarch_wire::{
     AUTH_PATH, CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH,
     LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, LINEAGE_PATH, MEMBERS_PATH, MOVE_PATH,
     NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH,
-    RESTORES_PATH, ROUTE_PATH, SETTINGS_PATH, TIMELINE_PATH, VERIFY_PATH,
+    RESTORES_PATH, ROUTE_PATH, SETTINGS_PATH, TIME_PATH, TIMELINE_PATH, VERIFY_PATH,
 };
 
 /// Returns the entry of a pattern that axum has matched.
@@ -246,6 +246,7 @@ table! {
     "/v1/leases/{id}/keys" => Request { get lists::lease_keys => Need::Body, [GROUP, LEASE; InvalidCursor]; }
     RENEW_ROUTE => Request { post leases::renew => Need::Lease, [GROUP, LEASE; Switching]; }
     LIMITS_PATH => Request { get limits_endpoint::limits => Need::Status, []; }
+    TIME_PATH => Request { get time::time => Need::Status, []; }
     OPENAPI_PATH => Request { get openapi::openapi => Need::Nothing, []; }
     CLUSTER_PATH => Request { get admin::cluster => Need::Status, []; }
     MEMBERS_PATH => Request { get members::members => Need::Status, []; }

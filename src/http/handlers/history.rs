@@ -73,7 +73,7 @@ pub(crate) async fn read_past(
     key: Bytes,
     query: &Query<'_>,
 ) -> Result<(ReadResult, Option<Reservation>), HttpError> {
-    let now_ms = state.service.env().clock.wall_ms();
+    let now_ms = state.service.env().cluster_time().ms;
     let at = match (query.get(&VERSION)?, query.get(&AT)?, query.has(&READ)) {
         (Some(id), None, false) => VersionAt::Id(id),
         (None, Some(text), false) => VersionAt::Time(past_time(AT.name(), &text, now_ms)?),

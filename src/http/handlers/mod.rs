@@ -28,6 +28,7 @@ pub(crate) mod resharding;
 pub(crate) mod restores;
 pub(crate) mod rollback;
 pub(crate) mod scan;
+pub(crate) mod time;
 pub(crate) mod timeline;
 pub(crate) mod tolerance;
 pub(crate) mod txn;

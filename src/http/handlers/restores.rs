@@ -26,7 +26,6 @@ use tetrarch_placement::Feature;
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
-use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::NamespaceRequest;
 use tetrarch_wire as wire;
@@ -132,9 +131,8 @@ fn parse_block(block: &[u8]) -> Result<Vec<BlockRow<'_>>, HttpError> {
         if !row.content_type.is_empty() && row.content_type != checked_type {
             checked_type = media_type(row.content_type)?;
         }
-        if row.ttl_ms > 0
-            && !(LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&Duration::from_millis(row.ttl_ms))
-        {
+        let mut ttls_ms = row.full_ttl_ms.into_iter().chain((row.ttl_ms > 0).then_some(row.ttl_ms));
+        if ttls_ms.any(|ms| !(LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&Duration::from_millis(ms))) {
             let (min, max) = (LEASE_TTL_MIN.as_millis(), LEASE_TTL_MAX.as_millis());
             return Err(HttpError::invalid(format!("a ttl is between {min} and {max} ms")));
         }
@@ -145,7 +143,7 @@ fn parse_block(block: &[u8]) -> Result<Vec<BlockRow<'_>>, HttpError> {
 
 /// Writes keys and leases into a namespace with the layout `etcd` or `kubernetes`.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/restores/{run}/keys", operation_id = "restore_keys", tag = "namespaces",
-    request_body = wire::RestoreKeys,
+    request_body = wire::RestoreKeysDetails,
     responses((status = 204, description = "All are written"))))]
 pub(crate) async fn load(
     state: &ApiState,
@@ -154,13 +152,15 @@ pub(crate) async fn load(
 ) -> Result<Response, HttpError> {
     let (mut parts, body) = request.into_parts();
     let run = parse_run(&name_without_query(&mut parts).await?)?;
-    let (asked, _memory): (wire::RestoreKeys, _) =
+    let (asked, _memory): (wire::RestoreKeysDetails, _) =
         read_json_and_bytes(&parts.headers, body, RESTORE_KEYS_BYTES_MAX, request_ctx, state)
             .await?;
     let keys = asked.keys.into_iter().map(parse_key).collect::<Result<_, _>>()?;
-    let kind = |existing| if existing { GrantKind::Existing } else { GrantKind::Any };
-    let leases: BTreeMap<i64, _> =
-        asked.leases.iter().map(|it| (it.id, (it.ttl_ms, kind(it.existing)))).collect_btree();
+    let leases: BTreeMap<i64, _> = asked
+        .leases
+        .iter()
+        .map(|lease| Ok((lease.id, (lease.ttl_ms, grant_kind(lease)?))))
+        .collect::<Result<_, HttpError>>()?;
     if leases.contains_key(&0) {
         return Err(HttpError::invalid("a lease has the id 0, which means none"));
     }
@@ -171,6 +171,19 @@ pub(crate) async fn load(
         // Other parts of the request may be written.
         Err(error) if error.error_code().status() >= 500 => Err(error.of_part().into()),
         Err(error) => Err(error.into()),
+    }
+}
+
+fn grant_kind(lease: &wire::RestoredLeaseDetails) -> Result<GrantKind, HttpError> {
+    match (lease.existing, lease.left_ms) {
+        (false, None) => Ok(GrantKind::Any),
+        (true, None) => Ok(GrantKind::Existing),
+        (true, Some(left_ms)) if (1..=lease.ttl_ms).contains(&left_ms) => {
+            Ok(GrantKind::Resumed { left_ms })
+        }
+        (_, Some(_)) => Err(HttpError::invalid(
+            "`left_ms` of a lease needs `existing`, and is between 1 and its `ttl_ms`",
+        )),
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn rollback(
             return Err(HttpError::refused(ErrorCode::ConfirmationMissing, detail));
         }
     }
-    let start = start_of(asked, service.env().clock.wall_ms())?;
+    let start = start_of(asked, service.env().cluster_time().ms)?;
     let context = request_ctx.context();
     let mut step = state.jobs.plan_rollback(&namespace, &keys, &start, &context).boxed().await?;
     match step.target() {

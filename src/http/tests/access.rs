@@ -62,6 +62,7 @@ const DECISIONS: [(Who, &[&str]); 8] = [
         Who::Users,
         &[
             "get_limits",
+            "get_time",
             "metrics",
             "get_cluster",
             "get_members",

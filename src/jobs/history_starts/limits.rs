@@ -7,6 +7,3 @@ pub(super) const HISTORY_STARTS_TICK: Duration = Duration::from_secs(1);
 
 /// How long the fence of one group, or one change of the catalog, may take.
 pub(super) const HISTORY_STARTS_ATTEMPT_MAX: Duration = Duration::from_secs(5);
-
-/// How long a node may take to tell its time. Reads by time wait meanwhile.
-pub(super) const CLOCK_CALL_MAX: Duration = Duration::from_millis(500);

@@ -14,7 +14,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::ttls::has_ttl;
+use super::ttls::{Lifetime, has_ttl};
 use crate::limits::SWITCH_OP_BYTES_MAX;
 use tetrarch_model::Row;
 use tetrarch_model::eventual::{
@@ -28,8 +28,8 @@ use tetrarch_placement::Siblings;
 pub(super) struct PlainValue {
     pub(super) value: Bytes,
     pub(super) content_type: Option<String>,
-    /// When it expires, in milliseconds since 1970.
-    pub(super) deadline_ms: Option<u64>,
+    /// When it expires.
+    pub(super) lifetime: Option<Lifetime>,
 }
 
 /// Returns the contents of an eventual key as one value; `None` when there are none.
@@ -40,12 +40,15 @@ pub(super) fn to_plain_value(
     let typed = |value: Bytes, content_type: &str| PlainValue {
         value,
         content_type: Some(content_type.to_owned()),
-        deadline_ms: None,
+        lifetime: None,
     };
     let one = |sibling: Sibling| PlainValue {
         value: sibling.value,
         content_type: sibling.content_type,
-        deadline_ms: sibling.deadline_ms,
+        lifetime: sibling.deadline_ms.map(|deadline_ms| Lifetime {
+            deadline_ms,
+            ttl_ms: deadline_ms.checked_sub(sibling.hlc.ms()),
+        }),
     };
     Ok(match view.content {
         KeyContent::Missing => None,
@@ -89,14 +92,16 @@ pub(super) struct SeedSettings {
 }
 
 impl SeedSettings {
-    /// Returns the operation that creates the `nth` key, from 1. A key with a TTL needs its deadline.
+    /// Returns the operation that creates the `nth` key, from 1. A key with a TTL needs its lifetime, and is
+    /// dated at the start of that.
     pub(super) fn op(
         &self,
         nth: u64,
         key: Bytes,
         row: Row,
-        deadline_ms: Option<u64>,
+        lifetime: Option<Lifetime>,
     ) -> Result<Op, String> {
+        let deadline_ms = lifetime.map(|lifetime| lifetime.deadline_ms);
         if row.lease.is_some() && deadline_ms.is_none() {
             let reason = match has_ttl(&row) {
                 true => {
@@ -124,7 +129,9 @@ impl SeedSettings {
             return Err("an eventual namespace cannot hold an empty set".to_owned());
         }
         let dot = Dot { actor: self.actor, counter: nth };
-        let op = Op { dot, hlc: Hlc::at_ms(self.began_ms), kind };
+        let start_ms =
+            lifetime.and_then(|lifetime| lifetime.deadline_ms.checked_sub(lifetime.ttl_ms?));
+        let op = Op { dot, hlc: Hlc::at_ms(start_ms.unwrap_or(self.began_ms)), kind };
         let bytes = encode_op(&op).len();
         if bytes > SWITCH_OP_BYTES_MAX {
             return Err(format!(
@@ -167,7 +174,7 @@ impl ContentDigest {
     /// Adds a key.
     pub(super) fn add(&mut self, key: &[u8], plain: &PlainValue) {
         self.keys += 1;
-        if plain.deadline_ms.is_some() {
+        if plain.lifetime.is_some() {
             self.expiring += 1;
             return;
         }

@@ -29,6 +29,7 @@ use tetrarch_placement::{
     Mode, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, NamespaceEntry, Siblings, slot_of,
 };
 use tetrarch_runtime::CollectBTree;
+use tetrarch_service::cursor::SnapshotPosition;
 use tetrarch_service::error::ErrorKind;
 use tetrarch_service::eventual::contexts::seed_actor;
 use tetrarch_service::limits::BATCH_ENTRY_BYTES_MAX;
@@ -79,7 +80,7 @@ impl CopyJob<'_> {
                 {
                     return self.replace_target().await;
                 }
-                Mode::Eventual => self.seed(page, &mut digest).await?,
+                Mode::Eventual => self.seed(page, &pages.view(), &mut digest).await?,
             }
             (self.progress)(digest.keys);
         }
@@ -110,7 +111,7 @@ impl CopyJob<'_> {
                 match stored {
                     StoredKey::Row(Row { lease: Some(_), .. }) => {}
                     StoredKey::Row(Row { value, content_type, .. }) => {
-                        digest.add(&key, &PlainValue { value, content_type, deadline_ms: None });
+                        digest.add(&key, &PlainValue { value, content_type, lifetime: None });
                     }
                     StoredKey::View(view) => {
                         if let Some(plain) = blocked(&key, to_plain_value(view, Siblings::Refuse))?
@@ -153,7 +154,7 @@ impl CopyJob<'_> {
     /// Writes rows of one group in one log entry.
     async fn put_entry(&self, rows: &[(Bytes, PlainValue)]) -> Result<(), JobError> {
         let coordinator = &self.service.coordinator;
-        let has_ttl = rows.iter().any(|(_, plain)| plain.deadline_ms.is_some());
+        let has_ttl = rows.iter().any(|(_, plain)| plain.lifetime.is_some());
         let now_ms = if has_ttl { *self.agreed_time_ms()?.start() } else { 0 };
         let router = |routes: &RoutingTable| {
             let to = self.copy_target(routes)?;
@@ -164,7 +165,7 @@ impl CopyJob<'_> {
                 op: WriteOp::Put {
                     value: plain.value.clone(),
                     content_type: plain.content_type.clone(),
-                    expiry: key_expiry(plain.deadline_ms, now_ms),
+                    expiry: key_expiry(plain.lifetime, now_ms, &routes.catalog),
                 },
                 return_row: ReturnRow::Nothing,
             };
@@ -210,19 +211,20 @@ impl CopyJob<'_> {
     async fn seed(
         &self,
         page: Vec<(Bytes, StoredKey)>,
+        view: &SnapshotPosition,
         digest: &mut ContentDigest,
     ) -> Result<(), JobError> {
         let to = &self.switch.to;
         let settings = self.seed_settings()?;
         let mut ops = Vec::with_capacity(page.len());
-        let deadlines = self.deadlines(&page).await?;
+        let lifetimes = self.lifetimes(&page, view).await?;
         for (key, stored) in page {
-            let deadline_ms = deadlines.get(&key).copied();
-            if self.carries_ttl(&stored) && deadline_ms.is_none() {
+            let lifetime = lifetimes.get(&key).copied();
+            if self.carries_ttl(&stored) && lifetime.is_none() {
                 continue;
             }
             let StoredKey::Row(row) = stored else { continue };
-            let op = blocked(&key, settings.op(digest.keys + 1, key.clone(), row, deadline_ms))?;
+            let op = blocked(&key, settings.op(digest.keys + 1, key.clone(), row, lifetime))?;
             let Some(plain) =
                 blocked(&key, to_plain_value(settings.key_view(&op), Siblings::Refuse))?
             else {

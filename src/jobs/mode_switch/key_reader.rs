@@ -12,6 +12,7 @@ use tetrarch_eventual::{KeyPageRequest, Shard};
 use tetrarch_model::Row;
 use tetrarch_model::eventual::KeyView;
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
+use tetrarch_service::cursor::SnapshotPosition;
 use tetrarch_service::replica_read::namespace_groups::NamespaceGroups;
 use tetrarch_service::replica_read::{RowFields, scan_error};
 use tetrarch_service::resharding::TagGroups;
@@ -67,6 +68,14 @@ impl KeyReader {
             request: &request,
         };
         Ok(Self::Groups(Box::new(scan.begin(SWITCH_PAGE_KEYS, &context).await?), namespace.tags))
+    }
+
+    /// Returns the index of each group that the pages so far reflect; none for an eventual namespace.
+    pub(super) fn view(&self) -> SnapshotPosition {
+        match self {
+            Self::Shard { .. } => SnapshotPosition::new(),
+            Self::Groups(merge, _) => merge.view(),
+        }
     }
 
     /// Returns the next keys; empty at the end.

@@ -171,7 +171,7 @@ impl Jobs {
                 .filter(|_| entry.data_type.is_none())
                 .map(|(_, keys)| keys),
         };
-        let age_ms = self.coordinator.env.clock.wall_ms().saturating_sub(switch.began_ms);
+        let age_ms = self.coordinator.env.cluster_time().ms.saturating_sub(switch.began_ms);
         Ok(SwitchView { switch, progress, keys, age_ms })
     }
 

@@ -4,6 +4,8 @@
 //! make different seed operations under the same dots. A run that meets a key with a TTL therefore replaces
 //! the hidden namespace by one that only it fills.
 //!
+//! An eventual value has no field for the length of its TTL: that is the time from its timestamp to its deadline.
+//!
 //! Promises: times are converted only while the clocks of a majority agree, and rounded towards a later expiry.
 
 use std::collections::BTreeMap;
@@ -11,18 +13,20 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::JobError;
 use super::copy::CopyJob;
 use super::freeze::{context, open, shard};
 use super::key_reader::StoredKey;
-use crate::limits::{SWITCH_CALL_MAX, SWITCH_STEP_MAX, SWITCH_TICK, SWITCH_TTL_READS};
+use crate::limits::{SWITCH_CALL_MAX, SWITCH_STEP_MAX, SWITCH_TICK};
 use tetrarch_model::eventual::DataType;
-use tetrarch_model::{KeyExpiry, LeaseId, Row};
+use tetrarch_model::{KeyExpiry, LeaseId, Row, data_key};
 use tetrarch_placement::{Catalog, Feature, Mode, ModeSwitchStep};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
-use tetrarch_service::ReadMode;
+use tetrarch_service::cursor::SnapshotPosition;
+use tetrarch_service::history::deadlines::{Deadlines, Expiry};
+use tetrarch_service::replica_read::namespace_groups::NamespaceGroups;
+use tetrarch_service::replica_read::ttl_states::TtlVersion;
 use tetrarch_service::routing::forward::ceil_ms;
 
 /// Returns whether a linearizable key has a TTL of its own.
@@ -32,15 +36,29 @@ pub(super) fn has_ttl(row: &Row) -> bool {
 
 /// Returns whether the keys of an eventual namespace of this type can have a TTL.
 pub(super) fn takes_ttls(catalog: &Catalog, data_type: Option<DataType>) -> bool {
-    matches!(data_type, Some(DataType::Lww | DataType::Mv)) && catalog.allows(Feature::EventualTtls)
+    matches!(data_type, Some(DataType::Lww | DataType::Mv))
+        && catalog.allows(Feature::VersionDetails)
 }
 
-/// Returns the expiry of a linearizable key with this deadline.
-pub(super) fn key_expiry(deadline_ms: Option<u64>, now_ms: u64) -> KeyExpiry {
-    deadline_ms.map_or(KeyExpiry::None, |deadline_ms| {
-        let remaining = Duration::from_millis(deadline_ms.saturating_sub(now_ms));
-        KeyExpiry::Ttl(ceil_ms(remaining.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX)))
-    })
+/// When a value expires, and how long its TTL is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Lifetime {
+    /// In milliseconds since 1970.
+    pub(super) deadline_ms: u64,
+    /// In milliseconds; `None` if it is not known.
+    pub(super) ttl_ms: Option<u64>,
+}
+
+/// Returns the expiry of a linearizable key with this lifetime.
+pub(super) fn key_expiry(lifetime: Option<Lifetime>, now_ms: u64, catalog: &Catalog) -> KeyExpiry {
+    let Some(Lifetime { deadline_ms, ttl_ms }) = lifetime else { return KeyExpiry::None };
+    let left_ms = within_ttl_limits(deadline_ms.saturating_sub(now_ms));
+    let ttl_ms = ttl_ms.filter(|_| catalog.allows(Feature::LeaseLog));
+    KeyExpiry::of_copy(left_ms, ttl_ms.map(within_ttl_limits))
+}
+
+fn within_ttl_limits(ms: u64) -> u64 {
+    ceil_ms(Duration::from_millis(ms).clamp(LEASE_TTL_MIN, LEASE_TTL_MAX))
 }
 
 impl CopyJob<'_> {
@@ -89,35 +107,43 @@ impl CopyJob<'_> {
         opened.map_err(|_elapsed| JobError::wait("the new namespace is not open on this node yet"))
     }
 
-    /// Returns the deadlines of the keys of a page that keep their TTL, except those that have expired since.
-    pub(super) async fn deadlines(
+    /// Returns the lifetimes of the keys of a page that keep their TTL, except those that have expired since.
+    pub(super) async fn lifetimes(
         &self,
         page: &[(Bytes, StoredKey)],
-    ) -> Result<BTreeMap<Bytes, u64>, JobError> {
-        let keys: Vec<Bytes> = page
-            .iter()
-            .filter(|(_, it)| self.carries_ttl(it))
-            .map(|(key, _)| key.clone())
-            .collect();
-        let mut deadlines = BTreeMap::new();
-        for keys in keys.chunks(SWITCH_TTL_READS) {
-            let reads: Vec<_> = keys.iter().map(|key| self.deadline_ms(key.clone())).collect();
-            let found = join_all(reads).await;
-            for (key, deadline_ms) in keys.iter().zip(found) {
-                deadlines.extend(deadline_ms?.map(|ms| (key.clone(), ms)));
+        view: &SnapshotPosition,
+    ) -> Result<BTreeMap<Bytes, Lifetime>, JobError> {
+        let mut keys = Vec::new();
+        let mut versions = Vec::new();
+        for (key, stored) in page.iter().filter(|(_, stored)| self.carries_ttl(stored)) {
+            if let StoredKey::Row(row) = stored {
+                keys.push(key.clone());
+                versions.extend(TtlVersion::of(|| data_key(self.from.id, key), row));
             }
         }
-        Ok(deadlines)
-    }
-
-    async fn deadline_ms(&self, key: Bytes) -> Result<Option<u64>, JobError> {
-        let context = context(&self.service.coordinator);
-        let read = self.service.get(self.name, key, ReadMode::Linearizable, context).await?;
-        if read.row.is_none() {
-            return Ok(None);
+        let mut lifetimes = BTreeMap::new();
+        if keys.is_empty() {
+            return Ok(lifetimes);
         }
-        let unknown = || JobError::wait("the remaining time of a key is not known yet");
-        let remaining_ms = read.expires_in_ms.ok_or_else(unknown)?;
-        Ok(Some(self.agreed_time_ms()?.end().saturating_add(remaining_ms)))
+        let deadlines = Deadlines {
+            query_context: &self.service.query_context,
+            namespace: &NamespaceGroups::of_entry(&self.routes.catalog, self.name, self.from),
+            view,
+            until: context(&self.service.coordinator).deadline,
+        };
+        let began_ms = self.service.env().cluster_time().ms;
+        let expiries = deadlines.read(&versions).await?;
+        let agreed_ms = *self.agreed_time_ms()?.end();
+        let now_ms = self.service.env().cluster_time().ms;
+        for (key, expiry) in keys.into_iter().zip(expiries) {
+            let Expiry::At { deadline_ms, ttl_ms } = expiry else {
+                return Err(JobError::wait("the remaining time of a key is not known yet"));
+            };
+            if deadline_ms > began_ms {
+                let deadline_ms = agreed_ms.saturating_add(deadline_ms.saturating_sub(now_ms));
+                lifetimes.insert(key, Lifetime { deadline_ms, ttl_ms });
+            }
+        }
+        Ok(lifetimes)
     }
 }

@@ -60,7 +60,9 @@ impl Jobs {
             let reason = "only a restore writes blocks: put the `prefix` of its run in front of the namespace";
             return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
         }
-        self.service.require_format(Feature::RestoreBlocks.min_format(), context).await?;
+        let has_full_ttls = rows.iter().any(|row| row.full_ttl_ms.is_some());
+        let feature = if has_full_ttls { Feature::LeaseLog } else { Feature::RestoreBlocks };
+        self.service.require_format(feature.min_format(), context).await?;
         let routes = self.coordinator.linearizable_routing_table(alias, context).await?;
         let entries = divide(&routes, alias, rows)?;
         let waits = FullDiskWaits::default();

@@ -31,8 +31,9 @@ use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep
 use tetrarch_model::{GroupId, KeyExpiry, Row, WriteOp, data_key, split_data_key};
 use tetrarch_runtime::Instant;
 use tetrarch_service::causal_cut::lineage::SlotOwners;
+use tetrarch_service::cluster_time::known_time_ms;
 use tetrarch_service::cursor::SnapshotPosition;
-use tetrarch_service::history::deadlines::Deadlines;
+use tetrarch_service::history::deadlines::{Deadlines, Expiry};
 use tetrarch_service::history::limits::DEADLINES_PER_QUERY_MAX;
 use tetrarch_service::limits::{BATCH_PORTION, TXN_BYTES_MAX};
 use tetrarch_service::memory::Reservation;
@@ -81,7 +82,7 @@ impl<'a> Rows<'a> {
             let taken = taken.boxed().await.map_err(scan_error)?;
             let epoch = self.merge.epoch();
             if !service.query_context.is_current(namespace, epoch, context.deadline).await? {
-                return Err(gone("the namespace was replaced"));
+                return Err(gone("the namespace was replaced, or its history was turned off"));
             }
             for merged in taken {
                 let source = merged.group;
@@ -317,6 +318,9 @@ impl Diff<'_> {
         let Rollback { service, namespace, context, .. } = rollback;
         let (query_context, view) = (&*service.query_context, &self.plan.now);
         let deadlines = Deadlines { query_context, namespace, view, until: context.deadline };
+        if !pending.is_empty() && !self.plan.options.ignore_clocks {
+            known_time_ms(service.env(), context.deadline).await?;
+        }
         for (round, portion) in pending.chunks(DEADLINES_PER_QUERY_MAX).enumerate() {
             if round > 0
                 && rollback.service.env().clock.now() >= until
@@ -328,12 +332,13 @@ impl Diff<'_> {
             let mut found =
                 deadlines.read(&Vec::from_iter(versions.flatten().cloned())).await?.into_iter();
             let (keep_expired, now_ms) =
-                (self.plan.options.keep_expired, service.env().clock.wall_ms());
+                (self.plan.options.keep_expired, service.env().cluster_time().ms);
             for asked in portion {
-                let both = [found.next(), asked.present.as_ref().and_then(|_| found.next())];
+                let earlier = found.next().unwrap_or(Expiry::Unrecorded);
+                let present = asked.present.as_ref().and_then(|_| found.next());
                 let position = asked.position - removed;
                 let change = self.changes.get_mut(position).expect("a pending change was added");
-                if !asked.complete(change, both.map(Option::flatten), keep_expired, now_ms) {
+                if !asked.complete(change, earlier, present, keep_expired, now_ms) {
                     self.changes.remove(position);
                     removed += 1;
                 }

@@ -7,7 +7,7 @@
 //! 12:00   put k=1 with a TTL of 10 minutes
 //! 12:02   put k=2
 //!
-//! rollback to 12:01, made at 12:04   puts k=1 with a TTL of 6 minutes
+//! rollback to 12:01, made at 12:04   puts k=1 with 6 minutes left; a renewal gives 10 again
 //! rollback to 12:01, made at 12:15   reports k as expired; with `keep_expired`, puts k=1 without a TTL
 //! ```
 //!
@@ -15,7 +15,8 @@
 //! is attached to it again, if the lease still lives and the client may use it; otherwise it counts as expired.
 //!
 //! Invariant: a value gets the deadline that it had, and never that of another value. One that has expired, or whose
-//! deadline is not recorded, comes back only as a permanent key, and only if the rollback has `keep_expired`.
+//! deadline is not recorded, comes back only as a permanent key, and only if the rollback has `keep_expired`. So does
+//! one that was replaced while the cluster time was unknown, which is otherwise refused.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,7 @@ use super::limits::ROLLBACK_SAME_DEADLINE_MS;
 use super::{Rollback, RollbackChange, RollbackStatus};
 use tetrarch_model::{KeyExpiry, LeaseId, WriteOp};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
+use tetrarch_service::history::deadlines::Expiry;
 use tetrarch_service::locks::lease_access::LeaseUse;
 use tetrarch_service::replica_read::ttl_states::TtlVersion;
 use tetrarch_service::{ErrorCode, ServiceError, ceil_ms};
@@ -80,15 +82,18 @@ impl PendingTtl {
     pub(super) fn complete(
         &self,
         change: &mut RollbackChange,
-        [earlier_ms, present_ms]: [Option<u64>; 2],
+        earlier: Expiry,
+        present: Option<Expiry>,
         keep_expired: bool,
         now_ms: u64,
     ) -> bool {
+        let earlier_ms = earlier.deadline_ms();
+        let present_ms = present.and_then(Expiry::deadline_ms);
         match (earlier_ms, &mut change.op) {
             (Some(deadline_ms), WriteOp::Put { expiry, .. }) if deadline_ms > now_ms => {
                 let left_ms =
                     (deadline_ms - now_ms).clamp(ceil_ms(LEASE_TTL_MIN), ceil_ms(LEASE_TTL_MAX));
-                *expiry = KeyExpiry::Ttl(left_ms);
+                *expiry = KeyExpiry::of_copy(left_ms, earlier.ttl_ms());
                 return present_ms
                     .is_none_or(|ms| ms.abs_diff(deadline_ms) > ROLLBACK_SAME_DEADLINE_MS);
             }
@@ -97,7 +102,15 @@ impl PendingTtl {
             (None, _) if self.is_equal && self.present.is_none() => return false,
             _ => {}
         }
-        if !keep_expired && change.is_planned() {
+        if keep_expired || !change.is_planned() {
+            return true;
+        }
+        if earlier == Expiry::UnknownTime {
+            let reason = "the deadline of the earlier value is unknown, since the clocks of the nodes disagreed when it \
+                          was replaced: put the value again with a TTL, or use keep_expired (--keep-expired)";
+            change.status = RollbackStatus::Refused;
+            change.detail = Some(reason.to_owned());
+        } else {
             change.status = RollbackStatus::Expired;
             let unknown =
                 "the deadline of the earlier value is not recorded, so it may have passed";

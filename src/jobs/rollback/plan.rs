@@ -62,7 +62,7 @@ impl Rollback<'_> {
             query: self.query(),
             target,
             now,
-            undo_at_ms: self.service.env().clock.wall_ms(),
+            undo_at_ms: self.service.env().cluster_time().ms,
             options,
         })
     }

@@ -41,7 +41,7 @@ impl RollbackChange {
                     KeyExpiry::None => row.lease.is_none(),
                     KeyExpiry::Lease(id) => row.lease == Some(*id),
                     // An earlier try has given it at least this deadline. Other clients may have written it too.
-                    KeyExpiry::Ttl(ms)
+                    KeyExpiry::Ttl(ms) | KeyExpiry::Resumed { left_ms: ms, .. }
                         if left_ms.is_some_and(|left| left + ROLLBACK_SAME_DEADLINE_MS < *ms) =>
                     {
                         false
@@ -122,10 +122,10 @@ impl Jobs {
 
     /// Waits until this node dates writes after the plan, so that a rollback to that time undoes all of them.
     async fn wait_for_undo_time(&self, plan: &Plan, context: &Context) -> Result<(), ServiceError> {
-        let clock = &self.service.env().clock;
-        while let Some(behind_ms) = plan.undo_at_ms.checked_sub(clock.wall_ms()) {
+        let env = self.service.env();
+        while let Some(behind_ms) = plan.undo_at_ms.checked_sub(env.cluster_time().ms) {
             let wait = Duration::from_millis(behind_ms.saturating_add(1));
-            if wait <= context.deadline.since(clock.now()) / 2 {
+            if wait <= context.deadline.since(env.clock.now()) / 2 {
                 tokio::time::sleep(wait).await;
             } else if plan.options.ignore_clocks {
                 break;

@@ -194,11 +194,14 @@ fn grant(
         if ttl_ms == 0 {
             super::lease::end(batch, known)?;
         }
-        let row = batch.lease(known)?.map(|row| LeaseRow { ttl_ms, renewed: index, ..row });
+        let mut row = batch.lease(known)?.map(|row| LeaseRow { ttl_ms, ..row.renewed_at(index) });
+        if let GrantKind::Resumed { left_ms } = kind {
+            row = row.map(|row| row.resumed(left_ms));
+        }
         batch.set_lease(known, row)?;
         return Ok(Done::Granted(known));
     }
-    if kind == GrantKind::Existing {
+    if matches!(kind, GrantKind::Existing | GrantKind::Resumed { .. }) {
         return Ok(Done::All);
     }
     if batch.lease(native)?.is_some() {

@@ -254,6 +254,7 @@ fn lease_change(
     key_op: &KeyOp,
     held: Option<LeaseId>,
 ) -> Result<Result<LeaseChange, WriteRejection>, ApplyError> {
+    let replaces_ttl = held.is_some_and(LeaseId::is_own);
     Ok(match key_op.op.expiry() {
         KeyExpiry::Keep => Ok(LeaseChange::AsBefore),
         KeyExpiry::KeepOrTtl(_) if held.is_some() => Ok(LeaseChange::AsBefore),
@@ -262,8 +263,12 @@ fn lease_change(
         KeyExpiry::Lease(id) if held == Some(id) && !id.is_own() => Ok(LeaseChange::AsBefore),
         KeyExpiry::Lease(id) => batch.lease_reference(id)?.map(|on| LeaseChange::On(Some(on))),
         KeyExpiry::Ttl(ttl_ms) | KeyExpiry::KeepOrTtl(ttl_ms) => {
-            let at_once = held.is_some_and(LeaseId::is_own);
-            batch.key_lease(key_op.slot, ttl_ms, at_once)?.map(|on| LeaseChange::On(Some(on)))
+            let lease = batch.key_lease(key_op.slot, ttl_ms, ttl_ms, replaces_ttl)?;
+            lease.map(|on| LeaseChange::On(Some(on)))
+        }
+        KeyExpiry::Resumed { ttl_ms, left_ms } => {
+            let lease = batch.key_lease(key_op.slot, ttl_ms, left_ms, replaces_ttl)?;
+            lease.map(|on| LeaseChange::On(Some(on)))
         }
     })
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::etcd::Expiry;
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, CHANGE_EXPIRE, key, lease_reserve, lock};
+use super::{ApplyError, CHANGE_EXPIRE, key, lease_log, lease_reserve, lock};
 use crate::codec;
 use crate::etcd::PartitionId;
 use crate::lease::{LeaseId, LeaseRow, LeaseUser};
@@ -27,8 +27,8 @@ pub(super) fn run(batch: &mut EntryWriteBatch<'_>, op: &LeaseOp) -> Result<Lease
         LeaseOp::GrantTo { id, ttl_ms, user } => grant(batch, id, ttl_ms, Some(user)),
         LeaseOp::Renew { id } => Ok(match local_lease(batch, id)? {
             Some(row) => {
-                batch.set_lease(id, Some(LeaseRow { renewed: at, ..row }))?;
-                LeaseReply::Renewed { ttl_ms: row.ttl_ms, at }
+                batch.replace_lease(id, Some(row), Some(row.renewed_at(at)))?;
+                LeaseReply::Renewed { ttl_ms: row.full_ttl_ms(), at }
             }
             None => LeaseReply::Missing,
         }),
@@ -45,13 +45,10 @@ fn revoke(
     id: LeaseId,
     remote_keys: u64,
 ) -> Result<LeaseReply, ApplyError> {
-    Ok(match local_lease(batch, id)? {
-        Some(_) => LeaseReply::Revoked {
-            keys: end(batch, id)?.saturating_add(remote_keys),
-            at: batch.index,
-        },
-        None => LeaseReply::Missing,
-    })
+    let Some(row) = local_lease(batch, id)? else { return Ok(LeaseReply::Missing) };
+    lease_log::note_revocation(batch, id, &row)?;
+    let keys = end(batch, id)?.saturating_add(remote_keys);
+    Ok(LeaseReply::Revoked { keys, at: batch.index })
 }
 
 /// Returns a lease that this group owns. The row of a remote lease does not tell whether it is

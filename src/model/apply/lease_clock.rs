@@ -37,12 +37,17 @@ pub(super) fn record(
     }
     if let Some((index, time_ms)) = record.mark {
         batch.put(lease_checkpoint_key(index), Some(codec::encode(&time_ms, &[])));
+        batch.changes.lease_log.changes.checkpoint = record.mark;
     }
     for start in starts {
         let is_named = |row: &LeaseRow| !row.remote && row.renewed == start.renewed;
         if let Some(row) = batch.lease(start.id)?.filter(is_named) {
             let renewed = renewed_at(start.start_ms);
-            let granted = if row.granted == row.renewed { renewed } else { 0 };
+            let granted = match row.granted {
+                full_ttl if row.is_resumed() => full_ttl,
+                index if index == row.renewed => renewed,
+                _ => 0,
+            };
             batch.replace_lease(start.id, Some(row), Some(LeaseRow { granted, renewed, ..row }))?;
         }
     }
@@ -53,6 +58,7 @@ pub(super) fn record(
 pub(super) fn set_time(batch: &mut EntryWriteBatch<'_>, time_ms: u64) -> Result<(), ApplyError> {
     let reading = ClockReading { index: batch.index, time_ms };
     batch.put(Bytes::from_static(LEASE_CLOCK_KEY), Some(codec::encode(&reading, &[])));
+    batch.changes.lease_log.changes.reading = Some(reading);
     if batch.changes_ttl_index() || batch.view.get(TTL_SUMMARY_KEY)?.is_some() {
         batch.ttl_summary()?.time_ms = time_ms;
     }

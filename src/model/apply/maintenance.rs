@@ -57,6 +57,7 @@ pub(super) fn run(
                 break;
             }
             batch.hold_lease(id, row);
+            batch.changes.lease_log.note_expiry(id);
             reply.keys += lease::end(batch, id)?;
             reply.expired += 1;
         }

@@ -18,10 +18,11 @@ use crate::codec;
 use crate::command::Ownership;
 use crate::floor::IndexOffset;
 use crate::id::NamespaceId;
+use crate::lease_log::LeaseLogStart;
 use crate::reshard::{GroupUsage, Imports, SealState};
 use crate::rows::{
-    ABORTS_KEY, DECISIONS_KEY, FIGURES, IMPORTS_KEY, LOCKS_KEY, OFFSET_KEY, OWNED_KEY, SEAL_KEY,
-    TOTALS_KEY, kind_rows, split_usage_key, usage_key,
+    ABORTS_KEY, DECISIONS_KEY, FIGURES, IMPORTS_KEY, LEASE_LOG_KEY, LOCKS_KEY, OFFSET_KEY,
+    OWNED_KEY, SEAL_KEY, TOTALS_KEY, kind_rows, split_usage_key, usage_key,
 };
 use crate::transaction::{Aborts, Decisions, LockTable, decode_table};
 use crate::usage::{GroupTotals, NamespaceUsage};
@@ -40,11 +41,12 @@ pub struct MetadataCache {
     pub(super) aborts: CachedTable<Aborts>,
     pub(super) seal: CachedTable<SealState>,
     pub(super) imports: CachedTable<Imports>,
+    pub(super) lease_log: CachedTable<LeaseLogStart>,
     /// The list of an earlier entry's effects, whose memory the next entry uses. Its content is ignored.
     pub spare_effects: Vec<Effect>,
 }
 
-/// A row of the transactions across groups or of a resharding, which is absent while it has its default value.
+/// A row of the transactions across groups, a resharding or the lease log, which is absent while it has its default value.
 pub(super) trait Table: Default + PartialEq + Serialize + DeserializeOwned {
     const KEY: &'static [u8];
 }
@@ -67,6 +69,10 @@ impl Table for SealState {
 
 impl Table for Imports {
     const KEY: &'static [u8] = IMPORTS_KEY;
+}
+
+impl Table for LeaseLogStart {
+    const KEY: &'static [u8] = LEASE_LOG_KEY;
 }
 
 /// Such a row, once it was read.
@@ -230,7 +236,9 @@ impl MetadataCache {
         effects.extend(
             [self.locks.flush(), self.decisions.flush(), self.aborts.flush()].into_iter().flatten(),
         );
-        effects.extend([self.seal.flush(), self.imports.flush()].into_iter().flatten());
+        effects.extend(
+            [self.seal.flush(), self.imports.flush(), self.lease_log.flush()].into_iter().flatten(),
+        );
         effects
     }
 }

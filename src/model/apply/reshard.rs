@@ -148,6 +148,12 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
             MovedRow::TimedLease(id, lease, at_ms) => {
                 import_lease(batch, *id, Some(lease), Some(*at_ms))?;
             }
+            MovedRow::FullTtl(id, ttl_ms) => {
+                if let Some(row) = batch.lease(*id)? {
+                    let resumed = LeaseRow { ttl_ms: *ttl_ms, ..row }.resumed(row.ttl_ms);
+                    batch.set_lease(*id, Some(resumed))?;
+                }
+            }
             MovedRow::CopyTime(ms) => {
                 let mut times = copy_times(batch)?;
                 times.insert(asked.parent, *ms);

@@ -3,6 +3,7 @@
 mod batches;
 mod bounds;
 mod floors;
+mod lease_log;
 mod lease_reserve;
 mod leases;
 mod load;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use super::maintenance::namespace_has_rows;
 use super::*;
 use crate::lease::{LeaseId, LeaseState};
+use crate::lease_log::CHANGE_LEASE_END;
 use crate::op::{KeyExpiry, KeyOp, NamespaceSpec, Precondition, ReturnRow, WriteOp};
 use crate::rejection::WriteRejection;
 use crate::reply::KeyReply;
@@ -68,7 +70,7 @@ impl Rows {
     pub(super) fn put(&mut self, effects: Vec<Effect>) {
         let effects = effects.into_iter().filter(|effect| !effect.is_control_record());
         for Effect { key, value, history: recorded } in effects {
-            if let Some(recorded) = recorded {
+            if let Some(recorded) = recorded.filter(|it| it.change_kind != CHANGE_LEASE_END) {
                 assert_eq!(recorded.before, self.rows.get(&key).cloned(), "before, in the record");
             }
             match value {

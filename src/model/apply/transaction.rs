@@ -345,11 +345,13 @@ fn finish(
     prepared: &Command,
     succeeded: bool,
 ) -> Result<Reply, ApplyError> {
-    let Command::RequestV2(RequestV2 { request, floor, .. }) = prepared else {
+    let Command::RequestV2(RequestV2 { request, floor, rules, .. }) = prepared else {
         return Err(ApplyError::NotHere);
     };
     let Action::Prepare(space, asked) = &request.action else { return Err(ApplyError::NotHere) };
     batch.count_above(*floor)?;
+    batch.rules.has_lease_log |= rules.has_lease_log;
+    batch.rules.is_time_unknown |= rules.is_time_unknown;
     (batch.at_ms, batch.limits_leases) = (request.at_ms, false);
     // A step fails only where `recover` replays the log over rows of which some are lost.
     let (results, Trial { failed, .. }) =

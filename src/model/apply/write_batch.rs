@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::effects::Effects;
+use super::lease_log::PendingRecords;
 use super::{ApplyError, Outcome, View};
 use crate::apply::metadata_cache::MetadataCache;
 use crate::codec;
@@ -62,6 +63,7 @@ pub(super) struct Changes {
     totals: Option<GroupTotals>,
     /// The single-key leases whose keys were written or removed, as they were then.
     pub(super) ended_ttls: BTreeMap<LeaseId, LeaseRow>,
+    pub(super) lease_log: PendingRecords,
     ttl_summary: Option<TtlSummary>,
     /// The changed rows of the TTL index, which no entry reads: the new TTL by deadline and lease.
     ttl_index: BTreeMap<(u64, LeaseId), Option<u64>>,
@@ -283,9 +285,10 @@ impl<'a> EntryWriteBatch<'a> {
             self.ttl_summary()?.add(&entry);
             self.changes.ttl_index.insert((entry.deadline_ms, id), Some(entry.ttl_ms));
         }
+        let mut totals = self.totals()?;
+        self.changes.lease_log.note(id, before, row, &totals);
         let existed = before.is_some();
         if existed != row.is_some() {
-            let mut totals = self.totals()?;
             totals.leases = if existed { totals.leases - 1 } else { totals.leases + 1 };
             self.set_totals(totals);
         }
@@ -358,15 +361,16 @@ impl<'a> EntryWriteBatch<'a> {
         Ok(self.check_lease_limit()?.map(|()| LeaseReference { id, row }))
     }
 
-    /// Creates the lease of one key with a time to live. `at_once` means that the key gives up
+    /// Creates the lease of one key, which has `left_ms` of its time to live left. `at_once` means that the key gives up
     /// such a lease at the same time.
     pub(super) fn key_lease(
         &mut self,
         slot: Slot,
         ttl_ms: u64,
+        left_ms: u64,
         at_once: bool,
     ) -> Result<Result<LeaseReference, WriteRejection>, ApplyError> {
-        if ttl_ms == 0 {
+        if left_ms == 0 {
             let reason = "a time to live of nothing".to_owned();
             return Ok(Err(WriteRejection::Invalid { reason }));
         }
@@ -375,7 +379,8 @@ impl<'a> EntryWriteBatch<'a> {
         }
         let number = self.next_key_lease()?;
         let (granted, renewed) = (self.index, self.index);
-        let row = LeaseRow { ttl_ms, granted, renewed, remote: false, keys: 0 };
+        let whole = LeaseRow { ttl_ms, granted, renewed, remote: false, keys: 0 };
+        let row = if left_ms < ttl_ms { whole.resumed(left_ms) } else { whole };
         Ok(Ok(LeaseReference { id: LeaseId::own(slot, number), row }))
     }
 

@@ -164,3 +164,25 @@ fn parents_of_a_long_history_expire_by_the_wall_clock() {
     catalog.note_time(u64::MAX, 3_000, &BTreeSet::new());
     assert_eq!(start(catalog), Some(3_000));
 }
+
+#[test]
+fn time_in_the_future_is_repaired_only_in_the_epoch_that_has_shown_it() {
+    let catalog = &mut founded(6);
+    apply(catalog, &set_history(0));
+    apply(catalog, &set_history(1));
+    check_gap(catalog);
+    let epoch = catalog.epoch;
+    for (epoch, now_ms, expected) in [(epoch - 1, 100, 500), (epoch, 600, 500), (epoch, 100, 100)] {
+        apply(catalog, &CatalogCommand::RepairTimes { epoch, now_ms });
+        assert_eq!(start(catalog), Some(expected));
+    }
+}
+
+#[test]
+fn recording_stops_only_after_the_fence() {
+    let catalog = &mut founded(6);
+    apply(catalog, &set_history(0));
+    assert!(catalog.is_recorded(&catalog.namespaces[NAME]));
+    check_gap(catalog);
+    assert!(!catalog.is_recorded(&catalog.namespaces[NAME]));
+}

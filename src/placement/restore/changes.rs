@@ -199,6 +199,7 @@ impl Catalog {
                 Some(short) => self.set_short_floor(id, *short),
                 None => self.set_floor(id, floor),
             }
+            self.begin_generation(id);
             self.restores.unfinished.insert(name.clone(), Restore { is_filling: true, ..restore });
         }
         Ok(if closed.is_empty() { Change::None } else { Change::Made })

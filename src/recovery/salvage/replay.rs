@@ -268,7 +268,7 @@ impl<'a> Replay<'a> {
         let reads = op.precondition != Precondition::None || op.op.patch().is_some();
         let lease = match op.op.expiry() {
             KeyExpiry::Lease(id) => self.lease(id),
-            KeyExpiry::Ttl(_) => self.doubts.of(rows::TOTALS_KEY),
+            KeyExpiry::Ttl(_) | KeyExpiry::Resumed { .. } => self.doubts.of(rows::TOTALS_KEY),
             KeyExpiry::KeepOrTtl(_) => self.doubts.of(rows::TOTALS_KEY).max(key),
             KeyExpiry::Keep => key,
             KeyExpiry::None => Known,
@@ -432,7 +432,10 @@ fn is_linked(space: &NamespaceSpec, op: &KeyOp) -> bool {
 }
 
 const fn has_ttl(op: &KeyOp) -> bool {
-    matches!(op.op.expiry(), KeyExpiry::Ttl(_) | KeyExpiry::KeepOrTtl(_))
+    matches!(
+        op.op.expiry(),
+        KeyExpiry::Ttl(_) | KeyExpiry::KeepOrTtl(_) | KeyExpiry::Resumed { .. }
+    )
 }
 
 fn returns_row(op: &KeyOp) -> bool {

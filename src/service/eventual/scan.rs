@@ -44,6 +44,8 @@ pub struct EventualScanRequest {
     pub keys_only: bool,
     /// Whether only keys with several values count.
     pub siblings_only: bool,
+    /// Whether the caller copies the keys, so that none may be hidden by a clock that no majority confirms.
+    pub deadlines: bool,
 }
 
 /// An item of a scan.
@@ -164,6 +166,9 @@ impl EventualNamespace {
         let page = self.items(scan, &mut remaining, limit, context).await;
         let Items { items, more, vector, large } =
             permit.finish(page, |page| page.items.iter().map(EventualScanItem::bytes).sum())?;
+        if scan.deadlines {
+            self.check_hidden_keys().await?;
+        }
         if let Some(mut large) = large {
             memory.shrink_to(items.iter().skip(1).map(EventualScanItem::bytes).sum());
             large.merge(memory);
@@ -171,6 +176,21 @@ impl EventualNamespace {
         }
         let next = more.then(|| self.cursor(scan, &remaining).encode());
         Ok(EventualScanPage { items, next, vector, memory })
+    }
+
+    /// Fails if only the clock of this node says that a key has expired.
+    async fn check_hidden_keys(&self) -> Result<(), ServiceError> {
+        if self.shard.agreed_time_ms().is_some() {
+            return Ok(());
+        }
+        let shard = self.shard.clone();
+        let search = move || shard.hides_unconfirmed();
+        if self.coordinator.env.tasks.blocking(search).await.map_err(read_failed)? {
+            let reason = "keys have expired only by the clock of this node, which no majority confirms: correct the \
+                          clock, ask another node, or use `tetrarch ns export`, which also copies expired keys";
+            return Err(ErrorKind::Unavailable { reason: reason.to_owned() }.into());
+        }
+        Ok(())
     }
 
     /// Reserves the memory of a page; waits for at most half of the remaining time.

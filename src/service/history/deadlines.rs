@@ -1,7 +1,7 @@
-//! Reads when versions of keys expire or would have expired, for scans, histories and rollbacks.
+//! Reads when versions of keys expire or would have expired, for scans, histories, rollbacks and mode switches.
 //!
-//! The row of a version with a TTL has no deadline: it only names a lease, which may have ended since. This module asks
-//! a replica of the key's group what has become of that lease, and turns the answer into a wall clock time:
+//! The row of a version has no deadline: it only names a lease, which may have ended since. This module asks a replica
+//! what has become of that lease, and turns the answer into a cluster time:
 //!
 //! ```text
 //! the lease lives, with 30 s left          now + 30 s
@@ -9,33 +9,96 @@
 //! a later write has ended it               the deadline that this write has recorded in the history
 //! that write has recorded no deadline      unknown
 //! the history does not have its end        ask the group that had the key before a resharding; else unknown
+//! a granted lease was revoked              the deadline that it had, if the key has left it; else now
 //! ```
 //!
 //! Invariant: a deadline is that of the version, also if the key was written since; it is unknown rather than that of
-//! another version. Relies on wall clocks for the time since a TTL was replaced.
+//! another version. Relies on the caller to check that the cluster time is known.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::limits::{DEADLINES_PER_QUERY_MAX, ENDED_TTL_PAGE_BYTES};
 use super::sources;
+use super::walk::Source;
+use crate::cluster_time::known_time_ms;
 use crate::cursor::SnapshotPosition;
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::ttl_states::{TtlState, TtlVersion, recorded_deadlines};
+use crate::replica_read::ttl_states::{TtlState, TtlVersion, recorded_ttls};
 use crate::replica_read::{
     ChangesQuery, DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, read_changes,
-    scan_error, unexpected_response,
+    read_index, scan_error, unexpected_response,
 };
 use crate::{Item, ServiceError};
 use tetrarch_model::control_record::control_key;
 use tetrarch_model::ttl_control_record::ttl_lease_of;
-use tetrarch_model::{CHANGE_EXPIRE, GroupId, data_key, split_data_key};
-use tetrarch_placement::Feature;
-use tetrarch_runtime::{Instant, boxed};
+use tetrarch_model::{CHANGE_EXPIRE, GroupId, LeaseId, data_key, split_data_key};
+use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::{CollectBTree, Instant, boxed};
 use tetrarch_storage::state::KeyChangesQuery;
+
+/// When a version expires, or would have expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// The deadline is known.
+    At {
+        /// The deadline in milliseconds since 1970. That of an expired version is past.
+        deadline_ms: u64,
+        /// The time that a renewal gives, in milliseconds. It is known from catalog format 6 on, until the expiry.
+        ttl_ms: Option<u64>,
+    },
+    /// The history does not have the deadline.
+    Unrecorded,
+    /// The node that has ended the lease did not know the cluster time.
+    UnknownTime,
+}
+
+impl Expiry {
+    /// Returns the deadline, if it is known.
+    pub const fn deadline_ms(self) -> Option<u64> {
+        if let Self::At { deadline_ms, .. } = self { Some(deadline_ms) } else { None }
+    }
+
+    /// Returns the time that a renewal gives, if it is known.
+    pub const fn ttl_ms(self) -> Option<u64> {
+        if let Self::At { ttl_ms, .. } = self { ttl_ms } else { None }
+    }
+}
+
+/// The state of a lease, and the cluster time after it was read.
+#[derive(Clone, Copy, Debug)]
+struct Found {
+    state: TtlState,
+    now_ms: u64,
+}
+
+impl Found {
+    const NOTHING: Self = Self { state: TtlState::NotFound(0), now_ms: 0 };
+
+    fn expiry(self) -> Expiry {
+        let Self { state, now_ms } = self;
+        let (deadline_ms, ttl_ms) = match state {
+            TtlState::Running(left_ms) => (now_ms + left_ms, None),
+            TtlState::RunningOf { left_ms, ttl_ms } => (now_ms + left_ms, Some(ttl_ms)),
+            TtlState::Expired(at_ms) => (at_ms.map_or(now_ms, |ms| ms.min(now_ms)), None),
+            TtlState::Replaced(deadline_ms) => (deadline_ms, None),
+            TtlState::EndedEarly { deadline_ms, ttl_ms } => (deadline_ms, Some(ttl_ms)),
+            TtlState::EndedAtUnknownTime => return Expiry::UnknownTime,
+            TtlState::Unrecorded | TtlState::NotFound(_) => return Expiry::Unrecorded,
+        };
+        Expiry::At { deadline_ms, ttl_ms }
+    }
+}
+
+/// A version, and the groups that may know its lease: the present one, and then its ancestors.
+struct Lookup<'v> {
+    version: &'v TtlVersion,
+    sources: Vec<Source>,
+    found: Found,
+}
 
 /// The deadlines of versions that were read in one view, or before it.
 #[derive(Debug)]
@@ -51,103 +114,166 @@ pub struct Deadlines<'a> {
 }
 
 impl Deadlines<'_> {
-    /// Adds their deadlines to the items of a scan.
+    /// Adds their deadlines and TTLs to the items of a scan.
     pub(crate) async fn add_to(&self, items: &mut [Item]) -> Result<(), ServiceError> {
-        let (mut versions, mut fields) = (Vec::new(), Vec::new());
+        let catalog = self.query_context.catalog_at(0, self.until).await?;
+        let has_lease_log = catalog.allows(Feature::LeaseLog);
+        let mut versions = Vec::new();
+        let mut fields = Vec::new();
         for item in items {
-            if let Item::Key { key, row: Some(row), expires_at_ms, .. } = item
-                && let Some(version) = TtlVersion::of(|| data_key(self.namespace.id, key), row)
+            if let Item::Key { key, row: Some(row), expiry, .. } = item
+                && let Some(version) =
+                    TtlVersion::with_any_lease(|| data_key(self.namespace.id, key), row)
+                && (version.lease.is_own() || has_lease_log)
             {
                 versions.push(version);
-                fields.push(expires_at_ms);
+                fields.push(expiry);
             }
         }
-        let found = self.if_finalized(&versions).await?;
-        fields.into_iter().zip(found).for_each(|(field, ms)| *field = ms);
+        if versions.is_empty() || !self.are_served().await? {
+            return Ok(());
+        }
+        known_time_ms(&self.query_context.env, self.until).await?;
+        for (field, expiry) in fields.into_iter().zip(self.read(&versions).await?) {
+            *field = Some(expiry);
+        }
         Ok(())
     }
 
-    /// Does what [`Self::read`] does, but returns nothing while replicas may be of release 0.4.0.
-    pub(super) async fn if_finalized(
-        &self,
-        versions: &[TtlVersion],
-    ) -> Result<Vec<Option<u64>>, ServiceError> {
-        let catalog = self.query_context.catalog_at(0, self.until).await?;
-        if catalog.allows(Feature::VersionDetails) {
-            self.read(versions).await
-        } else {
-            Ok(Vec::new())
-        }
+    /// Returns whether all replicas tell the deadlines of running TTLs, which those of release 0.4.0 do not.
+    pub(super) async fn are_served(&self) -> Result<bool, ServiceError> {
+        Ok(self.query_context.catalog_at(0, self.until).await?.allows(Feature::VersionDetails))
     }
 
-    /// Returns the deadline of each version in milliseconds since 1970, if it is known. That of an expired one is past.
+    /// Returns the expiry of each version.
     #[boxed]
-    pub async fn read(&self, versions: &[TtlVersion]) -> Result<Vec<Option<u64>>, ServiceError> {
+    pub async fn read(&self, versions: &[TtlVersion]) -> Result<Vec<Expiry>, ServiceError> {
         let catalog = self.query_context.catalog_at(self.namespace.epoch, self.until).await?;
-        let sources_of = |version: &TtlVersion| {
-            let slot = self.namespace.tags.slot(split_data_key(&version.key)?.1);
-            let group = catalog.group_of(slot)?;
-            Some(sources(&catalog, slot, (group, self.view.get(&group).copied().unwrap_or(0)), 0))
+        let granted = self.granted_leases(&catalog, versions).await?;
+        let needs_key = |version: &&TtlVersion| {
+            let lease = granted.get(&version.lease);
+            lease.is_none_or(|lease| matches!(lease.state, TtlState::EndedEarly { .. }))
         };
-        let all: Vec<_> = versions.iter().map(|it| sources_of(it).unwrap_or_default()).collect();
-        let mut deadlines = vec![None; versions.len()];
-        let mut open: Vec<_> = versions.iter().zip(&all).zip(&mut deadlines).collect();
+        let of_keys = self.find(&catalog, versions.iter().filter(needs_key), self.view).await?;
+        let mut of_keys = of_keys.into_iter();
+        let mut expiries = Vec::with_capacity(versions.len());
+        for version in versions {
+            let of_key = if needs_key(&version) { of_keys.next() } else { None };
+            let found = match (granted.get(&version.lease), of_key) {
+                // The key has left the lease before that was revoked.
+                (Some(lease), None | Some(Found { state: TtlState::Unrecorded, .. })) => *lease,
+                (_, of_key) => of_key.unwrap_or(Found::NOTHING),
+            };
+            expiries.push(found.expiry());
+        }
+        Ok(expiries)
+    }
+
+    /// Asks their owner groups for the granted leases of versions.
+    async fn granted_leases(
+        &self,
+        catalog: &Catalog,
+        versions: &[TtlVersion],
+    ) -> Result<BTreeMap<LeaseId, Found>, ServiceError> {
+        let ids = versions.iter().map(|version| version.lease).filter(|id| !id.is_own());
+        let ids: BTreeSet<LeaseId> = ids.collect_btree();
+        let owners = ids.iter().filter_map(|id| catalog.group_of(id.slot()));
+        let owners: BTreeSet<GroupId> = owners.collect_btree();
+        // The view may not have these groups, and a replica that lags would miss a grant or a renewal.
+        let reader = &*self.query_context.reader;
+        let reads = owners.iter().map(|group| read_index(reader, *group, self.until));
+        let indexes = try_join_all(Vec::from_iter(reads)).await.map_err(scan_error)?;
+        let position: SnapshotPosition = owners.into_iter().zip(indexes).collect_btree();
+        let leases: Vec<TtlVersion> = ids.iter().copied().map(TtlVersion::of_granted).collect();
+        let found = self.find(catalog, leases.iter(), &position).await?;
+        Ok(ids.into_iter().zip(found).collect_btree())
+    }
+
+    /// Returns the state of each version's lease, from replicas that have reached a position.
+    async fn find(
+        &self,
+        catalog: &Catalog,
+        versions: impl Iterator<Item = &TtlVersion>,
+        position: &SnapshotPosition,
+    ) -> Result<Vec<Found>, ServiceError> {
+        let mut lookups = Vec::new();
+        for version in versions {
+            let sources = self.sources_of(catalog, version, position).unwrap_or_default();
+            lookups.push(Lookup { version, sources, found: Found::NOTHING });
+        }
         // A lease that has ended before a resharding is in the history of a parent.
-        for depth in 0..all.iter().map(Vec::len).max().unwrap_or(0) {
+        for depth in 0..lookups.iter().map(|lookup| lookup.sources.len()).max().unwrap_or(0) {
             let mut by_group = BTreeMap::<_, Vec<_>>::new();
-            for asked in std::mem::take(&mut open) {
-                if let Some(source) = asked.0.1.get(depth) {
-                    by_group
-                        .entry((source.group, source.end.max(source.start)))
-                        .or_default()
-                        .push(asked);
+            for lookup in &mut lookups {
+                let is_open = matches!(lookup.found.state, TtlState::NotFound(_));
+                if let Some(source) = lookup.sources.get(depth).filter(|_| is_open) {
+                    let replica = (source.group, source.end.max(source.start));
+                    by_group.entry(replica).or_default().push(lookup);
                 }
             }
-            for (source, asked) in by_group {
-                let mut asked = asked.into_iter().peekable();
-                while asked.peek().is_some() {
-                    let portion: Vec<_> = asked.by_ref().take(DEADLINES_PER_QUERY_MAX).collect();
-                    let versions = portion.iter().map(|it| it.0.0);
-                    let states = if catalog.allows(Feature::VersionDetails) {
-                        self.states(source, versions.cloned().collect()).await?
-                    } else {
-                        try_join_all(Vec::from_iter(
-                            versions.map(|it| self.state_in_format_4(source, it)),
-                        ))
-                        .await?
-                    };
-                    let now_ms = self.query_context.env.clock.wall_ms();
-                    for (one, state) in portion.into_iter().zip(states) {
-                        *one.1 = match state {
-                            // The lease clock of a parent stands still.
-                            TtlState::Running(left_ms) => (depth == 0).then(|| now_ms + left_ms),
-                            TtlState::Expired(at_ms) => {
-                                Some(at_ms.map_or(now_ms, |ms| ms.min(now_ms)))
-                            }
-                            TtlState::Replaced(deadline_ms) => Some(deadline_ms),
-                            TtlState::Unrecorded => None,
-                            TtlState::NotFound(_) => {
-                                open.push(one);
-                                continue;
-                            }
-                        };
-                    }
+            for (replica, mut of_group) in by_group {
+                for portion in of_group.chunks_mut(DEADLINES_PER_QUERY_MAX) {
+                    self.look_up(catalog, replica, portion, depth > 0).await?;
                 }
             }
         }
-        drop(open);
-        Ok(deadlines)
+        Ok(lookups.into_iter().map(|lookup| lookup.found).collect())
+    }
+
+    fn sources_of(
+        &self,
+        catalog: &Catalog,
+        version: &TtlVersion,
+        position: &SnapshotPosition,
+    ) -> Option<Vec<Source>> {
+        let slot = match version.is_lease() {
+            true => version.lease.slot(),
+            false => self.namespace.tags.slot(split_data_key(&version.key)?.1),
+        };
+        let group = catalog.group_of(slot)?;
+        let index = position.get(&group).copied().unwrap_or(0);
+        Some(sources(catalog, slot, (group, index), 0))
+    }
+
+    /// Asks a replica of one group, once it has applied an index.
+    async fn look_up(
+        &self,
+        catalog: &Catalog,
+        replica: (GroupId, u64),
+        lookups: &mut [&mut Lookup<'_>],
+        is_parent: bool,
+    ) -> Result<(), ServiceError> {
+        let versions: Vec<TtlVersion> =
+            lookups.iter().map(|lookup| lookup.version.clone()).collect();
+        let states = if catalog.allows(Feature::VersionDetails) {
+            self.states(replica, versions, catalog.allows(Feature::LeaseLog)).await?
+        } else {
+            let reads = versions.iter().map(|version| self.state_in_format_4(replica, version));
+            try_join_all(Vec::from_iter(reads)).await?
+        };
+        let now_ms = self.query_context.env.cluster_time().ms;
+        for (lookup, state) in lookups.iter_mut().zip(states) {
+            let is_running = matches!(state, TtlState::Running(_) | TtlState::RunningOf { .. });
+            // The lease clock of a parent stands still.
+            if !(is_parent && is_running) {
+                lookup.found = Found { state, now_ms };
+            }
+        }
+        Ok(())
     }
 
     async fn states(
         &self,
         (group, at_least): (GroupId, u64),
         versions: Vec<TtlVersion>,
+        has_lease_log: bool,
     ) -> Result<Vec<TtlState>, ServiceError> {
-        let query = |complete_from_ms| ReplicaQuery::TtlStates {
-            versions: versions.clone(),
-            at_least,
-            complete_from_ms,
+        let query = |complete_from_ms| {
+            let versions = versions.clone();
+            match has_lease_log {
+                true => ReplicaQuery::FullTtlStates { versions, at_least, complete_from_ms },
+                false => ReplicaQuery::TtlStates { versions, at_least, complete_from_ms },
+            }
         };
         match self.ask(group, query).await? {
             Some(ReplicaResponse::TtlStates(states)) => Ok(states),
@@ -205,10 +331,8 @@ impl Deadlines<'_> {
                     };
                     let found =
                         read_changes(&*self.query_context.reader, group, query, self.until).await;
-                    let marked = recorded_deadlines(&found.map_err(scan_error)?.changes);
-                    return Ok(marked
-                        .get(&version.lease)
-                        .map_or(TtlState::Unrecorded, |ms| TtlState::Replaced(*ms)));
+                    let ttls = recorded_ttls(&found.map_err(scan_error)?.changes);
+                    return Ok(TtlState::of_record(ttls.get(&version.lease)));
                 }
                 None => (next, limit) = (page.next, limit + page.versions.len()),
             }

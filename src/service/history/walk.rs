@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use tetrarch_model::floor::FLOOR_MIN;
 use tetrarch_model::{GroupId, Row, data_key, split_data_key};
+use tetrarch_placement::generations::RANGE_IDS;
 use tetrarch_runtime::Instant;
 use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
 
@@ -122,6 +123,10 @@ impl KeyLog {
             .checked_sub(self.id_base)
             .ok_or_else(|| before_history(self.earliest_ms, true))?;
         if id > self.present.index {
+            let is_of_other_generation = self.id_base > 0 && id >= RANGE_IDS;
+            if is_of_other_generation {
+                return Err(before_history(self.earliest_ms, true));
+            }
             return Err(no_version(asked));
         }
         // An initial version has the index before the oldest change.

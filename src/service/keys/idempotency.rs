@@ -20,7 +20,7 @@ use tetrarch_model::{
     Action, Command, GroupId, NamespaceId, Request, RequestRules, RequestV2, ScopedIdempotencyKey,
     Slot, end_of_prefix, idempotency_row_key, records,
 };
-use tetrarch_placement::Feature;
+use tetrarch_placement::{Feature, RejectionCode, not_finalized};
 
 use self::repeats::Version1Write;
 use crate::error::{ErrorKind, ServiceError};
@@ -135,6 +135,14 @@ impl Coordinator {
         let floor = routes.catalog.floors.get(&scope).map_or(0, |floor| floor.number);
         let is_history_full = self.usage.full_with_history(scope).is_some();
         let has_lease_reserve = routes.catalog.allows(Feature::LeaseReserve);
+        let has_lease_log = routes.catalog.allows(Feature::LeaseLog);
+        // A leader of release 0.5.0 would not refuse what it cannot decode.
+        if !has_lease_log && action.min_format() >= Feature::LeaseLog.min_format() {
+            let (code, reason) = (RejectionCode::NotFinalized, not_finalized(action.min_format()));
+            return Err(ErrorKind::Refused { code, reason }.into());
+        }
+        let time = self.env.cluster_time();
+        let is_time_unknown = has_lease_log && time.known_ms().is_none();
         // Such a write is shorter in version 1, and means the same. Only the rules of version 2 lift the limit of TTLs,
         // and record the time of a deletion and the deadline of a replaced value.
         let is_plain = idempotency_key.is_none()
@@ -147,7 +155,7 @@ impl Coordinator {
         let queued_for = crate::overload::is_queued(&action).then_some(scope);
         let request = Request {
             epoch: routes.catalog.epoch,
-            at_ms: self.env.clock.wall_ms(),
+            at_ms: time.ms,
             idempotency_key: own_key.map(|key| key.scoped(scope)),
             action,
         };
@@ -164,7 +172,12 @@ impl Coordinator {
             known_index: group.map_or(0, |(group, _)| self.known_index(group)),
             quoted_key: own_key.and_then(|key| key.quoted.clone()),
             floor,
-            rules: RequestRules { is_history_full, has_lease_reserve },
+            rules: RequestRules {
+                is_history_full,
+                has_lease_reserve,
+                has_lease_log,
+                is_time_unknown,
+            },
         });
         let request = GroupRequest::Propose(command.encode());
         Ok(RoutedRequest {

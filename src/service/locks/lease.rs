@@ -223,7 +223,7 @@ impl Service {
         let Some(row) = living_lease(group, row)? else {
             return Err(ServiceError::from(ErrorKind::NoLease { id }).with_group(group, Some(by)));
         };
-        Ok(LeaseView { id, ttl: Duration::from_millis(row.ttl_ms), remaining, group, index })
+        Ok(LeaseView { id, ttl: Duration::from_millis(row.full_ttl_ms()), remaining, group, index })
     }
 
     /// Rejects a lease to which the client may not attach. Also rejects a lease that has ended, if

@@ -121,7 +121,7 @@ impl Service {
             };
             let row = LeaseRow::decode(row).map_err(|error| internal(group, &error.to_string()))?;
             if !id.is_own() && !row.remote {
-                let ttl = Duration::from_millis(row.ttl_ms);
+                let ttl = Duration::from_millis(row.full_ttl_ms());
                 leases.push(ListedLease {
                     id,
                     ttl,

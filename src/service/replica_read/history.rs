@@ -87,7 +87,7 @@ pub(super) fn ttl_states(
     group: GroupId,
     versions: &[TtlVersion],
     complete_from_ms: u64,
-) -> Served {
+) -> Result<Vec<TtlState>, ReplicaRejection> {
     let mut reader = TtlReader::new(groups, group);
     let states = versions.iter().take(DEADLINES_PER_QUERY_MAX).map(|version| {
         match reader.state(version).map_err(rejection)? {
@@ -97,5 +97,5 @@ pub(super) fn ttl_states(
             state => Ok(state),
         }
     });
-    states.collect::<Result<_, _>>().map(ReplicaResponse::TtlStates)
+    states.collect()
 }

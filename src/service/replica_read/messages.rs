@@ -35,6 +35,8 @@ pub enum ReplicaQuery {
     /// Returns the state of each version's TTL, once the index `at_least` is applied. A replica whose history begins
     /// after `complete_from_ms` rejects the query if it does not find one. Releases up to 0.4.0 cannot decode it.
     TtlStates { versions: Vec<TtlVersion>, at_least: u64, complete_from_ms: u64 },
+    /// Does the same, also for granted leases, and the states have their full TTLs. Needs catalog format 6.
+    FullTtlStates { versions: Vec<TtlVersion>, at_least: u64, complete_from_ms: u64 },
 }
 
 /// A query for rows.

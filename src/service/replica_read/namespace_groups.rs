@@ -10,6 +10,7 @@ use crate::scan::KeyRange;
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
 use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of};
 use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// A namespace and its groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +94,12 @@ impl NamespaceGroups {
     pub fn scope(&self) -> CursorScope {
         let (cluster, id) = (self.cluster, self.id);
         CursorScope { cluster, namespace: id, recorded_since: self.recorded_since }
+    }
+
+    /// Returns whether the history of this namespace has ended in a later state of it, even if another one has begun.
+    pub fn has_lost_history(&self, later: &Self) -> bool {
+        let is_same = later.recorded && later.recorded_since == self.recorded_since;
+        self.recorded && !is_same && !planted::active(Bug::HistoryGapIgnored)
     }
 
     /// Returns whether the namespace may have keys in these slots.

@@ -27,6 +27,7 @@ use super::messages::{
 };
 use super::parts::without_first;
 use super::prefix_grouping::page;
+use super::ttl_states::TtlState;
 
 /// Executes a query on the local replica.
 pub(crate) async fn serve_query(
@@ -67,7 +68,20 @@ pub(crate) async fn serve_query(
         }
         ReplicaQuery::TtlStates { versions, at_least, complete_from_ms } => {
             let local = Arc::clone(groups);
-            let read = move || ttl_states(&*local, group, &versions, complete_from_ms);
+            let read = move || {
+                let states = ttl_states(&*local, group, &versions, complete_from_ms)?;
+                Ok(ReplicaResponse::TtlStates(
+                    states.into_iter().map(TtlState::in_format_5).collect(),
+                ))
+            };
+            when_applied(groups, env, (group, at_least), deadline, read).await
+        }
+        ReplicaQuery::FullTtlStates { versions, at_least, complete_from_ms } => {
+            let local = Arc::clone(groups);
+            let read = move || {
+                ttl_states(&*local, group, &versions, complete_from_ms)
+                    .map(ReplicaResponse::TtlStates)
+            };
             when_applied(groups, env, (group, at_least), deadline, read).await
         }
     };

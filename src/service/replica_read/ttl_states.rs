@@ -11,6 +11,9 @@
 //! entry 25   put k=4, no TTL
 //! ```
 //!
+//! A granted lease may belong to another group than its key. The owner group has the lease, or its end in the lease log.
+//! The group of the key tells only whether the version was replaced, or has expired with the lease.
+//!
 //! Invariants: the result is never that of another version. The search is a binary search over log indexes, so it takes
 //! a logarithmic number of lookups, however often the key was written since.
 
@@ -24,12 +27,16 @@ use crate::ceil_ms;
 use crate::local_groups::LocalGroups;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::control_record::control_key;
-use tetrarch_model::rows::{TTL_SUMMARY_KEY, lease_key};
-use tetrarch_model::ttl_control_record::{CHANGE_TTL_CONTROL, TtlControlRecord, ttl_lease_of};
-use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
-use tetrarch_model::{CHANGE_EXPIRE, GroupId, LeaseId, LeaseRow, Row, data_key, split_data_key};
+use tetrarch_model::lease_log::{LEASE_LOG, LeaseEnd};
+use tetrarch_model::rows::{
+    LEASE_CHECKPOINT, LEASE_CLOCK_KEY, kind_rows, lease_checkpoint_key, lease_key,
+};
+use tetrarch_model::ttl_control_record::{CHANGE_TTL_CONTROL, EndedTtl, TtlControlRecord};
+use tetrarch_model::{
+    CHANGE_EXPIRE, GroupId, LeaseId, LeaseRow, Row, StoredClock, data_key, split_data_key,
+};
 use tetrarch_runtime::CollectBTree;
-use tetrarch_storage::state::{Change, KeyChangesQuery, KeyVersion};
+use tetrarch_storage::state::{Change, KeyChanges, KeyChangesQuery, KeyVersion, Page};
 
 /// A version of a key with a TTL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,13 +52,29 @@ pub struct TtlVersion {
 impl TtlVersion {
     /// Returns `None` for a row without a TTL.
     pub fn of(key: impl FnOnce() -> Bytes, row: &Row) -> Option<Self> {
-        let lease = row.lease.filter(|id| id.is_own())?;
+        Self::with_any_lease(key, row).filter(|version| version.lease.is_own())
+    }
+
+    /// Returns `None` for a row with neither a TTL nor a granted lease.
+    pub(crate) fn with_any_lease(key: impl FnOnce() -> Bytes, row: &Row) -> Option<Self> {
+        let lease = row.lease?;
         Some(Self { key: key(), lease, write_index: row.write_index, below: u64::MAX })
+    }
+
+    /// Returns what stands for a granted lease itself, in a query to its owner group.
+    pub(crate) fn of_granted(lease: LeaseId) -> Self {
+        Self { key: LeaseEnd::key(lease), lease, write_index: 0, below: u64::MAX }
+    }
+
+    /// Returns whether it stands for a granted lease, and not for a key.
+    pub(crate) fn is_lease(&self) -> bool {
+        split_data_key(&self.key).is_some_and(|(namespace, _)| namespace == LEASE_LOG)
     }
 }
 
 /// What one replica knows of the TTL of a version. Times are in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum TtlState {
     /// The lease lives, and has so many milliseconds left.
     Running(u64),
@@ -63,15 +86,52 @@ pub enum TtlState {
     Unrecorded,
     /// The history, which is complete from this time on, does not have the end of the lease.
     NotFound(u64),
+    /// As `Running`, with the full TTL. Needs catalog format 6.
+    RunningOf { left_ms: u64, ttl_ms: u64 },
+    /// As `Replaced`, with the full TTL; or a granted lease was revoked before this deadline. Needs catalog format 6.
+    EndedEarly { deadline_ms: u64, ttl_ms: u64 },
+    /// The lease has ended early, at a node that did not know the cluster time. Needs catalog format 6.
+    EndedAtUnknownTime,
 }
 
-/// Returns the deadlines in the control records among some changes.
-pub fn recorded_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
+impl TtlState {
+    /// Returns the state that a control record describes.
+    pub fn of_record(ended: Option<&EndedTtl>) -> Self {
+        let Some(EndedTtl { deadline_ms, ttl_ms }) = ended.copied() else {
+            return Self::Unrecorded;
+        };
+        match (deadline_ms, ttl_ms) {
+            (None, _) => Self::EndedAtUnknownTime,
+            (Some(deadline_ms), None) => Self::Replaced(deadline_ms),
+            (Some(deadline_ms), Some(ttl_ms)) => Self::EndedEarly { deadline_ms, ttl_ms },
+        }
+    }
+
+    /// Returns the state as release 0.5.0 can decode it.
+    pub(super) const fn in_format_5(self) -> Self {
+        match self {
+            Self::RunningOf { left_ms, .. } => Self::Running(left_ms),
+            Self::EndedEarly { deadline_ms, .. } => Self::Replaced(deadline_ms),
+            Self::EndedAtUnknownTime => Self::Unrecorded,
+            known => known,
+        }
+    }
+}
+
+/// Returns the TTLs in the control records among some changes.
+pub fn recorded_ttls(changes: &[Change]) -> BTreeMap<LeaseId, EndedTtl> {
     let marks = changes.iter().filter(|change| change.change_kind == CHANGE_TTL_CONTROL);
     marks
         .filter_map(|mark| TtlControlRecord::decode(mark.before.as_ref()?).ok())
-        .flat_map(|it| it.0)
+        .flat_map(|record| record.ended())
         .collect_btree()
+}
+
+/// The result of a search for the change that has taken a lease from a key.
+enum Detachment {
+    Found(KeyVersion),
+    /// The history, which is complete from this time on, does not have it.
+    BeforeHistory(u64),
 }
 
 /// Reads the TTLs of versions in one group. Blocks.
@@ -80,7 +140,7 @@ pub struct TtlReader<'a> {
     groups: &'a dyn LocalGroups,
     group: GroupId,
     /// The control records that were read, by index: neighbouring keys are usually written together.
-    marks: BTreeMap<u64, BTreeMap<LeaseId, u64>>,
+    marks: BTreeMap<u64, BTreeMap<LeaseId, EndedTtl>>,
 }
 
 impl<'a> TtlReader<'a> {
@@ -91,58 +151,105 @@ impl<'a> TtlReader<'a> {
 
     /// Returns what has become of the TTL of a version.
     pub fn state(&mut self, version: &TtlVersion) -> Result<TtlState, ReadError> {
-        let (groups, group) = (self.groups, self.group);
-        if let Some(left) = groups.lease_remaining(group, version.lease) {
-            return Ok(TtlState::Running(ceil_ms(left)));
+        let is_key_of_granted = !version.lease.is_own() && !version.is_lease();
+        let stored = self.groups.get(self.group, &lease_key(version.lease))?;
+        let lease = stored.value.and_then(|row| LeaseRow::decode(&row).ok());
+        if let Some(lease) = lease.filter(|lease| !lease.remote && !is_key_of_granted) {
+            let left_ms = self.left_ms(version.lease, &lease)?;
+            return Ok(TtlState::RunningOf { left_ms, ttl_ms: lease.full_ttl_ms() });
         }
-        // A replica that has just started knows only the stored time of its lease clock.
-        let lease = groups.get(group, &lease_key(version.lease))?;
-        if let Some(row) = lease.value.and_then(|row| LeaseRow::decode(&row).ok()) {
-            let summary = groups.get(group, TTL_SUMMARY_KEY)?.value;
-            let clock_ms =
-                summary.and_then(|it| TtlSummary::decode(&it).ok()).map_or(0, |it| it.time_ms);
-            let left_ms =
-                TtlEntry::of(version.lease, &row).map(|it| it.deadline_ms.saturating_sub(clock_ms));
-            return Ok(TtlState::Running(left_ms.unwrap_or(u64::MAX).min(row.ttl_ms)));
+        if version.is_lease() {
+            return self.end_of_granted(version);
         }
-        Ok(match self.end(version, version.below.min(lease.index + 1))? {
-            Err(floor_ms) => TtlState::NotFound(floor_ms),
-            Ok(end) if end.kind == CHANGE_EXPIRE => TtlState::Expired(end.at_ms),
-            Ok(end) => {
-                self.mark(version, end.index)?.map_or(TtlState::Unrecorded, TtlState::Replaced)
+        let mut applied = stored.index;
+        if is_key_of_granted {
+            // The lease has ended, and a key in another group stays for a moment after that.
+            let present = self.groups.get(self.group, &version.key)?;
+            let row = present.value.and_then(|row| Row::decode(&row).ok());
+            if row.is_some_and(|row| row.lease == Some(version.lease)) {
+                return Ok(TtlState::Expired(None));
             }
+            applied = present.index;
+        }
+        Ok(match self.detachment(version, version.below.min(applied + 1))? {
+            Detachment::BeforeHistory(floor_ms) => TtlState::NotFound(floor_ms),
+            Detachment::Found(end) if end.kind == CHANGE_EXPIRE => TtlState::Expired(end.at_ms),
+            Detachment::Found(_) if is_key_of_granted => TtlState::Unrecorded,
+            Detachment::Found(end) => self.recorded_state(version, end.index)?,
         })
     }
 
-    /// Returns the change below an index that has ended the lease, or else the time at which the history begins.
-    fn end(
-        &self,
-        version: &TtlVersion,
-        mut below: u64,
-    ) -> Result<Result<KeyVersion, u64>, ReadError> {
+    /// Returns the time that a lease has left. A follower knows some leases only by the stored lease clock.
+    fn left_ms(&self, id: LeaseId, lease: &LeaseRow) -> Result<u64, ReadError> {
+        if let Some(left) = self.groups.lease_remaining(self.group, id) {
+            return Ok(ceil_ms(left));
+        }
+        // The reading comes first: a later one would overstate the age of a lease that was renewed meanwhile.
+        let reading = self.groups.get(self.group, LEASE_CLOCK_KEY)?.value;
+        let mut rows =
+            Vec::from_iter(reading.map(|row| (Bytes::from_static(LEASE_CLOCK_KEY), row)));
+        let checkpoint = Page {
+            from: lease_checkpoint_key(lease.renewed),
+            to: Some(kind_rows(LEASE_CHECKPOINT).1),
+            reverse: false,
+            at: None,
+            limit: 1,
+            bytes_max: 1,
+            keys_only: false,
+        };
+        rows.extend(
+            self.groups.page(self.group, checkpoint)?.into_iter().flat_map(|page| page.rows),
+        );
+        let mut clock = StoredClock::default();
+        let is_read = rows.iter().all(|(key, row)| clock.add_row(key, row).is_ok());
+        let age_ms = if is_read { clock.age_ms(lease.renewed) } else { 0 };
+        Ok(lease.ttl_ms.saturating_sub(age_ms))
+    }
+
+    /// Returns what the lease log says of the end of a granted lease.
+    fn end_of_granted(&self, lease: &TtlVersion) -> Result<TtlState, ReadError> {
+        let found = self.newest_change(&lease.key, u64::MAX)?;
+        let payload = found.replaced.and_then(|(_, payload)| payload);
+        Ok(match payload.and_then(|payload| LeaseEnd::decode(&payload).ok()) {
+            Some(LeaseEnd::Expired) => TtlState::Expired(None),
+            Some(LeaseEnd::Revoked { deadline_ms, ttl_ms }) => {
+                TtlState::EndedEarly { deadline_ms, ttl_ms }
+            }
+            Some(LeaseEnd::RevokedAtUnknownTime) => TtlState::EndedAtUnknownTime,
+            None => TtlState::NotFound(found.floor_ms),
+        })
+    }
+
+    /// Returns the newest change of a key below an index, if the history has one.
+    fn newest_change(&self, key: &Bytes, below: u64) -> Result<KeyChanges, ReadError> {
+        let mut query =
+            KeyChangesQuery { key: key.clone(), below, limit: 1, bytes_max: 1, until_ms: None };
+        loop {
+            let found = self.groups.key_changes(self.group, &query)?;
+            match found.next.filter(|_| found.versions.is_empty()) {
+                Some(next) => query.below = next,
+                None => return Ok(found),
+            }
+        }
+    }
+
+    /// Searches for the change below an index that has taken the lease from the key.
+    fn detachment(&self, version: &TtlVersion, mut below: u64) -> Result<Detachment, ReadError> {
         let has_lease =
-            |row: &Option<Bytes>| row.as_ref().and_then(ttl_lease_of) == Some(version.lease);
+            |row: &Option<Bytes>| row.as_ref().and_then(Row::lease_of) == Some(version.lease);
         let (mut after, mut floor_ms, mut halves) = (0, 0, true);
         while after + 1 < below {
             // Usually it is one of the newest changes, so every second lookup takes the newest.
             halves = !halves;
             let upto = if halves { after + (below - after) / 2 } else { below - 1 };
-            let key = version.key.clone();
-            let query =
-                KeyChangesQuery { key, below: upto + 1, limit: 1, bytes_max: 1, until_ms: None };
-            let mut found = self.groups.key_changes(self.group, &query)?;
-            while let Some(below) = found.next.filter(|_| found.versions.is_empty()) {
-                found = self
-                    .groups
-                    .key_changes(self.group, &KeyChangesQuery { below, ..query.clone() })?;
-            }
+            let mut found = self.newest_change(&version.key, upto + 1)?;
             floor_ms = found.floor_ms;
             let Some((change, (_, before))) = found.versions.pop().zip(found.replaced) else {
                 after = upto;
                 continue;
             };
             if has_lease(&before) && !has_lease(&change.row) {
-                return Ok(Ok(change));
+                return Ok(Detachment::Found(change));
             }
             let row = change.row.as_ref().or(before.as_ref()).and_then(|row| Row::decode(row).ok());
             if !has_lease(&change.row)
@@ -153,20 +260,23 @@ impl<'a> TtlReader<'a> {
                 after = upto;
             }
         }
-        Ok(Err(floor_ms))
+        Ok(Detachment::BeforeHistory(floor_ms))
     }
 
-    fn mark(&mut self, version: &TtlVersion, index: u64) -> Result<Option<u64>, ReadError> {
-        let Some((namespace, _)) = split_data_key(&version.key) else { return Ok(None) };
-        let deadlines = match self.marks.entry(index) {
+    /// Returns what the control record of an entry says of a lease.
+    fn recorded_state(&mut self, version: &TtlVersion, index: u64) -> Result<TtlState, ReadError> {
+        let Some((namespace, _)) = split_data_key(&version.key) else {
+            return Ok(TtlState::Unrecorded);
+        };
+        let ttls = match self.marks.entry(index) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unread) => {
                 // A read of only the key of control records may leave out those of TTLs.
                 let (from, to) = (control_key(namespace), data_key(namespace, &[0, 0]));
                 let found = self.groups.changes(self.group, index - 1, (&from, Some(&to)), 1)?;
-                unread.insert(found.map(|it| recorded_deadlines(&it.changes)).unwrap_or_default())
+                unread.insert(found.map(|it| recorded_ttls(&it.changes)).unwrap_or_default())
             }
         };
-        Ok(deadlines.get(&version.lease).copied())
+        Ok(TtlState::of_record(ttls.get(&version.lease)))
     }
 }

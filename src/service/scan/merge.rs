@@ -165,7 +165,7 @@ impl MergeScan {
     }
 
     /// Returns the index of each group; known once the first items have been taken.
-    pub(crate) fn view(&self) -> SnapshotPosition {
+    pub fn view(&self) -> SnapshotPosition {
         self.cursors
             .iter()
             .map(|cursor| (cursor.group, cursor.at.unwrap_or(cursor.at_least)))

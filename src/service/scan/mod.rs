@@ -30,7 +30,7 @@ use futures_util::FutureExt;
 
 use super::cursor::{ScanCursor, SnapshotPosition, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
-use super::history::deadlines::Deadlines;
+use super::history::deadlines::{Deadlines, Expiry};
 use super::memory::{Purpose, Reservation};
 use super::overload::{ReadKind, count_cost};
 use super::query_context::QueryContext;
@@ -84,8 +84,8 @@ pub enum Item {
         /// Its row, without the value if only the other fields were requested; `None` when only
         /// keys were.
         row: Option<Row>,
-        /// When this value expires, in milliseconds since 1970, if that was requested and is known.
-        expires_at_ms: Option<u64>,
+        /// When this value expires, if that was requested.
+        expiry: Option<Expiry>,
     },
     /// All keys with this prefix, as one item.
     Folded {
@@ -411,8 +411,8 @@ pub fn item(merged: MergedItem, tags: TagGroups) -> Result<Item, ServiceError> {
     let Some(bytes) = item.row else { return Ok(Item::Folded { prefix: key }) };
     let group = tags.of_key(&key, group);
     if bytes.is_empty() {
-        return Ok(Item::Key { key, group, row: None, expires_at_ms: None });
+        return Ok(Item::Key { key, group, row: None, expiry: None });
     }
     let row = Row::decode(&bytes).map_err(|error| broken(&error.to_string()))?;
-    Ok(Item::Key { key, group, row: Some(row), expires_at_ms: None })
+    Ok(Item::Key { key, group, row: Some(row), expiry: None })
 }

@@ -126,10 +126,8 @@ impl ScanStream {
         };
         // The rows of a deleted namespace are purged while it is read: their end is not the end of
         // the scan.
-        if self.is_current(deadline).await? {
-            return Ok(portion);
-        }
-        Err(ErrorKind::NamespaceNotFound { name: self.namespace.name.clone() }.into())
+        self.query_context.check_current(&self.namespace, self.merge.epoch(), deadline).await?;
+        Ok(portion)
     }
 
     /// The index of each group.

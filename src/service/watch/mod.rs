@@ -273,6 +273,7 @@ fn start_watch(
         ticks: registration.hub.ticks(registration.id),
         query_context: Arc::clone(&service.query_context),
         registration,
+        history_checked: namespace.epoch,
         namespace,
         prefix,
         notifier,

@@ -122,9 +122,7 @@ impl WatchStart<'_> {
         reserved.resize(merge.buffered_bytes().max(SCAN_BUFFER_BYTES));
         drop(more);
         if !self.service.query_context.is_current(self.namespace, merge.epoch(), deadline).await? {
-            // The namespace was looked up a moment ago and has been replaced: a repeated request
-            // finds the new one.
-            return Err(ErrorKind::NamespaceNotFound { name: self.namespace.name.clone() }.into());
+            return Err(self.service.query_context.outdated_watch(self.namespace));
         }
         let mut position = Position::at(merge.view());
         let from = self.request.range.row_bounds(self.namespace.id).0;
@@ -204,7 +202,7 @@ impl WatchStart<'_> {
         let earliest_ms = self.service.with_catalog(|catalog| {
             let history_ms = catalog.namespace(&self.namespace.name)?.history_ms;
             let start_ms = catalog.history_start_ms(self.namespace.id)?;
-            Some(start_ms.max(query_context.env.clock.wall_ms().saturating_sub(history_ms)))
+            Some(start_ms.max(query_context.env.cluster_time().ms.saturating_sub(history_ms)))
         });
         let may_be_hidden = |change: &Change| {
             time_of(

@@ -30,7 +30,8 @@ use super::read::reason_of;
 use super::units::Units;
 use super::{continue_scan, scan_of};
 use crate::limits::{
-    SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX, WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES,
+    CATALOG_APPLY_WAIT_MAX, SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX,
+    WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES,
 };
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
@@ -80,6 +81,8 @@ pub struct Watch {
     pub(super) handover: Option<Box<Handover>>,
     /// Set if the watch delivers whole transactions.
     pub(super) units: Option<Box<Units>>,
+    /// The epoch of the newest catalog by which the history is known to have no gap.
+    pub(super) history_checked: u64,
     pub(super) ended: bool,
 }
 
@@ -128,6 +131,12 @@ impl Watch {
             if self.ticks.has_changed().unwrap_or(false) {
                 return Some(self.advance_cursor());
             }
+            if !self.queue.is_empty()
+                && self.read_epoch() > self.history_checked
+                && let Some(reason) = Box::pin(self.check_history()).await
+            {
+                return Some(self.end(reason));
+            }
             if let Some(queued) = self.queue.pop_front() {
                 return Some(self.deliver(queued));
             }
@@ -172,6 +181,27 @@ impl Watch {
             }
             self.wait_for_news().await;
         }
+    }
+
+    /// Returns the highest epoch that the groups had when this watch read from them, or a later one.
+    fn read_epoch(&self) -> u64 {
+        let of_initial = self.initial.as_ref().map_or(0, MergeScan::epoch);
+        of_initial.max(self.query_context.changes_reader.min_epoch())
+    }
+
+    /// Returns why the changes that were read must not be sent. A group has the epoch at which a history was turned off
+    /// before it leaves out a change, so a catalog of that epoch shows any gap before them.
+    async fn check_history(&mut self) -> Option<EndReason> {
+        let context = &self.query_context;
+        let deadline = context.env.clock.now() + CATALOG_APPLY_WAIT_MAX;
+        let Ok(catalog) = context.catalog_at(self.read_epoch(), deadline).await else {
+            return Some(EndReason::Unavailable);
+        };
+        self.history_checked = catalog.epoch;
+        // The next tick ends the watch of a deleted namespace.
+        let now = NamespaceGroups::of(&catalog, &self.namespace.name).ok()?;
+        let has_gap = now.id == self.namespace.id && self.namespace.has_lost_history(&now);
+        has_gap.then_some(EndReason::HistoryOff)
     }
 
     /// Waits for a notification or a tick. The hub also ticks when it closes.
@@ -270,9 +300,7 @@ impl Watch {
                 Ok(now) if now.id != self.namespace.id => {
                     return self.end(EndReason::NamespaceDeleted);
                 }
-                // This holds even if the history is enabled again: the changes in between are
-                // missing.
-                Ok(now) if !now.recorded || now.recorded_since != self.namespace.recorded_since => {
+                Ok(now) if self.namespace.has_lost_history(&now) => {
                     return self.end(EndReason::HistoryOff);
                 }
                 Ok(now) => {

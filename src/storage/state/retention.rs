@@ -112,7 +112,7 @@ impl State {
     pub fn expire_history(&self, group: GroupId, expired: BTreeMap<u64, u64>) {
         if let Some(found) = self.0.inner.find(group) {
             let (applied, mut ages) = (*found.announced.borrow(), found.ages.lock());
-            (ages.older_than, ages.told_ms) = (expired, self.0.inner.env.clock.wall_ms());
+            (ages.older_than, ages.told_ms) = (expired, self.0.inner.env.cluster_time().ms);
             ages.last_late.get_or_insert(applied);
         }
     }
@@ -178,7 +178,7 @@ impl Inner {
             retention: self.retention.lock().clone(),
             expired: group.ages.lock().older_than.clone(),
             stored: self.checkpoints.current(group.id),
-            now_ms: self.env.clock.wall_ms(),
+            now_ms: self.env.cluster_time().ms,
             given_up: None,
             given_up_segments: None,
             floor,

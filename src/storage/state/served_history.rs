@@ -4,7 +4,8 @@
 //! partition must not get them: a value that has left the history may be a secret.
 //!
 //! The age of a change is the time since this process applied it, which no wrong clock affects. Changes from before
-//! the process or from a catch-up, and those before the start of a history, are also judged by the times that they carry.
+//! the process or from a catch-up, and those before the start of a history, are also judged by the times that they
+//! carry, which are compared with the cluster time. Where the index of a start is known, no time hides a later change.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,12 @@ use super::Inner;
 use super::group::Group;
 use super::history::partition_of;
 use crate::StorageError;
-use crate::limits::{HISTORY_CURSOR_GRACE_MS, HISTORY_PARTITION_BYTES, HISTORY_SEARCH_EVERY_MS};
+use crate::limits::{
+    HISTORY_CURSOR_GRACE_MS, HISTORY_PARTITION_BYTES, HISTORY_REPAIRED_FLOORS_MAX,
+    HISTORY_SEARCH_EVERY_MS,
+};
 use crate::window::Window;
+use tetrarch_runtime::limits::AGREED_CLOCKS_SPREAD_MS;
 
 /// Which changes of a partition are served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,10 +41,12 @@ pub(super) type Floor = (u64, u64);
 pub(super) struct EntryAges {
     /// For each time in milliseconds: the index up to which entries are older.
     pub(super) older_than: BTreeMap<u64, u64>,
-    /// The wall clock when that was told.
+    /// The cluster time when that was told.
     pub(super) told_ms: u64,
     /// The last entry that may be older than this process knows.
     pub(super) last_late: Option<u64>,
+    /// The times of floors that were found to be in the future, each with the time at which that was noticed.
+    repaired: BTreeMap<u64, u64>,
     /// The last searches by time, by partition and purpose.
     searches: BTreeMap<(Bytes, Purpose), Search>,
 }
@@ -95,7 +102,8 @@ impl Inner {
             ages.older_than.get(&age_ms).map(|it| (*it, ages.told_ms.saturating_sub(age_ms)));
         let last_late = ages.last_late.unwrap_or(u64::MAX);
         drop(ages);
-        let (mut floor, now_ms) = (counted.unwrap_or_default(), self.env.clock.wall_ms());
+        let mut floor = counted.unwrap_or_default();
+        let now_ms = self.env.cluster_time().earliest_ms;
         if floor.0.max(index) < last_late {
             let every = &HISTORY_SEARCH_EVERY_MS;
             let step_ms = (age_ms / 20).clamp(*every.start(), *every.end());
@@ -109,9 +117,28 @@ impl Inner {
             let has_grace = grace_ms > 0 && now_ms < start_ms + grace_ms;
             let until_ms = if has_grace { start_ms.saturating_sub(grace_ms) } else { start_ms };
             let (last, ms) = self.floor_at(group, partition, (true, grace_ms), until_ms)?;
-            floor = floor.max((if has_grace { last } else { last.max(served.start_index) }, ms));
+            let hidden = match served.start_index {
+                0 => last,
+                index if has_grace => last.min(index),
+                index => index,
+            };
+            floor = floor.max((hidden, ms.min(now_ms)));
         }
         Ok(floor)
+    }
+
+    /// Returns the time of a floor, unless a wrong clock has put it into the future. No dropped change can be later than
+    /// the moment at which this process has first seen the floor, so that is its time then.
+    pub(super) fn repaired_floor_ms(&self, group: &Group, floor_ms: u64) -> u64 {
+        let Some(now_ms) = self.env.cluster_time().known_ms() else { return floor_ms };
+        let repaired = &mut group.ages.lock().repaired;
+        if floor_ms > now_ms.saturating_add(AGREED_CLOCKS_SPREAD_MS) {
+            if repaired.len() >= HISTORY_REPAIRED_FLOORS_MAX && !repaired.contains_key(&floor_ms) {
+                repaired.pop_first();
+            }
+            repaired.entry(floor_ms).or_insert(now_ms);
+        }
+        repaired.get(&floor_ms).copied().unwrap_or(floor_ms)
     }
 
     /// Returns the last entry that has changed a partition before the first one after a time.

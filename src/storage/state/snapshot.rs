@@ -299,7 +299,7 @@ impl Inner {
             written += file.table.bytes();
             rows.push(file);
         }
-        let (floor, now_ms) = (view.history.floor, self.env.clock.wall_ms());
+        let (floor, now_ms) = (view.history.floor, self.env.cluster_time().ms);
         let changes = view.history.chunks.iter().flat_map(|chunk| chunk.since(floor));
         let expiry = self.expiry(group, floor);
         let added = self.store_history(group.id, changes, &expiry, view.applied.index, now_ms)?;

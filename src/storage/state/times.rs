@@ -1,6 +1,6 @@
 //! Finds the place of a time in a history, and tells how far back in time a history reaches.
 //!
-//! A change carries the clock of the node that accepted it, so times do not ascend in a log. Each chunk and each
+//! A change carries the time at the node that accepted it, so times do not ascend in a log. Each chunk and each
 //! file therefore knows its lowest and highest time, and a search reads the first one that has a later time.
 //!
 //! Promises: no dropped change is later than the time of its floor, as far as clocks agree. Where nothing better is
@@ -223,7 +223,7 @@ impl Inner {
         floor: Floor,
         at_ms: u64,
     ) -> Result<(TimeIndex, u64), StorageError> {
-        let (time_of, now_ms) = (self.options.time_of, self.env.clock.wall_ms().max(at_ms));
+        let (time_of, now_ms) = (self.options.time_of, self.env.cluster_time().ms.max(at_ms));
         let of_open = |history: &History, floor: u64| -> Vec<(u64, Option<u64>)> {
             let own = history.open_since(floor).filter(|it| it.partition() == partition);
             own.map(|change| (change.index(), change.time(time_of))).collect()
@@ -267,14 +267,14 @@ impl Inner {
     /// Gives the floor of a group the present time, if it was raised without one.
     pub(super) fn date_floor(&self, group: &Group) {
         if group.layers.read().history.floor_ms().is_none() {
-            group.layers.write().history.date_floor(self.env.clock.wall_ms());
+            group.layers.write().history.date_floor(self.env.cluster_time().ms);
         }
     }
 
     /// Gives the floors of a new manifest their times, if it may have them.
     pub(super) fn date_floors(&self, floors: &mut HistoryFloors, all_ms: Option<u64>) {
         if self.has_times() {
-            floors.set_times(all_ms, self.env.clock.wall_ms());
+            floors.set_times(all_ms, self.env.cluster_time().ms);
         }
     }
 
@@ -310,7 +310,7 @@ impl Inner {
             self.date_floor(&found);
             let layers = found.layers.read();
             let applied = layers.applied.as_ref().ok_or(StorageError::NoGroup)?.index;
-            let or_now = |ms: Option<u64>| ms.unwrap_or_else(|| self.env.clock.wall_ms());
+            let or_now = |ms: Option<u64>| ms.unwrap_or_else(|| self.env.cluster_time().ms);
             let (mut floor, mut floor_ms) =
                 (layers.history.floor(), or_now(layers.history.floor_ms()));
             if let Some(floors) = layers.base.as_ref().map(|base| &base.parts().floors) {
@@ -323,6 +323,7 @@ impl Inner {
             let chunks = layers.history.sealed_since(floor).cloned().collect();
             let (stored, open) = (layers.stored_after(floor), of_open(&layers.history, floor));
             drop(layers);
+            let floor_ms = self.repaired_floor_ms(&found, floor_ms);
             let history = PartitionHistory { partition, applied, floor, floor_ms, stored, chunks };
             match (search(&history, open), &history.stored) {
                 (Err(error), Some(checkpoint)) => self.lose_history(checkpoint, error)?,

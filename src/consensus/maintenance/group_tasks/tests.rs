@@ -76,6 +76,9 @@ impl ReplicaFacts for NodeView<'_> {
     fn ownership(&self) -> Option<Ownership> {
         Some(Ownership { ranges: Vec::new(), epoch: self.0.epoch })
     }
+    fn has_lease_log(&self) -> bool {
+        true
+    }
     fn oldest_idempotency_record(&self) -> Option<u64> {
         self.0.oldest_record
     }
@@ -186,6 +189,7 @@ impl Group {
         self.world.index += 1;
         let mut reply = MaintenanceReply::default();
         match step {
+            MaintenanceStep::StartLeaseLog => prop_assert!(false, "the lease log has begun"),
             MaintenanceStep::RaiseEpoch { epoch, .. } => {
                 self.world.epoch = self.world.epoch.max(*epoch);
             }
@@ -405,6 +409,9 @@ impl ReplicaFacts for Slow<'_> {
     }
     fn ownership(&self) -> Option<Ownership> {
         None
+    }
+    fn has_lease_log(&self) -> bool {
+        true
     }
     fn oldest_idempotency_record(&self) -> Option<u64> {
         None

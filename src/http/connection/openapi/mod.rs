@@ -120,6 +120,13 @@ fn with_added_fields(document: &mut Value) {
             ),
         ),
         (
+            "Envelope",
+            "ttl_ms",
+            number(
+                "In a scan with `deadlines=1`: the time that a renewal gives this value, in milliseconds.",
+            ),
+        ),
+        (
             "KeyVersion",
             "expires_at_ms",
             number(

@@ -22,7 +22,7 @@ use crate::request::json_text::JsonText;
 use crate::request::key_selection::{range_of, text_or_64};
 use crate::request::memory::hold;
 use crate::request::parameters::query::{
-    CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SIBLINGS, SNAPSHOT,
+    CURSOR, DEADLINES, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SIBLINGS, SNAPSHOT,
 };
 use crate::request::parameters::sets;
 use crate::request::parse::Query;
@@ -76,6 +76,7 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
         need,
         keys_only,
         siblings_only,
+        deadlines: query.flag(&DEADLINES)?,
     };
     // The items of a page are envelopes already, so the media type of envelopes is accepted too.
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;

@@ -141,7 +141,7 @@ fn parse_switch(
         data_type: data_type.as_deref().map(topology::type_of).transpose()?,
         topology: topology.map(topology::from_wire).transpose()?.unwrap_or_default(),
         siblings,
-        began_ms: state.service.env().clock.wall_ms(),
+        began_ms: state.service.env().cluster_time().ms,
     })
 }
 

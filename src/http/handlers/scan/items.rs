@@ -11,6 +11,7 @@ use serde_with::skip_serializing_none;
 use crate::handlers::keys::envelope::content_type;
 use crate::request::parse::time::with_rfc3339;
 use tetrarch_service::Item;
+use tetrarch_service::history::deadlines::Expiry;
 
 /// A page of items.
 #[skip_serializing_none]
@@ -44,7 +45,7 @@ impl Serialize for JsonItem<'_> {
             Item::Folded { prefix } => text_or_64(&mut map, ["prefix", "prefix64"], prefix)?,
             Item::Key { key, .. } => text_or_64(&mut map, ["key", "key64"], key)?,
         }
-        if let Item::Key { group, row: Some(row), expires_at_ms, .. } = self.0 {
+        if let Item::Key { group, row: Some(row), expiry, .. } = self.0 {
             // If only the metadata is requested, the row was read without its value.
             text_or_64(&mut map, ["value", "value64"], &row.value)?;
             map.serialize_entry("etag", &format_args!("\"{group}-{}\"", row.write_index))?;
@@ -56,8 +57,11 @@ impl Serialize for JsonItem<'_> {
             if let Some(lease) = row.lease {
                 map.serialize_entry("lease", &format_args!("{lease}"))?;
             }
-            if let Some(ms) = expires_at_ms {
-                map.serialize_entry("expires_at_ms", ms)?;
+            if let Some(Expiry::At { deadline_ms, ttl_ms }) = expiry {
+                map.serialize_entry("expires_at_ms", deadline_ms)?;
+                if let Some(ttl_ms) = ttl_ms {
+                    map.serialize_entry("ttl_ms", ttl_ms)?;
+                }
             }
         }
         map.end()

@@ -59,9 +59,9 @@ pub(crate) const AT: QueryParameter<String> = text("at")
 pub(crate) const TTL: QueryParameter<KeyExpiry> = custom("ttl", |_, raw| key_ttl(&form_text(raw)?))
     .describe(
         "The key's TTL, such as `30s`. `keep` keeps its TTL or lease, and `keep,30s` also gives a TTL to a key \
-         without either.",
+         without either. `6s/30s` gives a TTL of 30 s with 6 s left.",
     )
-    .pattern("^(keep|(keep,)?[0-9]{1,15}(ms|s|m|h))$");
+    .pattern("^(keep|(keep,|[0-9]{1,15}(ms|s|m|h)/)?[0-9]{1,15}(ms|s|m|h))$");
 pub(crate) const RAW: QueryParameter<bool> =
     flag("raw").describe("`1`: returns the stored bytes, whatever `Accept` says.");
 pub(crate) const IGNORED_RAW: QueryParameter<bool> =
@@ -82,7 +82,7 @@ pub(crate) const REVERSE: QueryParameter<bool> = flag("reverse").describe("`1`: 
 pub(crate) const SNAPSHOT: QueryParameter<bool> = flag("snapshot")
     .describe("`1`: shows one state of all groups, with each transaction whole or not at all.");
 pub(crate) const DEADLINES: QueryParameter<bool> = flag("deadlines").describe(
-    "`1`: each value with a TTL has `expires_at_ms`, as it always has in an eventual namespace.",
+    "`1`: each value with a TTL or lease has `expires_at_ms` and `ttl_ms`. Eventual namespaces always give the first.",
 );
 pub(crate) const SIBLINGS: QueryParameter<bool> = flag("siblings")
     .describe("Namespaces of the type `mv`, `1`: only keys that have several values.")

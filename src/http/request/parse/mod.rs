@@ -332,9 +332,16 @@ pub(crate) fn ttl_ms(name: &str, ttl: Duration) -> Result<u64, HttpError> {
     Ok(ceil_ms(ttl))
 }
 
-/// Parses the `ttl` of a write: `30s`, `keep` or `keep,30s`.
+/// Parses the `ttl` of a write: `30s`, `keep`, `keep,30s`, or `6s/30s` for a TTL of which 6 s are left.
 pub(crate) fn key_ttl(text: &str) -> Result<KeyExpiry, HttpError> {
     let ms = |text| ttl_ms("ttl", time::duration_of("ttl", text)?);
+    if let Some((left, full)) = text.split_once('/') {
+        let (left_ms, ttl_ms) = (ms(left)?, ms(full)?);
+        if left_ms > ttl_ms {
+            return Err(HttpError::invalid("in ttl=LEFT/TTL, the time left is at most the TTL"));
+        }
+        return Ok(KeyExpiry::of_copy(left_ms, Some(ttl_ms)));
+    }
     match text.strip_prefix("keep,") {
         Some(first) => ms(first).map(KeyExpiry::KeepOrTtl),
         None if text == "keep" => Ok(KeyExpiry::Keep),

@@ -104,7 +104,7 @@ fn digests_differ_for_different_contents() {
         let mut digest = ContentDigest::default();
         for (key, value, kind) in rows {
             let Row { value, content_type, .. } = row(value, *kind);
-            digest.add(key.as_bytes(), &PlainValue { value, content_type, deadline_ms: None });
+            digest.add(key.as_bytes(), &PlainValue { value, content_type, lifetime: None });
         }
         digest.total()
     };

@@ -5,16 +5,15 @@
 use bytes::Bytes;
 
 use crate::apply::{ApplyError, MetadataCache, View, records};
-use crate::codec;
 use crate::etcd::rows::partition_of_row;
 use crate::floor::IndexOffset;
 use crate::id::{NamespaceId, Slot, SlotRange};
 use crate::lease::{LeaseId, LeaseRow};
-use crate::lease_clock::{ClockReading, stated_start_ms};
+use crate::lease_clock::StoredClock;
 use crate::reshard::{GroupUsage, MovedLease, MovedRow, Summary};
 use crate::rows::{
-    DATA, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LEASE, LEASE_CHECKPOINT, LOCK, RECORD, kind_rows,
-    lease_checkpoint_key, lease_user_key, split_lease_key, split_numbered,
+    DATA, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LEASE, LOCK, RECORD, lease_user_key,
+    split_lease_key, split_numbered,
 };
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -85,7 +84,11 @@ impl Exporter<'_> {
                     (Some(lease), Some(clock)) => MovedRow::TimedLease(id, lease, clock()),
                     (lease, _) => MovedRow::Lease(id, lease),
                 };
-                return Ok(send(id.slot(), moved));
+                let mut bytes = send(id.slot(), moved);
+                if let Some(resumed) = lease.filter(LeaseRow::is_resumed) {
+                    bytes += send(id.slot(), MovedRow::FullTtl(id, resumed.full_ttl_ms()));
+                }
+                return Ok(bytes);
             }
             return Ok(0);
         }
@@ -146,19 +149,7 @@ impl Exporter<'_> {
     }
 
     fn lease(&self, id: LeaseId, row: &LeaseRow) -> Result<MovedLease, ApplyError> {
-        let reading = ClockReading::read(self.view)?;
-        let mut start = stated_start_ms(row.renewed);
-        if start.is_none() {
-            let marks = self.view.scan(
-                &lease_checkpoint_key(row.renewed),
-                &kind_rows(LEASE_CHECKPOINT).1,
-                1,
-            )?;
-            let time =
-                marks.first().map(|(_, time)| codec::decode_whole("mark of the lease clock", time));
-            start = time.transpose()?;
-        }
-        let age_ms = start.map_or(0, |start| reading.time_ms.saturating_sub(start));
+        let age_ms = StoredClock::read_for(self.view, row.renewed)?.age_ms(row.renewed);
         let user = if id.is_own() { None } else { self.view.get(&lease_user_key(id))? };
         Ok(MovedLease { ttl_ms: row.ttl_ms, age_ms, is_renewed: row.renewed != row.granted, user })
     }

@@ -9,7 +9,8 @@ use crate::load::{BlockRow, BlockRows, Load, encode_block};
 
 #[test]
 fn a_block_has_a_fixed_encoding_and_ascending_keys() {
-    let row = BlockRow { key: b"k", value: b"vv", content_type: "a/b", ttl_ms: 300 };
+    let row =
+        BlockRow { key: b"k", value: b"vv", content_type: "a/b", ttl_ms: 300, full_ttl_ms: None };
     let block = encode_block([row].into_iter());
     assert_eq!(block, &b"\x01k\x02vv\x03a/b\xac\x02"[..]);
     assert_eq!(BlockRows::of(&block).collect::<Vec<_>>(), [Ok(row)]);
@@ -46,6 +47,7 @@ proptest! {
                 value: &[7; 70][..*length],
                 content_type: if *is_typed { "text/plain" } else { "" },
                 ttl_ms: seconds * 1_000,
+                full_ttl_ms: (*is_typed && *seconds > 0).then_some(60_000),
             });
             let slots = block.keys().map(|key| slot((*key).into())).collect();
             let load = Load { slots, block: encode_block(rows) };

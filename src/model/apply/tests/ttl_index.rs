@@ -70,7 +70,8 @@ fn plain_put_marks_only_an_indexed_ttl() {
     let write = |group: &mut Group, expiry| {
         let outcome = group.outcome(&request(Action::Key(spread(), put_on("a", "1", expiry))));
         let mark = outcome.effects.into_iter().find(Effect::is_control_record);
-        mark.map(|it| TtlControlRecord::decode(&it.history.unwrap().before.unwrap()).unwrap())
+        let payload = mark?.history.unwrap().before.unwrap();
+        Some(TtlControlRecord::decode(&payload).unwrap().deadlines)
     };
     write(&mut group, KeyExpiry::Ttl(900));
     assert_eq!(write(&mut group, KeyExpiry::None), None, "this may be an earlier format");
@@ -80,7 +81,7 @@ fn plain_put_marks_only_an_indexed_ttl() {
     }
     group.run(&index_all(&group.rows, 400));
     let row = group.row(&spread(), "a").unwrap();
-    let expected = TtlControlRecord(vec![(row.lease.unwrap(), row.modified_ms + 600)]);
+    let expected = vec![(row.lease.unwrap(), row.modified_ms + 600)];
     assert_eq!(write(&mut group, KeyExpiry::None), Some(expected));
 }
 

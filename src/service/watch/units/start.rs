@@ -110,7 +110,7 @@ impl WatchStart<'_> {
             let page = read_page(&*queries.reader, *group, query, context.deadline).await;
             let epoch = page.map_err(scan_error)?.epoch;
             if !queries.is_current(namespace, epoch, context.deadline).await? {
-                return Err(ErrorKind::NamespaceNotFound { name: namespace.name.clone() }.into());
+                return Err(queries.outdated_watch(namespace));
             }
         }
         Ok(now)

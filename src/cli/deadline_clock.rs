@@ -1,0 +1,89 @@
+//! The time by which `kv export`, `kv import` and `kv verify` judge the deadlines of keys.
+//!
+//! A file has deadlines, and a cluster counts TTLs. A wrong clock on either side would make an import take live keys for
+//! expired. So these commands use the cluster time, on which a majority of the nodes agree, and not the clock of this
+//! machine. A cluster of one node has no majority to ask: its clock counts only if this machine's confirms it.
+//!
+//! Promises: the cluster is asked once, and only when a key has a deadline.
+
+use std::time::Duration;
+
+use tokio::sync::OnceCell;
+
+use crate::limits::ONLY_NODE_CLOCK_ERROR_MAX;
+use tetrarch_client::Client;
+use tetrarch_runtime::{Env, Instant};
+use tetrarch_wire::{TimeSourceView, TimeView};
+
+/// The cluster time at one instant.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DeadlineTime {
+    /// In milliseconds since 1970.
+    pub(super) now_ms: u64,
+    /// Whether a write accepts a TTL with its time left.
+    pub(super) resumes_ttls: bool,
+}
+
+/// Asks a cluster for its time.
+#[derive(Debug)]
+pub(super) struct DeadlineClock {
+    client: Client,
+    env: Env,
+    /// The answer with the instant of its arrival, or why the time is unknown.
+    answer: OnceCell<Result<(DeadlineTime, Instant), String>>,
+}
+
+impl DeadlineClock {
+    pub(super) fn new(client: Client, env: &Env) -> Self {
+        Self { client, env: env.clone(), answer: OnceCell::new() }
+    }
+
+    /// Returns the time now, or why it is unknown and what to do.
+    pub(super) async fn now(&self) -> Result<DeadlineTime, String> {
+        let (time, at) = self.answer.get_or_init(|| self.ask()).await.clone()?;
+        let passed_ms = u64::try_from(self.env.clock.now().since(at).as_millis()).unwrap_or(0);
+        Ok(DeadlineTime { now_ms: time.now_ms.saturating_add(passed_ms), ..time })
+    }
+
+    async fn ask(&self) -> Result<(DeadlineTime, Instant), String> {
+        let asked = self.client.cluster_time().await;
+        let view = asked.map_err(|error| format!("cannot read the cluster's time: {error}"))?;
+        Ok((checked(view, self.env.clock.wall_ms())?, self.env.clock.now()))
+    }
+}
+
+/// Returns the time that a node has told, if it can be trusted. A node of release 0.5.0 or older tells none.
+fn checked(view: Option<TimeView>, own_ms: u64) -> Result<DeadlineTime, String> {
+    let Some(view) = view else { return Ok(DeadlineTime { now_ms: own_ms, resumes_ttls: false }) };
+    let difference = Duration::from_millis(view.now_ms.abs_diff(own_ms));
+    match view.source {
+        TimeSourceView::OnlyNode if difference > ONLY_NODE_CLOCK_ERROR_MAX => Err(format!(
+            "keys have deadlines, and the clock of the cluster's only node differs from this machine's by {} s: \
+             correct the wrong one",
+            difference.as_secs()
+        )),
+        TimeSourceView::OnlyNode | TimeSourceView::Majority => {
+            Ok(DeadlineTime { now_ms: view.now_ms, resumes_ttls: view.has_lease_log() })
+        }
+        _ => Err("keys have deadlines, and the clocks of no majority of the nodes agree: correct the clocks that \
+                  `tetrarch cluster health` names, or start the stopped nodes"
+            .to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_single_clock_decides_a_deadline() {
+        let (noon, hour) = (1_800_000_000_000, 3_600_000);
+        let now_ms = |source, own_ms| {
+            checked(Some(TimeView::new(noon, source, 6)), own_ms).ok().map(|time| time.now_ms)
+        };
+        assert_eq!(now_ms(TimeSourceView::Majority, noon + hour), Some(noon));
+        assert_eq!(now_ms(TimeSourceView::OnlyNode, noon + 900), Some(noon));
+        assert_eq!(now_ms(TimeSourceView::OnlyNode, noon - hour), None);
+        assert_eq!(now_ms(TimeSourceView::Unknown, noon), None);
+    }
+}

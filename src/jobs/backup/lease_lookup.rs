@@ -1,0 +1,84 @@
+//! Adds leases to a page of changes by looking them up, in a cluster whose upgrade to catalog format 6 is not finalized.
+//!
+//! Such a cluster has no lease log, so the leases are those of the moment of the read. A granted lease that has ended
+//! meanwhile is missing, and renewals of the leases of unchanged keys are not seen.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use tetrarch_model::rows::lease_key;
+use tetrarch_model::ttl_control_record::{EndedTtl, ttl_lease_of};
+use tetrarch_model::{GroupId, LeaseId, LeaseRow, Row};
+use tetrarch_service::error::ServiceError;
+use tetrarch_service::internal;
+use tetrarch_service::local_groups::LocalGroups;
+use tetrarch_service::replica_read::ttl_states::{TtlReader, TtlState, TtlVersion};
+use tetrarch_storage::checkpoint::{ChangePage, KeyChange};
+
+/// Adds the leases of changed keys that the group owns. A TTL that has ended is given with the time that it would have
+/// left; `ended` has those that the page has replaced.
+pub(super) fn add_leases(
+    groups: &dyn LocalGroups,
+    page: &mut ChangePage,
+    ended: &BTreeMap<LeaseId, EndedTtl>,
+    now_ms: u64,
+) -> Result<(), ServiceError> {
+    let group = GroupId(page.group);
+    let mut leases = BTreeMap::new();
+    for change in &page.changes {
+        let Some(value) = &change.value else { continue };
+        let row = Row::decode(value).map_err(|error| internal(group, &error.to_string()))?;
+        leases.extend(row.lease.map(|id| (id, TtlVersion::of(|| change.key.clone(), &row))));
+    }
+    let mut reader = TtlReader::new(groups, group);
+    for (id, version) in leases {
+        let row = match version {
+            None => super::row_of(groups, group, &lease_key(id))?,
+            Some(version) => {
+                let state = match ended.get(&id) {
+                    None => reader
+                        .state(&version)
+                        .map_err(|error| internal(group, &error.to_string()))?,
+                    recorded => TtlState::of_record(recorded),
+                };
+                row_of_ttl(groups, group, (id, &version), state, now_ms)?
+            }
+        };
+        if row.is_some() {
+            page.changes.push(KeyChange { index: page.last, key: lease_key(id), value: row });
+        }
+    }
+    Ok(())
+}
+
+/// Returns the row for the lease of a key with a TTL.
+fn row_of_ttl(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    (id, version): (LeaseId, &TtlVersion),
+    state: TtlState,
+    now_ms: u64,
+) -> Result<Option<Bytes>, ServiceError> {
+    Ok(match state {
+        TtlState::Running(left_ms) | TtlState::RunningOf { left_ms, .. } => {
+            super::row_of(groups, group, &lease_key(id))?.or_else(|| Some(with_time(left_ms)))
+        }
+        TtlState::Replaced(deadline_ms) | TtlState::EndedEarly { deadline_ms, .. } => {
+            Some(with_time(deadline_ms.saturating_sub(now_ms)))
+        }
+        TtlState::Expired(_) => Some(with_time(0)),
+        // Before catalog format 4 there are no control records. The next lease has the same TTL as a rule.
+        TtlState::Unrecorded | TtlState::NotFound(_) | TtlState::EndedAtUnknownTime => {
+            let present = super::row_of(groups, group, &version.key)?;
+            match present.as_ref().and_then(ttl_lease_of) {
+                Some(next) => super::row_of(groups, group, &lease_key(next))?,
+                None => None,
+            }
+        }
+    })
+}
+
+fn with_time(left_ms: u64) -> Bytes {
+    LeaseRow { ttl_ms: left_ms.max(1), granted: 0, renewed: 0, remote: false, keys: 1 }.encode()
+}
