@@ -23,7 +23,8 @@ use tetrarch_model::rows::{
 };
 use tetrarch_model::ttl_index::TtlEntry;
 use tetrarch_model::{
-    ApplyError, GroupId, LeaseId, LeaseRow, LeaseState, NamespaceId, NamespaceUsage, View,
+    ApplyError, ClockReading, GroupId, LeaseId, LeaseRow, LeaseState, NamespaceId, NamespaceUsage,
+    View,
 };
 use tetrarch_storage::state::{Page, PageRows};
 
@@ -37,11 +38,12 @@ impl Groups {
     /// the lease of a single key.
     pub fn lease_remaining(&self, group: GroupId, id: LeaseId) -> Option<Duration> {
         let row = LeaseRow::decode(&self.rows(group).get(&lease_key(id)).ok()??).ok()?;
+        let reading = ClockReading::read(&self.rows(group)).ok()?;
         let group = self.group(group).filter(|_| !row.remote)?;
         let (is_leader, deadlines) = (group.is_leader(), group.deadlines().lock());
         let is_known = TtlEntry::of(id, &row).is_some()
             || if is_leader { !deadlines.is_of_follower() } else { id.is_own() };
-        deadlines.remaining(&LeaseState::of(id, &row)).filter(|_| is_known)
+        deadlines.remaining(&LeaseState::of(id, &row), reading).filter(|_| is_known)
     }
 
     /// Returns a page of the present rows of leases, in ascending order. It omits those of single keys, of which

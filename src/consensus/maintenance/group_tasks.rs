@@ -146,7 +146,8 @@ impl GroupMaintenance {
         self.term = term;
         let mut deadlines = self.deadlines.lock();
         if term.is_none() {
-            *deadlines = LeaseDeadlines::of_follower(self.timer.estimate());
+            *deadlines =
+                LeaseDeadlines::of_follower(self.timer.estimate(), self.timer.reading_index());
             self.sweep = TtlSweep::default();
             self.expired_remote.clear();
             return;
@@ -170,6 +171,7 @@ impl GroupMaintenance {
             }
         }
         deadlines.set_now(self.timer.time());
+        deadlines.set_reading_index(self.timer.reading_index());
         let remote = deadlines.remote();
         self.expired_remote.retain(|id| remote.contains(id));
     }

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use crate::maintenance::lease_checkpoints::{LeaseCheckpoints, NANOS_PER_MS};
 use tetrarch_model::lease_clock::stated_start_ms;
 use tetrarch_model::ttl_index::TtlStart;
-use tetrarch_model::{ClockRecord, LeaseEvent, LeaseId, LeaseState};
+use tetrarch_model::{ClockReading, ClockRecord, LeaseEvent, LeaseId, LeaseState};
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -49,6 +49,8 @@ pub struct LeaseDeadlines {
     ttls: BTreeMap<u64, usize>,
     /// The time of the newest update; `None` before the first one.
     time: Option<Instant>,
+    /// The log index of the newest reading of the lease clock at that update.
+    reading_index: u64,
     /// Whether this is the state of a follower, which has only an estimate of the time.
     is_of_follower: bool,
 }
@@ -62,8 +64,8 @@ struct LeaseDeadline {
 
 impl LeaseDeadlines {
     /// Returns the state of a follower.
-    pub fn of_follower(estimate: Instant) -> Self {
-        Self { time: Some(estimate), is_of_follower: true, ..Self::default() }
+    pub fn of_follower(estimate: Instant, reading_index: u64) -> Self {
+        Self { time: Some(estimate), reading_index, is_of_follower: true, ..Self::default() }
     }
 
     /// Returns whether it is the state of a follower, as it still is right after an election.
@@ -129,11 +131,22 @@ impl LeaseDeadlines {
         self.time = Some(time);
     }
 
+    /// Notes the newest reading of the lease clock that the update has seen.
+    pub fn set_reading_index(&mut self, index: u64) {
+        self.reading_index = index;
+    }
+
     /// Returns how long a lease that this group owns still lived at the newest update. A renewal
     /// that this update did not see yet gives the lease its full ttl, which is also how its
     /// deadline will be computed. `None` before the first update.
-    pub fn remaining(&self, lease: &LeaseState) -> Option<Duration> {
-        let time = self.time?;
+    ///
+    /// `stored` is the reading of the lease clock, read after the lease. The clock stands still without leases and
+    /// without a leader, so the time here may be far ahead of a reading that the update has not seen yet.
+    pub fn remaining(&self, lease: &LeaseState, stored: ClockReading) -> Option<Duration> {
+        let mut time = self.time?;
+        if stored.index != self.reading_index {
+            time = time.min(Instant::default() + Duration::from_millis(stored.time_ms));
+        }
         let held = self.held(lease.id).filter(|held| held.renewed == lease.renewed);
         let ttl = Duration::from_millis(lease.ttl_ms);
         let stated = stated_start_ms(lease.renewed)
@@ -241,13 +254,29 @@ mod tests {
     fn lease_time_counts_from_newest_update() {
         let mut deadlines = LeaseDeadlines::default();
         let ms = |ms| Some(Duration::from_millis(ms));
-        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), None, "no update yet");
+        assert_eq!(
+            deadlines.remaining(&lease(1, 100, 5), ClockReading::default()),
+            None,
+            "no update yet"
+        );
         deadlines.record(at(10), lives(1, 100, 5));
         deadlines.set_now(at(40));
-        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), ms(70));
-        assert_eq!(deadlines.remaining(&lease(1, 100, 8)), ms(100), "renewed");
+        assert_eq!(deadlines.remaining(&lease(1, 100, 5), ClockReading::default()), ms(70));
+        assert_eq!(
+            deadlines.remaining(&lease(1, 100, 8), ClockReading::default()),
+            ms(100),
+            "renewed"
+        );
         deadlines.set_now(at(500));
-        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), ms(0));
+        assert_eq!(deadlines.remaining(&lease(1, 100, 5), ClockReading::default()), ms(0));
+    }
+
+    #[test]
+    fn estimate_from_an_older_reading_does_not_age_a_new_key() {
+        let idle = LeaseDeadlines::of_follower(at(9_000), 3);
+        let indexed = lease(1, 5_000, tetrarch_model::lease_clock::renewed_at(1_000));
+        let left = |index| idle.remaining(&indexed, ClockReading { index, time_ms: 1_200 });
+        assert_eq!([left(3), left(8)], [Some(Duration::ZERO), Some(Duration::from_millis(4_800))]);
     }
 
     #[test]

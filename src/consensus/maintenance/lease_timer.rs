@@ -96,6 +96,11 @@ impl LeaseTimer {
         Instant::default() + Duration::from_millis(self.newest.time_ms) + passed
     }
 
+    /// Returns the log index of the newest reading.
+    pub fn reading_index(&self) -> u64 {
+        self.newest.index
+    }
+
     /// Returns the number of keys in the TTL index.
     pub fn indexed_keys(&self) -> u64 {
         self.ttl_summary.keys()
