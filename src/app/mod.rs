@@ -25,6 +25,7 @@ mod machine;
 mod missing_files;
 mod node;
 mod node_names;
+mod node_storage;
 mod own_cluster;
 mod platform;
 mod security;

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use super::administrator::AdminToken;
 use super::backups::Backups;
 use super::cluster_probe::FoundingProbe;
@@ -12,22 +10,20 @@ use super::error::AppError;
 use super::from_config::{
     about, http_options, plan, raft_timing, size_memory_budget, warn_of_other_settings,
 };
+use super::node_storage::{NodeStorage, close_files};
 use super::platform::Platform;
-use super::{address, damage, join, machine, missing_files, own_cluster};
+use super::{join, machine};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_admin::Admin;
 use tetrarch_admin::timeline::Recorder;
-use tetrarch_config::limits::SEGMENT_MIB_MIN;
 use tetrarch_config::{ClusterEntry, Config};
-use tetrarch_consensus::limits::{CATALOG_PROPOSE_MAX, COMMAND_BYTES_MAX, ENTRY_HEAD_BYTES_MAX};
+use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_consensus::membership::bootstrap::{Bootstrap, BootstrapPlan};
-use tetrarch_consensus::membership::identity::{BootstrapRecord, Identity};
-use tetrarch_consensus::membership::own_cluster::{Standing, examine};
+use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::peer_verifier::{PeerVerifier, VerifierInputs};
 use tetrarch_consensus::membership::rollback_detector::RollbackDetector;
 use tetrarch_consensus::membership::starts::record_start;
 use tetrarch_consensus::metrics::ConsensusMetrics;
-use tetrarch_consensus::raft::state_machine::CatalogSender;
 use tetrarch_consensus::rpc_server::ConsensusRpcServer;
 use tetrarch_consensus::{GroupCollector, Groups, GroupsConfig};
 use tetrarch_etcd::EtcdStore;
@@ -35,17 +31,13 @@ use tetrarch_eventual::metrics::ShardCollector;
 use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetrics, Streams};
 use tetrarch_http as http;
 use tetrarch_jobs::Jobs;
-use tetrarch_model::{self as model, GroupId};
+use tetrarch_model::GroupId;
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Dispatcher, PeerMetrics, PeerPool, Transport};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Feature;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{DirectoryLock, Env, causes};
+use tetrarch_runtime::{DirectoryLock, Env};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
-use tetrarch_storage::limits::HEADROOM_SEGMENTS;
-use tetrarch_storage::log::{Log, LogMetrics, LogOptions, segment_bytes_for};
-use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 use tetrarch_storage::{Disk, StorageError};
 
 /// A node that is ready to join its cluster.
@@ -71,15 +63,6 @@ pub struct Node {
     pub(super) backups: Option<Backups>,
     /// Held until the node is dropped.
     _lock: Option<DirectoryLock>,
-}
-
-/// The durable parts of a node, opened.
-struct NodeStorage {
-    lock: Option<DirectoryLock>,
-    identity: Identity,
-    log: Log,
-    state: State,
-    catalog: CatalogSender,
 }
 
 impl Node {
@@ -304,113 +287,6 @@ impl Node {
         self.recorder.close().await;
         Ok(())
     }
-}
-
-impl NodeStorage {
-    async fn open(
-        config: &Config,
-        mut platform: Platform,
-        env: &Env,
-        metrics: &Metrics,
-    ) -> Result<(Platform, Self), AppError> {
-        let disk = Arc::clone(&platform.disk);
-        let setting = own_cluster::naming_others(config, &platform.address);
-        missing_files::check(&*disk, &config.data_dir)?;
-        let mut identity = own_cluster::open_identity(config, &*disk, setting.is_some(), env)?;
-        let metrics = (LogMetrics::new(metrics), StateMetrics::new(metrics));
-        let opened = open_files(config, &platform, env, metrics.clone()).await;
-        let (mut log, mut state) = opened.map_err(damage::with_remedy)?;
-        if let Err(error) = damage::check(&state, identity.node) {
-            log.close().await;
-            return Err(error);
-        }
-        if let Some(setting) = setting {
-            let opened = (identity.clone(), log.clone(), state.clone());
-            let standing = env.tasks.blocking(move || examine(&opened.0, &opened.1, &opened.2));
-            let standing = standing.await?;
-            let checked = own_cluster::check(config, setting, &standing, env).await;
-            if standing == Standing::Untouched {
-                close_files(log, state, env).await?;
-                identity = own_cluster::discard(config, &*disk, identity, env)?;
-                (log, state) = open_files(config, &platform, env, metrics).await?;
-            } else if let Err(error) = checked.and_then(|()| Ok(identity.check_node(config.node)?))
-            {
-                close_files(log, state, env).await?;
-                return Err(error);
-            }
-        }
-        if config.uses_stored_address() {
-            match address::stored(config, &identity, &log, &state, env).await {
-                Ok(address) => platform.address = address,
-                Err(error) => {
-                    close_files(log, state, env).await?;
-                    return Err(error);
-                }
-            }
-        }
-        let tasks = env.tasks.clone();
-        log.on_failure(Box::new(move |error| {
-            tasks.fail(format!("the log failed: {}", causes(error)));
-        }));
-        let stored = state.get(GroupId::SYSTEM.0, model::CATALOG_KEY)?.value;
-        let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok()).map(Arc::new);
-        if catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::LogMarks)) {
-            log.allow_marks();
-        }
-        let lock = platform.lock.take();
-        let catalog = Arc::new(watch::Sender::new(catalog));
-        Ok((platform, Self { lock, identity, log, state, catalog }))
-    }
-}
-
-const _: () = assert!(
-    segment_bytes_for((COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES_MAX) as u64) <= SEGMENT_MIB_MIN << 20,
-    "the log of every replica takes the longest command"
-);
-
-/// Opens the log and the state.
-fn open_files<'a>(
-    config: &Config,
-    platform: &Platform,
-    env: &'a Env,
-    (log_metrics, state_metrics): (LogMetrics, StateMetrics),
-) -> impl Future<Output = Result<(Log, State), StorageError>> + use<'a> {
-    let options = LogOptions {
-        segment_bytes: config.log.segment_bytes,
-        inline: platform.index_root.is_none(),
-        ..Default::default()
-    };
-    let (disk, own_env) = (Arc::clone(&platform.disk), env.clone());
-    let (index_root, state_options) = (platform.index_root.clone(), platform.state.clone());
-    let start_progress = env.tasks.progress().clone();
-    let open = move || {
-        let log = Log::open(Arc::clone(&disk), "log".into(), options, &own_env, log_metrics)?;
-        // Until the peers have accepted this node.
-        log.set_provisional(!planted::active(Bug::OfflineBatchesCount));
-        let state_options = StateOptions {
-            opens_without_damaged: true,
-            headroom_bytes: HEADROOM_SEGMENTS * log.segment_bytes(),
-            log: log.durable_entries(),
-            time_of: model::change_time::time_of,
-            ..state_options
-        };
-        let state =
-            State::open(disk, index_root, state_options, &own_env, state_metrics, &|progress| {
-                let (groups, of) = (progress.groups, progress.groups_total);
-                tracing::info!(groups, of, rows = progress.rows, "checking checkpoints");
-                start_progress
-                    .set(format!("it has checked the checkpoints of {groups} of {of} groups"));
-            })?;
-        Ok((log, state))
-    };
-    async move { env.tasks.blocking(open).await }
-}
-
-/// Closes the state and the log cleanly.
-async fn close_files(log: Log, state: State, env: &Env) -> Result<(), StorageError> {
-    let closed = env.tasks.blocking(move || state.close()).await;
-    log.close().await;
-    closed
 }
 
 /// Records the start of this process, and returns what the check of other nodes relies on.

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_lookup_shows_an_absence_only_if_the_parent_domain_has_no_other_address() {
+    fn failed_lookup_is_an_absence_only_without_a_wildcard_in_the_domain() {
         assert_eq!(presence(found(&[4]), Lookup::Failed), Presence::Exists);
         assert_eq!(presence(Lookup::NoSuchName, Lookup::Failed), Presence::Absent);
         assert_eq!(presence(Lookup::Failed, found(&[1])), Presence::Absent);

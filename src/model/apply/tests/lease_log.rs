@@ -34,7 +34,7 @@ fn start_of(group: &Group) -> Option<u64> {
 }
 
 /// Returns the command with a number of its kind, and numbers for its key and lease.
-fn command_of(group: &Group, (kind, key, lease): (u8, u8, u8)) -> Command {
+fn command_of(group: &Group, kind: u8, key: u8, lease: u8) -> Command {
     let key = key.to_string();
     let own = group.row(&spread(), &key).and_then(|row| row.lease).unwrap_or(granted(lease));
     let put = |expiry| in_format_6(Action::Key(spread(), put_on(&key, "v", expiry)));
@@ -66,8 +66,8 @@ proptest! {
             let row = LeaseRow::decode(row?).unwrap();
             Some((row.renewed, row.ttl_ms, row.full_ttl_ms()))
         };
-        for step in steps {
-            let outcome = group.outcome(&command_of(&group, step));
+        for (kind, key, lease) in steps {
+            let outcome = group.outcome(&command_of(&group, kind, key, lease));
             for payload in payloads(&outcome, CHANGE_LEASE_CONTROL) {
                 replayed.extend(LeaseChanges::decode(&payload).unwrap().rows());
             }
