@@ -157,6 +157,7 @@ async fn read_all(
     }
     note_unfinished_restores(reader).await;
     Ok(Manifest {
+        changes_of_points: 0,
         format: FORMAT,
         id: new_id(env),
         release: env!("CARGO_PKG_VERSION").to_owned(),

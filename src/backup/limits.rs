@@ -89,6 +89,9 @@ pub const MOMENT_TRIES: u32 = 3;
 /// Most tries to write a chunk into the cluster.
 pub const WRITE_TRIES: u32 = 10;
 
+/// How often a restore checks that an import is still there, while too few nodes have received it.
+pub const IMPORT_CHECK_EVERY: Duration = Duration::from_secs(5);
+
 /// Tries to import an eventual namespace, however long they take. More follow for [`NODE_WAIT_MAX`].
 pub const IMPORT_TRIES: u32 = 5;
 

@@ -41,6 +41,9 @@ pub struct Manifest {
     /// The changes after the rows of each group, up to the moment of the backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<GroupChanges>,
+    /// How many of them, at the end, are from restore points.
+    #[serde(skip)]
+    pub(crate) changes_of_points: usize,
     /// The moment for which all groups have their keys, in milliseconds since 1970; `None` if the groups have
     /// different moments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -226,6 +229,7 @@ impl Manifest {
         indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
         self.namespaces = point.namespaces;
         self.access = point.access.or(self.access.take());
+        self.changes_of_points += point.changes.len();
         self.changes.extend(point.changes);
         self.late_leases.extend(point.late_leases);
         self.moment_ms = Some(point.moment_ms);

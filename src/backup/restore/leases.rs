@@ -10,6 +10,8 @@
 //! restore point   24 s are left of 40 s
 //! ```
 //!
+//! A namespace without a history has no restore points, so its keys get the times that they had at the full backup.
+//!
 //! Promises: no key is left out because of its lease. One whose lease had ended gets the shortest TTL. If the backup
 //! cannot tell what has become of a lease, the key gets `UNKNOWN_TTL_MS`, and the restore warns. That happens only
 //! without the lease log, or to keys that were read at a time of their own.
@@ -58,63 +60,48 @@ pub(crate) struct KeyTtl {
     pub(crate) full_ms: Option<u64>,
 }
 
-/// The leases of a backup at its restore point.
+/// The leases and lease clocks of all groups at one moment.
 #[derive(Debug)]
-pub(crate) struct LeaseTimes {
+struct Replayed {
     table: LeaseTable,
     clocks: BTreeMap<u64, StoredClock>,
-    /// The namespaces whose keys are of the same moment as the leases.
-    exact: BTreeSet<NamespaceId>,
-    /// Whether the target cluster accepts a TTL with its time left.
-    resumes_ttls: bool,
-    /// Whether a key has lost its lease, because no TTL is that long.
-    has_dropped_ttl: AtomicBool,
-    /// Whether a key has had a granted lease of which the backup knows nothing.
-    has_unknown_lease: AtomicBool,
 }
 
-impl LeaseTimes {
-    fn new(exact: BTreeSet<NamespaceId>, resumes_ttls: bool) -> Self {
-        Self {
-            table: LeaseTable::new(RESTORE_LEASES_IN_MEMORY_MAX),
-            clocks: BTreeMap::new(),
-            exact,
-            resumes_ttls,
-            has_dropped_ttl: AtomicBool::new(false),
-            has_unknown_lease: AtomicBool::new(false),
-        }
+impl Replayed {
+    fn new() -> Self {
+        Self { table: LeaseTable::new(RESTORE_LEASES_IN_MEMORY_MAX), clocks: BTreeMap::new() }
     }
 
-    /// Reads the leases of a backup.
-    pub(super) async fn read(
+    /// Reads the leases of a full backup, and applies some of its changes.
+    async fn read(
         repository: &Repository,
         manifest: &Manifest,
-        resumes_ttls: bool,
+        all_changes: &[GroupChanges],
     ) -> Result<Self, BackupError> {
-        let mut times = Self::new(exact_namespaces(manifest), resumes_ttls);
+        let mut replayed = Self::new();
         for late in &manifest.late_leases {
             let (ttl_ms, full_ttl_ms) = (late.ttl_ms, late.ttl_ms);
             let lease =
                 SavedLease { renewed: NOT_AGING, ttl_ms, full_ttl_ms, ..SavedLease::default() };
-            times.insert(LeaseId(late.id), lease)?;
+            replayed.insert(LeaseId(late.id), lease)?;
         }
         for group in &manifest.groups {
-            times.clocks.entry(group.group).or_default().reading.time_ms =
+            replayed.clocks.entry(group.group).or_default().reading.time_ms =
                 group.lease_clock_ms.unwrap_or(0);
             for chunk in &group.leases {
                 for (key, value) in repository.rows(chunk).await? {
-                    times.add_row(group, chunk, &key, &value)?;
+                    replayed.add_row(group, chunk, &key, &value)?;
                 }
             }
         }
-        for changes in &manifest.changes {
+        for changes in all_changes {
             for chunk in &changes.chunks {
                 for change in repository.changes(chunk).await? {
-                    times.add_change(changes, chunk, &change)?;
+                    replayed.add_change(changes, chunk, &change)?;
                 }
             }
         }
-        Ok(times)
+        Ok(replayed)
     }
 
     /// Adds a lease of the full backup.
@@ -175,6 +162,54 @@ impl LeaseTimes {
     fn insert(&mut self, id: LeaseId, lease: SavedLease) -> Result<(), BackupError> {
         self.table.insert(id, lease).map_err(BackupError::TemporaryFile)
     }
+}
+
+/// The leases of a backup at its restore point.
+#[derive(Debug)]
+pub(crate) struct LeaseTimes {
+    at_point: Replayed,
+    /// The namespaces without restore points, and the leases at the full backup; `None` if that is the same moment.
+    at_backup: Option<(BTreeSet<NamespaceId>, Replayed)>,
+    /// The namespaces whose keys are of the same moment as their leases.
+    exact: BTreeSet<NamespaceId>,
+    /// Whether the target cluster accepts a TTL with its time left.
+    resumes_ttls: bool,
+    /// Whether a key has lost its lease, because no TTL is that long.
+    has_dropped_ttl: AtomicBool,
+    /// Whether a key has had a granted lease of which the backup knows nothing.
+    has_unknown_lease: AtomicBool,
+}
+
+impl LeaseTimes {
+    fn new(at_point: Replayed, exact: BTreeSet<NamespaceId>, resumes_ttls: bool) -> Self {
+        Self {
+            at_point,
+            at_backup: None,
+            exact,
+            resumes_ttls,
+            has_dropped_ttl: AtomicBool::new(false),
+            has_unknown_lease: AtomicBool::new(false),
+        }
+    }
+
+    /// Reads the leases of a backup.
+    pub(crate) async fn read(
+        repository: &Repository,
+        manifest: &Manifest,
+        resumes_ttls: bool,
+    ) -> Result<Self, BackupError> {
+        let at_point = Replayed::read(repository, manifest, &manifest.changes).await?;
+        let mut times = Self::new(at_point, exact_namespaces(manifest), resumes_ttls);
+        let unrecorded = manifest.namespaces.iter().filter(|namespace| !is_recorded(namespace));
+        let unrecorded: BTreeSet<_> = unrecorded.map(|one| NamespaceId(one.id)).collect_btree();
+        if manifest.changes_of_points > 0 && !unrecorded.is_empty() {
+            let count = manifest.changes.len().saturating_sub(manifest.changes_of_points);
+            let (of_backup, _) = manifest.changes.split_at(count);
+            let at_backup = Replayed::read(repository, manifest, of_backup).await?;
+            times.at_backup = Some((unrecorded, at_backup));
+        }
+        Ok(times)
+    }
 
     /// Returns the lifetime of a key's lease.
     pub(crate) fn lifetime(
@@ -183,11 +218,15 @@ impl LeaseTimes {
         id: LeaseId,
     ) -> Result<Lifetime, BackupError> {
         let is_exact = self.exact.contains(&namespace);
-        Ok(match self.table.get(id).map_err(BackupError::TemporaryFile)? {
+        let Replayed { table, clocks } = match &self.at_backup {
+            Some((unrecorded, at_backup)) if unrecorded.contains(&namespace) => at_backup,
+            _ => &self.at_point,
+        };
+        Ok(match table.get(id).map_err(BackupError::TemporaryFile)? {
             // A key that was read at a time of its own may have left its lease before that ended.
             Some(lease) if !(lease.has_ended && is_exact) => {
                 let age_ms =
-                    self.clocks.get(&lease.group).map_or(0, |clock| clock.age_ms(lease.renewed));
+                    clocks.get(&lease.group).map_or(0, |clock| clock.age_ms(lease.renewed));
                 Lifetime { left_ms: lease.ttl_ms.saturating_sub(age_ms), ttl_ms: lease.full_ttl_ms }
             }
             _ if is_exact => Lifetime::default(),
@@ -248,7 +287,7 @@ mod tests {
 
     /// Replays entries of group 1, whose restore point is at index 50.
     fn replayed(entries: &[(u64, LeaseChanges)]) -> LeaseTimes {
-        let mut times = LeaseTimes::new([EXACT].into(), true);
+        let mut times = Replayed::new();
         let changes = GroupChanges {
             group: 1,
             after: 0,
@@ -264,7 +303,7 @@ mod tests {
                     .unwrap();
             }
         }
-        times
+        LeaseTimes::new(times, [EXACT].into(), true)
     }
 
     fn renewal(index: u64) -> (u64, LeaseChanges) {

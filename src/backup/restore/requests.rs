@@ -10,6 +10,7 @@ use futures_util::{StreamExt, stream};
 
 use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
 use tetrarch_model::NamespaceId;
+use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_wire::{ImportView, RestoreAdvance, RestoreKeys};
 
@@ -19,7 +20,7 @@ use super::steps::{self, Step};
 use super::targets::Target;
 use crate::apply::{change_ops, key_ops};
 use crate::error::{BackupError, failed};
-use crate::limits::{RESTORE_BATCH_OPS_MAX, RESTORE_RESUMED_LEASES_MAX};
+use crate::limits::{IMPORT_CHECK_EVERY, RESTORE_BATCH_OPS_MAX, RESTORE_RESUMED_LEASES_MAX};
 use crate::manifest::{Chunk, Manifest};
 use crate::repository::Repository;
 use crate::retry::RetryBudget;
@@ -59,28 +60,31 @@ pub(super) struct Written {
 impl Requests<'_> {
     /// Records the progress of namespaces in the cluster.
     pub(super) async fn record(&self, targets: &[&mut Target<'_>]) -> Result<(), BackupError> {
-        let mut budget = RetryBudget::for_write();
-        while !self.try_record(targets, &mut budget).await? {}
+        let Some(run) = self.run else { return Ok(()) };
+        let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
+        let (advance, mut budget) = (RestoreAdvance { namespaces }, RetryBudget::for_write());
+        while let Err(error) = self.client.advance_restore(run, &advance).await {
+            if !error.is_retryable() || !budget.pause().await {
+                return Err(failed("cannot record the progress")(error));
+            }
+            self.client.notify_retry(&error);
+        }
         Ok(())
     }
 
-    /// Does that once, and returns whether it has succeeded. After a failure it pauses, or fails if the budget is used up.
-    pub(super) async fn try_record(
-        &self,
-        targets: &[&mut Target<'_>],
-        budget: &mut RetryBudget,
-    ) -> Result<bool, BackupError> {
-        let Some(run) = self.run else { return Ok(true) };
-        let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
-        let Err(error) = self.client.advance_restore(run, &RestoreAdvance { namespaces }).await
-        else {
-            return Ok(true);
-        };
-        if !error.is_retryable() || !budget.pause().await {
-            return Err(failed("cannot record the progress")(error));
+    /// Returns once the endpoint lacks the imports with these vectors, or does not answer.
+    pub(super) async fn import_is_lost(&self, alias: &str, imported: &[String]) {
+        loop {
+            tokio::time::sleep(IMPORT_CHECK_EVERY).await;
+            let view = self.client.vector(alias).await.ok();
+            let Some(present) = view.and_then(|view| view.vector.parse::<Vector>().ok()) else {
+                return;
+            };
+            let mut vectors = imported.iter().filter_map(|text| text.parse::<Vector>().ok());
+            if !vectors.all(|vector| present.includes(&vector)) {
+                return;
+            }
         }
-        self.client.notify_retry(&error);
-        Ok(false)
     }
 
     /// Writes a chunk without blocks.

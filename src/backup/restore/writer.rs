@@ -151,7 +151,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Imports the exports of an eventual namespace, in their order, and records that once most nodes have them. An
-    /// import is at first on one node, which may be lost. So it is repeated, at any node, while the record fails.
+    /// import is at first on one node, which may be lost. It is then repeated at another endpoint.
     async fn import(
         &mut self,
         manifest: &Manifest,
@@ -169,8 +169,21 @@ impl<'a> Writer<'a> {
                 vectors.push(import.await?.vector);
             }
             target.progress.steps = target.source.steps;
-            target.progress.vectors = Some(vectors);
-            is_recorded = self.requests.try_record(&[&mut *target], &mut budget).await?;
+            target.progress.vectors = Some(vectors.clone());
+            let alias = target.alias.clone();
+            let is_lost = async {
+                self.requests.import_is_lost(&alias, &vectors).await;
+                budget.pause().await
+            };
+            let targets = [&mut *target];
+            tokio::select! {
+                biased;
+                recorded = self.requests.record(&targets) => {
+                    recorded?;
+                    is_recorded = true;
+                }
+                true = is_lost => {}
+            }
         }
         self.bytes +=
             exports.iter().flat_map(|export| &export.parts).map(|part| part.bytes).sum::<u64>();
