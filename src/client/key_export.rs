@@ -11,6 +11,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use super::limits::{EXPORT_LEASE_PAUSE, EXPORT_TRIES_MAX};
 use super::scan::ItemExpiry;
 use super::{Client, ClientError, GetResponse, Item, ReadMode, Row, ScanRequest};
+use tetrarch_wire::TimeSourceView;
 
 /// A key of an export. A deadline is in milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,6 +179,11 @@ impl Client {
     /// Returns the cluster time in so many milliseconds. With an older release only this machine's clock is known.
     async fn after(&self, ms: u64) -> Result<u64, ClientError> {
         let time = self.cluster_time().await?;
+        if time.is_some_and(|time| time.source == TimeSourceView::Unknown) {
+            let reason =
+                "the clocks of no majority of the nodes agree, so it gives no deadline".to_owned();
+            return Err(ClientError::NoAnswer { endpoint: self.endpoints().join(", "), reason });
+        }
         let now_ms = time.map_or_else(|| self.inner.env.clock.wall_ms(), |time| time.now_ms);
         Ok(now_ms.saturating_add(ms))
     }

@@ -3,7 +3,7 @@
 //! The task acts at the leader of the system group, and keeps no state. Promises: the time of a gap is read after the
 //! groups have executed the last request that was routed before its end. Times are cluster times, so one wrong clock
 //! among three neither hides a history nor deletes one. A time that was stored while no majority of the clocks agreed
-//! is repaired as soon as it is known to lie in the future. A group without a quorum leaves only its own namespaces
+//! is repaired as soon as a majority shows it to lie in the future. A group without a quorum leaves only its own namespaces
 //! without a time.
 
 mod limits;
@@ -17,7 +17,7 @@ use crate::Jobs;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
 use tetrarch_runtime::limits::AGREED_CLOCKS_SPREAD_MS;
-use tetrarch_runtime::{CollectBTree, boxed};
+use tetrarch_runtime::{ClusterTime, CollectBTree, boxed};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
 use tetrarch_service::{Context, ServiceError};
@@ -61,8 +61,7 @@ impl Jobs {
             let at_ms = self.service.env().cluster_time().latest_ms;
             Some(CatalogCommand::NoteTime { epoch: catalog.epoch, at_ms, except, indexes })
         } else {
-            let now_ms = self.service.env().cluster_time().known_ms();
-            now_ms.and_then(|now_ms| command_due(catalog, now_ms))
+            command_due(catalog, self.service.env().cluster_time())
         };
         if let Some(command) = command {
             self.service.change(&command, &self.history_starts_context()).await?;
@@ -99,12 +98,14 @@ impl Jobs {
 }
 
 /// Returns the command that is due at a cluster time, which was read after the catalog.
-fn command_due(catalog: &Catalog, now_ms: u64) -> Option<CatalogCommand> {
-    let is_misdated = catalog.has_time_after(now_ms.saturating_add(AGREED_CLOCKS_SPREAD_MS));
-    if is_misdated && catalog.allows(Feature::HistoryGenerations) {
+fn command_due(catalog: &Catalog, time: ClusterTime) -> Option<CatalogCommand> {
+    if let Some(now_ms) = time.majority_ms()
+        && catalog.has_time_after(now_ms.saturating_add(AGREED_CLOCKS_SPREAD_MS))
+        && catalog.allows(Feature::HistoryGenerations)
+    {
         return Some(CatalogCommand::RepairTimes { epoch: catalog.epoch, now_ms });
     }
-    let expired = catalog.expired_lineage(now_ms)?;
+    let expired = catalog.expired_lineage(time.known_ms()?)?;
     Some(CatalogCommand::Reshard(ReshardCommand::DropParents(expired)))
 }
 

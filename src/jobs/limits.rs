@@ -28,6 +28,9 @@ pub const SWITCH_RECORDS_TICK: Duration = Duration::from_secs(30);
 /// The keys in one log entry of a group while a mode switch copies them.
 pub const SWITCH_ENTRY_KEYS: usize = 128;
 
+/// The keys whose remaining time a mode switch reads at the same time.
+pub const SWITCH_TTL_READS: usize = 32;
+
 /// The most keys that a precheck names as obstacles; the others are only counted.
 pub const SWITCH_NAMED_MAX: usize = 20;
 

@@ -160,5 +160,6 @@ pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
 /// Most names of deleted namespaces whose floors the catalog keeps.
 pub const DELETED_FLOORS_MAX: usize = 64;
 
-/// How long the lease log is kept at most. A continuous backup makes a new full backup after that time anyway.
-pub const LEASE_LOG_KEPT_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// How long the lease log is kept at most. It has the renewals of all namespaces, whatever their `history`. A continuous
+/// backup that has paused for longer makes a new full backup.
+pub const LEASE_LOG_KEPT_MS_MAX: u64 = 60 * 60 * 1_000;

@@ -55,6 +55,12 @@ impl ClusterTime {
     pub fn known_ms(&self) -> Option<u64> {
         (self.source != TimeSource::Unknown).then_some(self.ms)
     }
+
+    /// Returns the time if several clocks confirm it. Only then does it prove a stored time wrong: the only node cannot
+    /// tell whether its clock was ahead then, or is behind now.
+    pub fn majority_ms(&self) -> Option<u64> {
+        (self.source == TimeSource::Majority).then_some(self.ms)
+    }
 }
 
 /// The times between which some clocks were at one instant.

@@ -13,16 +13,18 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::JobError;
 use super::copy::CopyJob;
 use super::freeze::{context, open, shard};
 use super::key_reader::StoredKey;
-use crate::limits::{SWITCH_CALL_MAX, SWITCH_STEP_MAX, SWITCH_TICK};
+use crate::limits::{SWITCH_CALL_MAX, SWITCH_STEP_MAX, SWITCH_TICK, SWITCH_TTL_READS};
 use tetrarch_model::eventual::DataType;
 use tetrarch_model::{KeyExpiry, LeaseId, Row, data_key};
 use tetrarch_placement::{Catalog, Feature, Mode, ModeSwitchStep};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
+use tetrarch_service::ReadMode;
 use tetrarch_service::cursor::SnapshotPosition;
 use tetrarch_service::history::deadlines::{Deadlines, Expiry};
 use tetrarch_service::replica_read::namespace_groups::NamespaceGroups;
@@ -36,8 +38,7 @@ pub(super) fn has_ttl(row: &Row) -> bool {
 
 /// Returns whether the keys of an eventual namespace of this type can have a TTL.
 pub(super) fn takes_ttls(catalog: &Catalog, data_type: Option<DataType>) -> bool {
-    matches!(data_type, Some(DataType::Lww | DataType::Mv))
-        && catalog.allows(Feature::VersionDetails)
+    matches!(data_type, Some(DataType::Lww | DataType::Mv)) && catalog.allows(Feature::EventualTtls)
 }
 
 /// When a value expires, and how long its TTL is.
@@ -132,18 +133,41 @@ impl CopyJob<'_> {
             until: context(&self.service.coordinator).deadline,
         };
         let began_ms = self.service.env().cluster_time().ms;
-        let expiries = deadlines.read(&versions).await?;
-        let agreed_ms = *self.agreed_time_ms()?.end();
-        let now_ms = self.service.env().cluster_time().ms;
-        for (key, expiry) in keys.into_iter().zip(expiries) {
-            let Expiry::At { deadline_ms, ttl_ms } = expiry else {
-                return Err(JobError::wait("the remaining time of a key is not known yet"));
-            };
+        let expiries = if self.routes.catalog.allows(Feature::VersionDetails) {
+            deadlines.read(&versions).await?
+        } else {
+            vec![Expiry::Unrecorded; versions.len()]
+        };
+        let mut expiries = stream::iter(keys.into_iter().zip(expiries))
+            .map(|(key, expiry)| self.completed(key, expiry))
+            .buffered(SWITCH_TTL_READS);
+        while let Some((key, expiry)) = expiries.try_next().await? {
+            let Expiry::At { deadline_ms, ttl_ms } = expiry else { continue };
             if deadline_ms > began_ms {
+                let now_ms = self.service.env().cluster_time().ms;
+                let agreed_ms = *self.agreed_time_ms()?.end();
                 let deadline_ms = agreed_ms.saturating_add(deadline_ms.saturating_sub(now_ms));
                 lifetimes.insert(key, Lifetime { deadline_ms, ttl_ms });
             }
         }
         Ok(lifetimes)
+    }
+
+    /// Reads a key again if the history does not tell its deadline, as with `history: 0s` or before catalog format 5. The
+    /// namespace is frozen, so the key has the same value or has expired. Only then does the deadline stay unknown.
+    async fn completed(&self, key: Bytes, expiry: Expiry) -> Result<(Bytes, Expiry), JobError> {
+        if expiry.deadline_ms().is_some() {
+            return Ok((key, expiry));
+        }
+        let context = context(&self.service.coordinator);
+        let read =
+            self.service.get(self.name, key.clone(), ReadMode::Linearizable, context).await?;
+        if read.row.is_none() {
+            return Ok((key, expiry));
+        }
+        let unknown = || JobError::wait("the remaining time of a key is not known yet");
+        let left_ms = read.expires_in_ms.ok_or_else(unknown)?;
+        let deadline_ms = self.service.env().cluster_time().ms.saturating_add(left_ms);
+        Ok((key, Expiry::At { deadline_ms, ttl_ms: None }))
     }
 }

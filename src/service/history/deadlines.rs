@@ -10,6 +10,7 @@
 //! that write has recorded no deadline      unknown
 //! the history does not have its end        ask the group that had the key before a resharding; else unknown
 //! a granted lease was revoked              the deadline that it had, if the key has left it; else now
+//! a granted lease has expired              unknown, if the key has left it; else now
 //! ```
 //!
 //! Invariant: a deadline is that of the version, also if the key was written since; it is unknown rather than that of
@@ -152,7 +153,9 @@ impl Deadlines<'_> {
         let granted = self.granted_leases(&catalog, versions).await?;
         let needs_key = |version: &&TtlVersion| {
             let lease = granted.get(&version.lease);
-            lease.is_none_or(|lease| matches!(lease.state, TtlState::EndedEarly { .. }))
+            lease.is_none_or(|lease| {
+                matches!(lease.state, TtlState::EndedEarly { .. } | TtlState::Expired(_))
+            })
         };
         let of_keys = self.find(&catalog, versions.iter().filter(needs_key), self.view).await?;
         let mut of_keys = of_keys.into_iter();
@@ -160,6 +163,10 @@ impl Deadlines<'_> {
         for version in versions {
             let of_key = if needs_key(&version) { of_keys.next() } else { None };
             let found = match (granted.get(&version.lease), of_key) {
+                // The key has left the lease before that expired, and may live on with a later deadline.
+                (Some(Found { state: TtlState::Expired(_), .. }), of_key) => {
+                    of_key.unwrap_or(Found::NOTHING)
+                }
                 // The key has left the lease before that was revoked.
                 (Some(lease), None | Some(Found { state: TtlState::Unrecorded, .. })) => *lease,
                 (_, of_key) => of_key.unwrap_or(Found::NOTHING),

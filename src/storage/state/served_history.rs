@@ -130,7 +130,7 @@ impl Inner {
     /// Returns the time of a floor, unless a wrong clock has put it into the future. No dropped change can be later than
     /// the moment at which this process has first seen the floor, so that is its time then.
     pub(super) fn repaired_floor_ms(&self, group: &Group, floor_ms: u64) -> u64 {
-        let Some(now_ms) = self.env.cluster_time().known_ms() else { return floor_ms };
+        let Some(now_ms) = self.env.cluster_time().majority_ms() else { return floor_ms };
         let repaired = &mut group.ages.lock().repaired;
         if floor_ms > now_ms.saturating_add(AGREED_CLOCKS_SPREAD_MS) {
             if repaired.len() >= HISTORY_REPAIRED_FLOORS_MAX && !repaired.contains_key(&floor_ms) {
