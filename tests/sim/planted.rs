@@ -7,7 +7,7 @@
 use crate::scenarios::run_in_child;
 use crate::simulation::child::RunSpec;
 use crate::simulation::plan::{FaultKind, Mix, Plan};
-use crate::simulation::swarm::features::{ETCD_LARGE, HOT_KEYS, SITES};
+use crate::simulation::swarm::features::{COPY_ORACLE, ETCD_LARGE, HOT_KEYS, SITES};
 use crate::simulation::sweep::Sweep;
 
 /// The number of seeds that may detect a bug.
@@ -338,6 +338,22 @@ fn swarm_finds_swapped_answers_of_forwarded_writes() {
     // Only near nodes forward batches.
     let is_near = |plan: &Plan| plan.delay.1.as_millis() <= 2 && !plan.features.contains(&SITES);
     plans_find(HOT_KEYS, "batch-answers-swapped", is_near, "the answer of another write");
+}
+
+#[test]
+fn swarm_finds_wrong_copies() {
+    for bug in [
+        "backup-reads-leases-late",
+        "renewals-not-logged",
+        "copy-shortens-ttl",
+        "history-gap-ignored",
+    ] {
+        feature_finds(COPY_ORACLE, bug, |_| true, "differs from the closest state");
+    }
+    feature_finds(COPY_ORACLE, "version-ids-repeat", |_| true, "a version from before a switch");
+    let is_needed =
+        |kind: &FaultKind| matches!(kind, FaultKind::WallJump(..) | FaultKind::WrongYear(..));
+    feature_finds(COPY_ORACLE, "own-clock-decides", is_needed, "copy_oracle: ");
 }
 
 #[test]

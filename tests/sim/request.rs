@@ -22,6 +22,9 @@ use super::world::World;
 /// The namespace that serves the requests below `/v3`, as a listener for etcd's API does.
 pub const ETCD_NAMESPACE: &str = "etcd";
 
+/// The header that names another namespace for such a request, as the port of a second listener would.
+pub const ETCD_NAMESPACE_HEADER: &str = "simulated-etcd-namespace";
+
 /// The time limit of a client.
 const RESPONSE_MAX: Duration = Duration::from_secs(7);
 
@@ -148,10 +151,10 @@ pub async fn exchange_while(
     };
     let mut router = up.router().clone();
     if request.uri().path().starts_with("/v3/") {
-        let (namespace, progress_every) = (ETCD_NAMESPACE.into(), Duration::from_secs(600));
+        let named = request.headers().get(ETCD_NAMESPACE_HEADER);
         let options = EtcdOptions {
-            namespace,
-            progress_every,
+            namespace: named.map_or(ETCD_NAMESPACE, |name| name.to_str().unwrap()).into(),
+            progress_every: Duration::from_secs(600),
             is_https: false,
             request_bytes_max: ETCD_REQUEST_BYTES_DEFAULT,
             txn_ops_max: ETCD_TXN_OPS_DEFAULT,

@@ -14,7 +14,8 @@ use crate::simulation::plan::Mix;
 use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
 use crate::simulation::swarm::features::{
-    CHUNKS_OF_FAILED_BACKUPS, HOT_KEYS, REFUSED_CONTEXTS, REFUSED_FOR_OVERLOAD, SITES,
+    CHUNKS_OF_FAILED_BACKUPS, COPY_ORACLE, HOT_KEYS, REFUSED_CONTEXTS, REFUSED_FOR_OVERLOAD, SITES,
+    copy_oracle,
 };
 use crate::simulation::sweep::{Sweep, Total, processors};
 use crate::{command, seeds};
@@ -123,6 +124,15 @@ fn swarm_runs_with_etcd_reads_at_a_near_follower() {
 }
 
 #[test]
+#[ignore = "long: runs the plans with the copy oracle among `TETRARCH_SIM_SEEDS` seeds"]
+fn swarm_runs_with_the_copy_oracle() {
+    let has_oracle =
+        |seed: &u64| crate::simulation::swarm::draw::plan(*seed).features.contains(&COPY_ORACLE);
+    let total = check_seeds(Mix::Swarm, chosen_seeds().filter(has_oracle));
+    assert!(total.coverage.0.keys().any(|pair| pair.1 == COPY_ORACLE), "it has met no fault");
+}
+
+#[test]
 #[ignore = "long: runs random features under random faults with `TETRARCH_SIM_SEEDS` seeds"]
 fn swarm_runs() {
     let total = check_seeds(Mix::Swarm, chosen_seeds());
@@ -130,6 +140,7 @@ fn swarm_runs() {
     if total.seeds >= COVERING_SWARM_SEEDS {
         let usual = counters::NAMES.iter().copied().filter(|name| *name != counters::NEAR_READS);
         check_counted(&total, &usual.collect::<Vec<_>>());
+        check_counted(&total, &copy_oracle::CHECKED);
         check_counted(&total, &[REFUSED_FOR_OVERLOAD, CHUNKS_OF_FAILED_BACKUPS]);
         assert!(
             total.counters.contains_key(REFUSED_CONTEXTS),

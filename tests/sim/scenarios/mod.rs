@@ -20,6 +20,8 @@
 
 mod cluster;
 mod copies;
+mod copy_oracle;
+mod copy_refusals;
 mod deadlines;
 mod disks;
 mod divergence;
@@ -33,6 +35,7 @@ mod follower_commit;
 mod founders;
 mod full_disks;
 mod gray_failures;
+mod history_times;
 mod increments;
 mod leases;
 mod locks;

@@ -1,12 +1,15 @@
 //! The history of a restored namespace has all writes of its clients and none of its restore. The seed draws a clock
-//! that is ahead during the restore, and the restores, reshardings and crashes that follow.
+//! that is ahead during the restore, and the restores, reshardings and crashes that follow. Restored keys have the time
+//! left of their restore point, and a restore outlasts the node that imports an eventual namespace.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use axum::http::Method;
 use object_store::memory::InMemory;
 use serde_json::{Value, json};
-use tetrarch_backup::{Location, Repository};
+use tetrarch_backup::{Archived, Location, Part, Repository};
 use tokio::time::sleep;
 
 use super::call::{Call, key_path};
@@ -15,6 +18,7 @@ use super::copies::{check_restore, write_and_archive};
 use super::gray_failures::seconds;
 use super::resharding::{order, wait_for_groups};
 use super::run;
+use crate::simulation::node_run::NodeRun;
 use crate::simulation::swarm::user::User;
 
 const KEY: &str = "/v1/ns/restored/keys/k";
@@ -34,10 +38,14 @@ async fn roll_back(cluster: &Cluster, at: &Value) -> String {
     cluster.expect(200, &Call::get(KEY)).await.text()
 }
 
+fn empty_repository() -> Repository {
+    let place = Location::parse("s3://memory".as_ref()).unwrap();
+    Repository::with_store(&place, Arc::new(InMemory::new()))
+}
+
 /// Returns an archive whose changes write and delete `code`, and set `k` to 0 in the end.
 async fn archive(cluster: &Cluster, user: &User) -> Repository {
-    let place = Location::parse("s3://memory".as_ref()).unwrap();
-    let repository = Repository::with_store(&place, Arc::new(InMemory::new()));
+    let repository = empty_repository();
     let mut archive = write_and_archive(user, 0, &repository, None).await.0;
     let (code, key) = (key_path("code"), key_path("k"));
     let secret = Call::put(&format!("{code}?ttl=1h"), "secret");
@@ -92,5 +100,106 @@ fn random_events_leave_the_history_of_a_restored_namespace() {
         for (round, at) in times.iter().enumerate() {
             assert_eq!(roll_back(cluster, at).await, round.to_string(), "at {at}");
         }
+    });
+}
+
+#[test]
+fn restore_point_has_the_time_left_of_its_moment() {
+    run(async |cluster| {
+        let (user, repository) = (User::new(&cluster.world), empty_repository());
+        for key in ["aged", "renewed"] {
+            cluster.expect(201, &Call::put(&format!("{}?ttl=40s", key_path(key)), "v")).await;
+        }
+        let archive = write_and_archive(&user, 0, &repository, None).await.0;
+        sleep(seconds(25)).await;
+        let lease_of = async |path: &str| {
+            let found = cluster.expect(200, &Call::get(path)).await;
+            format!("/v1/leases/{}", found.header("kv-lease").unwrap())
+        };
+        let renew = format!("{}/renew", lease_of(&key_path("renewed")).await);
+        cluster.expect(200, &Call::new(Method::POST, &renew, "")).await;
+        write_and_archive(&user, 0, &repository, Some(archive)).await;
+        sleep(seconds(5)).await;
+        check_restore(&user, &repository, "restored").await;
+        for (key, expected_ms) in [("aged", 12_000..19_000), ("renewed", 37_000..40_001)] {
+            let path = lease_of(&format!("/v1/ns/restored/keys/{key}")).await;
+            let lease = cluster.expect(200, &Call::get(&path)).await.json();
+            let has_time = expected_ms.contains(&lease["expires_in_ms"].as_u64().unwrap());
+            assert!(has_time && lease["ttl_ms"] == 40_000, "{key} has {lease}");
+        }
+    });
+}
+
+#[test]
+fn restore_goes_on_when_its_importing_node_is_lost() {
+    run(async |cluster| {
+        let (world, user, repository) =
+            (&cluster.world, User::new(&cluster.world), empty_repository());
+        let settings = json!({"name": "cache", "mode": "eventual", "type": "lww"});
+        cluster.expect(201, &Call::post("/v1/namespaces", &settings)).await;
+        assert!(cluster.decide(&Call::put("/v1/ns/cache/keys/k", "v")).await.status < 300);
+        write_and_archive(&user, 0, &repository, None).await;
+        let manifest = repository.backup(None).await.unwrap();
+        let parts =
+            [Part { manifest: &manifest, selection: [("cache".into(), "restored".into())].into() }];
+
+        let client = user.client_of(&world.members(), false);
+
+        // The first node that has the key is lost for good, before it can pass the key on.
+        let has_import = |run: &Arc<NodeRun>| {
+            let shards = run.up().map(|node| node.shards().all()).unwrap_or_default();
+            shards.iter().filter(|shard| shard.exists(b"k").unwrap()).count() == 2
+        };
+        let lose_importer = async {
+            loop {
+                if let Some(importer) = world.node_runs().into_iter().find(has_import) {
+                    return cluster.fail(importer.id, Failure::Crash).node;
+                }
+                sleep(Duration::from_micros(200)).await;
+            }
+        };
+        let (env, began) = (user.env(), user.now());
+        let restore =
+            Box::pin(tetrarch_backup::restore(&repository, &parts, &client, &|_, _| {}, &env));
+        let (restored, lost) = tokio::join!(restore, lose_importer);
+        restored.unwrap();
+        assert!(user.now() < began + seconds(30), "the restore has taken until {:?}", user.now());
+        let read = Call::get("/v1/ns/restored/keys/k");
+        assert_eq!(cluster.decide_at(cluster.next_node(lost), &read).await.text(), "v");
+    });
+}
+
+#[test]
+fn namespace_without_restore_points_keeps_the_leases_of_its_backup() {
+    run(async |cluster| {
+        let (user, repository) = (User::new(&cluster.world), empty_repository());
+        let body = json!({"history": "0s"}).to_string();
+        cluster.expect(200, &Call::new(Method::PATCH, "/v1/namespaces/default", &body)).await;
+        let attach = async || {
+            let grant = Call::post("/v1/leases", &json!({"ttl": "1h"}));
+            let id = cluster.decide(&grant).await.json()["id"].as_str().unwrap().to_owned();
+            cluster.decide(&Call::put(&key_path("service"), "v").header("kv-lease", &id)).await;
+            id
+        };
+        let old = attach().await;
+        let archive = write_and_archive(&user, 0, &repository, None).await.0;
+        attach().await;
+        cluster.expect(200, &Call::delete(&format!("/v1/leases/{old}"))).await;
+        let archived = write_and_archive(&user, 0, &repository, Some(archive)).await.1;
+        assert!(matches!(archived, Archived::Changes(_)), "{archived:?}");
+
+        let id = repository.backup(None).await.unwrap().id;
+        let manifest = repository.at(&id, u64::MAX).await.unwrap();
+        let parts = [Part {
+            manifest: &manifest,
+            selection: [("default".into(), "restored".into())].into(),
+        }];
+        let (client, env) = (user.client(false), user.env());
+        Box::pin(tetrarch_backup::restore(&repository, &parts, &client, &|_, _| {}, &env))
+            .await
+            .unwrap();
+        let found = cluster.expect(200, &Call::get("/v1/ns/restored/keys/service")).await;
+        let left_ms: u64 = found.header("kv-expires-in-ms").unwrap().parse().unwrap();
+        assert!(left_ms > 3_500_000, "{left_ms} ms are left");
     });
 }

@@ -111,7 +111,7 @@ fn copy_of_a_mode_switch_is_not_undone() {
         for key in 0..8 {
             cluster.decide(&Call::put(&format!("/v1/ns/carts/keys/p/{key}"), "v")).await;
         }
-        // This node copies the keys, and dates them after the start of the history.
+        // This node copies the keys. By its own clock they would be later than the start of the history.
         cluster.world.wall_offset(cluster.world.leader(0).unwrap()).store(5_000, Ordering::Relaxed);
         let switch = Call::post("/v1/namespaces/carts/switch", &json!({"to": "linearizable"}));
         cluster.expect(202, &switch).await;
@@ -128,6 +128,6 @@ fn copy_of_a_mode_switch_is_not_undone() {
         let plan = cluster.expect(200, &Call::post("/v1/ns/carts/rollback?prefix=p/", &body)).await;
         assert_eq!(plan.json()["changes"].as_array().unwrap().len(), 1, "{}", plan.text());
         let read = format!("/v1/ns/carts/keys/p/0?at={at}");
-        assert_eq!(cluster.decide(&Call::get(&read)).await.code(), "history_trimmed");
+        assert_eq!(cluster.decide(&Call::get(&read)).await.text(), "v");
     });
 }

@@ -28,6 +28,7 @@ const DRAWN_LAST: &[&str] = &[
     features::DRAINS,
     features::OVERLOAD,
     features::COPIES,
+    features::COPY_ORACLE,
     SITES,
     HOT_KEYS,
     ETCD_LARGE,
@@ -120,17 +121,23 @@ pub fn plan(seed: u64) -> Plan {
     if rng.u8(0..6) == 0 {
         plan.features.push(LARGE_KEYS);
     }
-    add_eventual_ttls(&mut plan);
+    add_deadlines(&mut plan);
     add_companions(&mut plan);
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan
 }
 
-/// Adds TTLs in an eventual namespace to a plan that has TTLs, unless wrong clocks can become a majority.
-fn add_eventual_ttls(plan: &mut Plan) {
+/// Adds the features with absolute deadlines to their companions, unless wrong clocks can become a majority.
+fn add_deadlines(plan: &mut Plan) {
     let wrong = (1..=plan.nodes).filter(|node| plan.has_wrong_clock(*node)).count();
-    if plan.features.contains(&"ttls") && wrong <= usize::from(plan.nodes >= 3) {
+    if wrong > usize::from(plan.nodes >= 3) {
+        return;
+    }
+    if plan.features.contains(&"ttls") {
         plan.features.push(features::EVENTUAL_TTLS);
+    }
+    if plan.features.contains(&"backups") && !plan.features.contains(&ETCD_LARGE) {
+        plan.features.push(features::COPY_ORACLE);
     }
 }
 

@@ -73,10 +73,15 @@ impl User {
 
     /// Returns a client with a random member as its endpoint.
     pub fn client(&self, pinned: bool) -> Client {
+        self.client_of(&[self.node()], pinned)
+    }
+
+    /// Returns a client with these nodes as its endpoints.
+    pub fn client_of(&self, nodes: &[u64], pinned: bool) -> Client {
         let mut connections = ConnectionOptions::default();
         connections.transport = Some(Arc::new(Routers(Arc::clone(&self.world))));
-        let options =
-            ClientOptions { endpoints: vec![address(self.node())], timeout: CALL_MAX, pinned };
+        let endpoints = nodes.iter().map(|node| address(*node)).collect();
+        let options = ClientOptions { endpoints, timeout: CALL_MAX, pinned };
         Client::with_connections(connections, options, &self.env()).unwrap()
     }
 }

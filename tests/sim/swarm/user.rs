@@ -162,6 +162,11 @@ impl User {
         self.filled_until.get().max(last_fault) >= Some(since.saturating_sub(DISK_REPORT_LAG))
     }
 
+    /// Returns whether no clock is ever wrong in this run.
+    pub fn has_right_clocks(&self) -> bool {
+        self.world.used().into_iter().all(|node| !self.world.plan.has_wrong_clock(node))
+    }
+
     /// Creates a namespace.
     pub async fn create(&self, settings: &Value) -> Verdict {
         self.decide(&Call::post("/v1/namespaces", settings)).await.map(drop)

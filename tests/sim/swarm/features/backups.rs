@@ -24,10 +24,6 @@ use crate::simulation::swarm::lost_disks::given_up;
 use crate::simulation::swarm::user::{Dataset, User, Verdict, ensure};
 use bucket::Bucket;
 
-/// After this time the operator interrupts a restore, and runs it again. If the only node with its import is lost, it
-/// would give up only after ten timeouts, which is longer than the other features wait.
-const RESTORE_MAX: Duration = Duration::from_secs(40);
-
 struct Backups {
     ledger: Rc<Ledger>,
     bucket: Arc<Bucket>,
@@ -75,6 +71,8 @@ impl Backups {
             return Ok(());
         }
         self.ledger.write(user).await?;
+        // A backup that succeeds leaves unused chunks if it has read a group twice.
+        let (unused_before, _) = self.unused_and_missing_chunks().await;
         let chunks = self.bucket.names("chunks").await.len() + user.rng().usize(..3);
         *self.bucket.quota.lock() = Some(chunks);
         let made = self.create(user).await?;
@@ -82,35 +80,40 @@ impl Backups {
         if !made.is_err_and(|error| error.is_full()) {
             return Ok(());
         }
+        let (unused, missing) = self.unused_and_missing_chunks().await;
+        let left = unused.difference(&unused_before).count();
+        ensure!(
+            left == 0 && missing == 0,
+            "a failed backup has left {left} chunks, and removed {missing} used ones"
+        );
+        Ok(())
+    }
+
+    /// Returns the chunks that no backup has, and the number of those that a backup lacks.
+    async fn unused_and_missing_chunks(&self) -> (BTreeSet<String>, usize) {
         let mut used = BTreeSet::new();
         for (_, manifest) in self.repository.backups().await.unwrap() {
             used.extend(manifest.unwrap().chunks().map(|chunk| chunk.sha256.clone()));
         }
         let stored = BTreeSet::from_iter(self.bucket.names("chunks").await);
-        let (unused, lost) = (stored.difference(&used).count(), used.difference(&stored).count());
-        ensure!(
-            stored == used,
-            "a failed backup has left {unused} chunks, and removed {lost} used ones"
-        );
-        Ok(())
+        (&stored - &used, used.difference(&stored).count())
     }
+}
 
-    /// Runs a restore until it is complete.
-    async fn restore(&self, user: &User, manifest: &Manifest, name: &str, target: &str) -> Verdict {
-        let parts = [Part { manifest, selection: [(name.to_owned(), target.to_owned())].into() }];
-        user.until_ok(async || {
-            let (client, env) = (user.client(false), user.env());
-            let restore =
-                tetrarch_backup::restore(&self.repository, &parts, &client, &|_, _| {}, &env);
-            let ended = tokio::time::timeout(RESTORE_MAX, Box::pin(restore)).await;
-            match ended.map_err(|_late| format!("the restore of {name} does not end"))? {
-                // The target has keys if only the last response of an earlier run was lost.
-                Ok(_) | Err(BackupError::NotEmpty(_)) => Ok(()),
-                Err(error) => Err(format!("the restore of {name} fails: {}", chain(&error))),
+/// Runs a restore until it is complete.
+pub(super) async fn restore(user: &User, repository: &Repository, parts: &[Part<'_>]) -> Verdict {
+    user.until_ok(async || {
+        let (client, env) = (user.client(false), user.env());
+        match Box::pin(tetrarch_backup::restore(repository, parts, &client, &|_, _| {}, &env)).await
+        {
+            // The target has keys if only the last response of an earlier run was lost.
+            Ok(_) | Err(BackupError::NotEmpty(_)) => Ok(()),
+            Err(error) => {
+                Err(format!("the restore of {:?} fails: {}", parts[0].selection, chain(&error)))
             }
-        })
-        .await
-    }
+        }
+    })
+    .await
 }
 
 #[async_trait(?Send)]
@@ -135,7 +138,8 @@ impl Feature for Backups {
         }
         self.meet_full_bucket(user).await?;
         let lost_before = given_up(&user.world);
-        self.restore(user, &manifest, name, &target).await?;
+        let selection = [(name.to_owned(), target.clone())].into();
+        restore(user, &self.repository, &[Part { manifest: &manifest, selection }]).await?;
         let is_eventual = manifest.eventual.iter().any(|export| export.namespace == name);
         user.until_ok(async || {
             let items = user.items_at(user.node(), &target).await?;

@@ -54,9 +54,7 @@ async fn write(user: &User) -> Verdict<String> {
 
 /// Returns the time, if all clocks of the run are right.
 fn common_time(user: &User) -> Option<u64> {
-    let world = &user.world;
-    let is_wrong = world.used().into_iter().any(|node| world.plan.has_wrong_clock(node));
-    world.node_runs().first().filter(|_| !is_wrong).map(|run| run.env.clock.wall_ms())
+    user.has_right_clocks().then(|| user.env().clock.wall_ms())
 }
 
 /// Returns whether a node may miss changes since a time. With a wrong clock it takes retired parents for expired.
@@ -78,12 +76,7 @@ impl History {
         let page = user.decide(&list).await?.json();
         let (versions, written) = (page["versions"].as_array().unwrap(), self.rare.borrow());
         let is_short = versions.last().is_some_and(|it| it["initial"] == true);
-        // A node in a later year takes the changes that it has caught up on for expired, and its page must show that.
-        let tomorrow = || time_text(user.env().clock.wall_ms() + 86_400_000);
-        let may_be_short = || {
-            may_miss_changes(user, Duration::ZERO) || page["earliest"].as_str() > Some(&tomorrow())
-        };
-        ensure!(!is_short || may_be_short(), "versions are lost: {page}");
+        ensure!(!is_short || may_miss_changes(user, Duration::ZERO), "versions are lost: {page}");
         let expected = written.iter().take(if is_short { versions.len() } else { usize::MAX });
         let listed = versions.iter().map(|it| &it["row"]["value"]);
         ensure!(listed.eq(expected), "the writes {written:?} have the history {page}");

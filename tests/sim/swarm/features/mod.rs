@@ -4,6 +4,7 @@ pub mod access;
 mod backups;
 mod batches;
 mod copies;
+pub mod copy_oracle;
 mod drains;
 mod etcd;
 mod etcd_large;
@@ -45,6 +46,9 @@ pub const EVENTUAL_TTLS: &str = "eventual_ttls";
 pub const HISTORY: &str = "history";
 /// The feature that starts copies of the cluster.
 pub const COPIES: &str = "copies";
+
+/// The feature that compares backups, exports and rollbacks with a model. It needs a majority of right clocks.
+pub const COPY_ORACLE: &str = "copy_oracle";
 
 /// The feature that drains nodes.
 pub const DRAINS: &str = "drains";
@@ -103,7 +107,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     siblings,
     drains,
     overload,
-    copies
+    copies,
+    copy_oracle
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

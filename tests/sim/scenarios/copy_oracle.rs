@@ -1,0 +1,45 @@
+//! Without faults, each kind of copy succeeds in each layout and equals the model, also beside one wrong clock.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::cluster::Cluster;
+use super::run;
+use crate::simulation::swarm::features::copy_oracle::{CHECKED, LAYOUTS, Variant, check_copies};
+use crate::simulation::swarm::user::User;
+
+const YEAR_MS: i64 = 365 * 24 * 3_600_000;
+
+const PLAIN: Variant = Variant { layout: "spread", points: 1, erases: false, switches: false };
+
+async fn check_all(user: &User, variants: impl IntoIterator<Item = Variant>) {
+    for variant in variants {
+        let checked = Box::pin(check_copies(user, variant)).await;
+        assert!(checked.is_ok(), "{variant:?}: {checked:?}");
+    }
+}
+
+#[test]
+fn copies_of_all_layouts_equal_the_model() {
+    run(async |cluster: &Cluster| {
+        let user = User::new(&cluster.world);
+        check_all(&user, LAYOUTS.map(|layout| Variant { layout, ..PLAIN })).await;
+        check_all(&user, [Variant { points: 0, switches: true, ..PLAIN }]).await;
+        let counters = cluster.world.activity.lock().counters.clone();
+        assert!(CHECKED.iter().all(|name| counters.contains_key(*name)), "{counters:?}");
+    });
+}
+
+#[test]
+fn one_wrong_clock_changes_no_copy() {
+    run(async |cluster: &Cluster| {
+        let user = User::new(&cluster.world);
+        for (offset_ms, switches) in [(YEAR_MS, false), (-YEAR_MS, true)] {
+            cluster.world.wall_offset(2).store(offset_ms, Ordering::Relaxed);
+            check_all(&user, [Variant { switches, ..PLAIN }]).await;
+            sleep(Duration::from_secs(6)).await;
+        }
+    });
+}

@@ -1,0 +1,111 @@
+//! Makes a full backup and restore points as `backup archive` does, and compares the newest one with the model.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::memory::InMemory;
+use tetrarch_backup::{Archive, Archived, CutPolicy, Location, Repository, Source, Wanted};
+use tokio::time::sleep;
+
+use super::model::{Copy, Promise, Tolerance};
+use super::writer::Writer;
+use super::{BACKUPS, RESTORE_POINTS, Stop, count, delete_namespace, read};
+use crate::simulation::node_run::chain;
+use crate::simulation::swarm::features::backups::restore;
+use crate::simulation::swarm::user::User;
+
+/// When the newest full backup and the newest restore point were made.
+pub(super) struct Periods {
+    backup: RangeInclusive<Duration>,
+    point: Option<RangeInclusive<Duration>>,
+}
+
+pub(super) struct Archiver<'a> {
+    user: &'a User,
+    writer: &'a Writer<'a>,
+    repository: Repository,
+}
+
+impl<'a> Archiver<'a> {
+    pub(super) fn new(user: &'a User, writer: &'a Writer<'a>) -> Self {
+        let place = Location::parse("s3://memory".as_ref()).unwrap();
+        Self { user, writer, repository: Repository::with_store(&place, Arc::new(InMemory::new())) }
+    }
+
+    /// Makes a full backup, and some further steps.
+    pub(super) async fn archive(&self, points: u8) -> Result<Periods, Stop> {
+        let user = self.user;
+        let (mut archive, backup, _) = self.step(None).await?;
+        let mut periods = Periods { backup, point: None };
+        for _ in 0..points {
+            // The id of a backup is its second.
+            sleep(Duration::from_millis(user.rng().u64(1_000..1_500))).await;
+            // Mostly no step sees that the history is off.
+            while user.rng().u8(..32) > 0 && self.is_history_off(&(user.now()..=user.now())) {
+                sleep(Duration::from_millis(100)).await;
+            }
+            let (next, period, archived) = self.step(Some(archive)).await?;
+            archive = next;
+            match archived {
+                Archived::Backup(_) => periods = Periods { backup: period, point: None },
+                Archived::Changes(_) | Archived::Nothing => periods.point = Some(period),
+            }
+        }
+        Ok(periods)
+    }
+
+    async fn step(
+        &self,
+        last: Option<Archive>,
+    ) -> Result<(Archive, RangeInclusive<Duration>, Archived), Stop> {
+        let (user, env, began) = (self.user, self.user.env(), self.user.now());
+        let trace = &user.world.trace;
+        let source = Source {
+            client: user.client(user.rng().bool()),
+            bytes_per_second: None,
+            cut_policy: CutPolicy::Required,
+            progress: &|_, _| {},
+            warn: &|warning| trace.log(&format!("the archive warns: {warning}")),
+        };
+        let step = Box::pin(Archive::step(last, &self.repository, source, &env));
+        let (archive, archived) = step.await.map_err(|error| chain(&error))?;
+        Ok((archive, began..=user.now(), archived))
+    }
+
+    /// Returns whether the history may have been off at some time of a period.
+    fn is_history_off(&self, period: &RangeInclusive<Duration>) -> bool {
+        self.writer
+            .erasure
+            .get()
+            .is_some_and(|(off, on)| off <= *period.end() && *period.start() <= on)
+    }
+
+    /// Restores the newest data under a new name, and compares it with the model.
+    pub(super) async fn restore_and_check(&self, periods: Periods) -> Result<(), Stop> {
+        let (user, name, target) = (self.user, &self.writer.namespace, self.user.fresh("restored"));
+        let wanted = Wanted { now_ms: user.env().clock.wall_ms(), ..Wanted::default() };
+        let selection = [(name.clone(), target.clone())].into();
+        let choice = self.repository.choose(&wanted, &selection, &[]).await;
+        let choice = choice.map_err(|error| chain(&error))?;
+        let parts = choice.parts();
+        let settings = parts[0].manifest.namespaces.iter().find(|it| it.name == *name);
+        let is_recorded = settings.is_some_and(|it| it.history != "0s");
+        let (mut what, mut counter, mut period) = ("a backup", BACKUPS, periods.backup);
+        // A namespace without a history has no restore points.
+        if let Some(point) = periods.point.filter(|_| is_recorded) {
+            (what, counter, period) = ("a restore point", RESTORE_POINTS, point);
+        }
+        let paused = user.now() - *period.end();
+        restore(user, &self.repository, &parts).await.map_err(Stop::Violation)?;
+        let keys = read::keys_of(user, &target).await;
+        let read = user.now();
+        delete_namespace(user, &target).await;
+        let has_own_moment = !is_recorded && self.writer.is_in_one_group();
+        let promise = if has_own_moment { Promise::ValuesOnly } else { Promise::OneState };
+        let copy = Copy { what, keys: keys?, promise, period, paused, read };
+        self.writer.model.borrow().check(&copy, Tolerance::of(user))?;
+        count(user, counter);
+        Ok(())
+    }
+}

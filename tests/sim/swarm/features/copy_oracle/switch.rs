@@ -1,0 +1,56 @@
+//! Switches a namespace to the eventual mode and back. It keeps its keys and TTLs, and no version id from before.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::model::{Copy, Promise, Tolerance};
+use super::rollback::newest_version;
+use super::writer::Writer;
+use super::{SWITCHES, Stop, count, read};
+use crate::simulation::call::Call;
+use crate::simulation::swarm::user::{User, Verdict, ensure};
+
+pub(super) async fn there_and_back(user: &User, writer: &Writer<'_>) -> Result<(), Stop> {
+    // A key with a granted lease would block the switch.
+    let keys = Vec::from_iter(writer.model.borrow().present().keys.keys().cloned());
+    for key in keys.iter().filter(|key| writer.lease_of(key).is_some_and(|(_, id)| id.is_some())) {
+        writer.put_with_ttl(key).await?;
+    }
+    let key = writer.random_key();
+    writer.put_with_ttl(&key).await?;
+    let version = newest_version(user, &writer.namespace, &key).await?;
+
+    switch(user, &writer.namespace, "eventual").await?;
+    switch(user, &writer.namespace, "linearizable").await?;
+    let keys = read::keys_of(user, &writer.namespace).await?;
+    let read = user.now();
+    let (promise, period) = (Promise::OneState, read..=read);
+    let copy = Copy { what: "a mode switch", keys, promise, period, paused: Duration::ZERO, read };
+    writer.model.borrow().check(&copy, Tolerance::of(user))?;
+
+    writer.put_with_ttl(&key).await?;
+    let old = Call::get(&format!("{}?version={version}", writer.path(&key)));
+    match user.decide(&old).await {
+        Err(why) if why.contains("history_trimmed") => count(user, SWITCHES),
+        other => {
+            return Err(Stop::Violation(format!("a version from before a switch gets {other:?}")));
+        }
+    }
+    Ok(())
+}
+
+async fn switch(user: &User, namespace: &str, to: &str) -> Verdict {
+    let path = format!("/v1/namespaces/{namespace}/switch");
+    let mut order = json!({"to": to});
+    if to == "eventual" {
+        order["type"] = json!("lww");
+    }
+    let job = user.decide(&Call::post(&path, &order)).await?.json()["job"].as_u64();
+    user.until_ok(async || {
+        let view = user.try_at(user.node(), &Call::get(&path)).await?.json();
+        ensure!(view["job"].as_u64() >= job && view["phase"] == "done", "it does not end: {view}");
+        Ok(())
+    })
+    .await
+}
