@@ -27,6 +27,8 @@ LOG_LEVEL_FOR_ROUTER = LOG_LEVEL + ",no_such_target=debug"
 VALUE = "v" * 100
 DELETIONS = 30_000
 QUEUE_SECONDS = 2
+CLIENTS = 64
+REQUESTS_PER_CLIENT = 150
 # Checkpoints and followers finish their work after the client has its response.
 SETTLE_SECONDS = 1
 
@@ -73,6 +75,36 @@ class Build:
         if result.returncode != 0:
             raise Failure(f"bench kv: {result.stderr}")
         return [json.loads(line)["cpu_us_per_op"] for line in result.stdout.splitlines()]
+
+    def cost_per_request(self, method: str, path_of: Callable[[int], str]) -> list[float]:
+        """Returns a figure for each round, in which clients at all nodes send the same number of requests."""
+        addresses = list(self.cluster.addresses.values())
+
+        def send(client: int) -> None:
+            with closing(http.client.HTTPConnection(addresses[client % len(addresses)], timeout=30)) as connection:
+                for _ in range(REQUESTS_PER_CLIENT):
+                    connection.request(method, path_of(client), VALUE if method == "PUT" else None)
+                    response = connection.getresponse()
+                    expect(f"success of {path_of(client)}: {response.read()!r}", response.status < 300, True)
+
+        figures = []
+        for _ in range(self.arguments.pairs):
+            before = self.cpu_us()
+            with ThreadPoolExecutor(CLIENTS) as pool:
+                list(pool.map(send, range(CLIENTS)))
+            figures.append((self.cpu_us() - before) / (CLIENTS * REQUESTS_PER_CLIENT))
+        return figures
+
+    def puts_with_ttl(self) -> list[float]:
+        return self.cost_per_request("PUT", lambda client: f"/v1/ns/default/keys/session-{client}?ttl=60s")
+
+    def renewals(self) -> list[float]:
+        leases = []
+        with closing(http.client.HTTPConnection(self.cluster.addresses[1], timeout=30)) as connection:
+            for _ in range(CLIENTS):
+                connection.request("POST", "/v1/leases", json.dumps({"ttl": "60s"}))
+                leases.append(json.load(connection.getresponse())["id"])
+        return self.cost_per_request("POST", lambda client: f"/v1/leases/{leases[client]}/renew")
 
     def kv_import(self) -> list[float]:
         return self.cost_per_key("kv", "import", self.records("key"))
@@ -134,6 +166,8 @@ FAST_PATH_LOADS = {
 LOADS: dict[str, Steps] = {
     **FAST_PATH_LOADS,
     "PUT, no idempotency key": bench("--keys=2000 --puts=100 --pinned --no-idempotency"),
+    "PUT with a TTL": [Build.puts_with_ttl],
+    "renewal": [Build.renewals],
     "PUT of 1 MiB": bench("--keys=96 --puts=100 --pinned --value-size=1048576", connections=8),
     # These keys are several times as many as the memtables hold.
     "GET of checkpointed data": bench("--keys=600000 --puts=0 --pinned --no-idempotency --batch=128"),

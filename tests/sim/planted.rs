@@ -340,20 +340,49 @@ fn swarm_finds_swapped_answers_of_forwarded_writes() {
     plans_find(HOT_KEYS, "batch-answers-swapped", is_near, "the answer of another write");
 }
 
+/// Returns whether the copy oracle makes many steps in a plan. Most other features make an archive begin again.
+fn is_quiet_and_long(plan: &Plan) -> bool {
+    plan.features.len() <= 3 && plan.lasts.as_secs() >= 15
+}
+
 #[test]
-fn swarm_finds_wrong_copies() {
-    for bug in [
-        "backup-reads-leases-late",
-        "renewals-not-logged",
-        "copy-shortens-ttl",
-        "history-gap-ignored",
-    ] {
-        feature_finds(COPY_ORACLE, bug, |_| true, "differs from the closest state");
+fn swarm_finds_a_backup_with_the_leases_of_another_moment() {
+    for bug in ["backup-reads-leases-late", "renewals-not-logged"] {
+        plans_find(COPY_ORACLE, bug, is_quiet_and_long, "differs from the closest state");
     }
-    feature_finds(COPY_ORACLE, "version-ids-repeat", |_| true, "a version from before a switch");
-    let is_needed =
-        |kind: &FaultKind| matches!(kind, FaultKind::WallJump(..) | FaultKind::WrongYear(..));
-    feature_finds(COPY_ORACLE, "own-clock-decides", is_needed, "copy_oracle: ");
+}
+
+#[test]
+fn swarm_finds_a_copy_with_a_shorter_ttl() {
+    plans_find(
+        COPY_ORACLE,
+        "copy-shortens-ttl",
+        is_quiet_and_long,
+        "differs from the closest state",
+    );
+}
+
+#[test]
+fn swarm_finds_positions_of_another_history() {
+    plans_find(
+        COPY_ORACLE,
+        "history-gap-ignored",
+        is_quiet_and_long,
+        "differs from the closest state",
+    );
+    plans_find(
+        COPY_ORACLE,
+        "version-ids-repeat",
+        is_quiet_and_long,
+        "a version from before a switch",
+    );
+}
+
+#[test]
+fn swarm_finds_a_deadline_by_one_wrong_clock() {
+    let has_wrong_clock = |plan: &Plan| (1..=plan.nodes).any(|node| plan.has_wrong_clock(node));
+    let suits = |plan: &Plan| is_quiet_and_long(plan) && has_wrong_clock(plan);
+    plans_find(COPY_ORACLE, "own-clock-decides", suits, "copy_oracle: Variant");
 }
 
 #[test]

@@ -121,24 +121,23 @@ pub fn plan(seed: u64) -> Plan {
     if rng.u8(0..6) == 0 {
         plan.features.push(LARGE_KEYS);
     }
-    add_deadlines(&mut plan);
+    if has_right_majority(&plan) {
+        if plan.features.contains(&"ttls") {
+            plan.features.push(features::EVENTUAL_TTLS);
+        }
+        if rng.f64() < share && !plan.features.contains(&ETCD_LARGE) {
+            plan.features.push(features::COPY_ORACLE);
+        }
+    }
     add_companions(&mut plan);
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan
 }
 
-/// Adds the features with absolute deadlines to their companions, unless wrong clocks can become a majority.
-fn add_deadlines(plan: &mut Plan) {
+/// Returns whether wrong clocks never become a majority, as the features with absolute deadlines need it.
+fn has_right_majority(plan: &Plan) -> bool {
     let wrong = (1..=plan.nodes).filter(|node| plan.has_wrong_clock(*node)).count();
-    if wrong > usize::from(plan.nodes >= 3) {
-        return;
-    }
-    if plan.features.contains(&"ttls") {
-        plan.features.push(features::EVENTUAL_TTLS);
-    }
-    if plan.features.contains(&"backups") && !plan.features.contains(&ETCD_LARGE) {
-        plan.features.push(features::COPY_ORACLE);
-    }
+    wrong <= usize::from(plan.nodes >= 3)
 }
 
 /// Adds the features that a plan has whenever it has a certain other one.

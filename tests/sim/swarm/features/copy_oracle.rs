@@ -73,7 +73,7 @@ impl Variant {
         Self {
             layout: *pick(&mut rng, layouts),
             points: rng.u8(..3),
-            erases: rng.u8(..3) == 0,
+            erases: rng.bool(),
             switches: rng.u8(..3) == 0,
         }
     }

@@ -17,6 +17,12 @@ use crate::simulation::swarm::user::{User, Verdict};
 
 const KEYS: usize = 5;
 
+/// A further key that is renewed as often as it is written.
+const SESSION: &str = "k-session";
+
+/// A further key that is written only while the history is off, so that no later write hides its loss.
+const IN_GAP: &str = "k-in-gap";
+
 /// The most writes beside the copies, which bounds the model.
 const WRITES_MAX: usize = 300;
 
@@ -105,10 +111,10 @@ impl<'a> Writer<'a> {
     /// Writes until the flag is set, and may erase the history meanwhile.
     pub(super) async fn write_until(&self, is_over: &Cell<bool>) -> Result<(), Stop> {
         let pause = *pick(&mut self.user.rng(), &[0, 20, 200]);
-        let erases_at = (self.variant.erases && !self.variant.is_for_etcd())
-            .then(|| self.user.rng().usize(..if pause == 200 { 4 } else { 12 }));
-        for count in (0..WRITES_MAX).take_while(|_| !is_over.get()) {
-            if erases_at == Some(count) {
+        let erases = self.variant.erases && !self.variant.is_for_etcd();
+        let erases_at = self.user.now() + Duration::from_millis(self.user.rng().u64(..1_000));
+        for _ in (0..WRITES_MAX).take_while(|_| !is_over.get()) {
+            if erases && self.erasure.get().is_none() && self.user.now() >= erases_at {
                 self.erase().await?;
             }
             self.write().await?;
@@ -120,12 +126,23 @@ impl<'a> Writer<'a> {
     /// Makes one random write, or the three of a move.
     pub(super) async fn write(&self) -> Result<(), Stop> {
         let key = self.random_key();
-        match self.user.rng().u8(..12) {
+        match self.user.rng().u8(..14) {
             0 => self.put(&key, None).await,
             1 => self.delete(&key).await,
             2..=4 => self.renew(&key).await,
             5 | 6 if !self.variant.is_for_etcd() => self.put_with_ttl(&key).await,
+            7 | 8 if !self.variant.is_for_etcd() => self.use_session().await,
             _ => self.move_to_new_lease(&key).await,
+        }
+    }
+
+    /// Writes a key with a part of its TTL left, or renews it, in turn.
+    async fn use_session(&self) -> Result<(), Stop> {
+        let lease = self.lease_of(SESSION).map(|(lease, _)| lease);
+        if lease.is_some_and(|lease| self.model.borrow().present().leases[lease].given == PART) {
+            self.renew(SESSION).await
+        } else {
+            self.put_with_time_left(SESSION, PART, LONG).await
         }
     }
 
@@ -141,9 +158,8 @@ impl<'a> Writer<'a> {
         set_history("0s").await?;
         // Recording stops once the groups are fenced.
         sleep(Duration::from_millis(*pick(&mut self.user.rng(), &[0, 1_500, 1_500]))).await;
-        for number in 0..KEYS {
-            self.put_with_ttl(&self.key(number)).await?;
-        }
+        self.put(IN_GAP, None).await?;
+        self.put_with_ttl(&self.random_key()).await?;
         set_history("1h").await?;
         self.erasure.set(Some((began, self.user.now())));
         Ok(())
@@ -169,8 +185,18 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn put_with_ttl(&self, key: &str) -> Result<(), Stop> {
-        let (sent, value, ttl) = (self.user.now(), self.user.fresh("value"), self.random_ttl());
-        let given = if ttl == LONG && self.user.rng().u8(..4) > 0 { PART } else { ttl };
+        let ttl = self.random_ttl();
+        let given = if ttl == LONG && self.user.rng().bool() { PART } else { ttl };
+        self.put_with_time_left(key, given, ttl).await
+    }
+
+    async fn put_with_time_left(
+        &self,
+        key: &str,
+        given: Duration,
+        ttl: Duration,
+    ) -> Result<(), Stop> {
+        let (sent, value) = (self.user.now(), self.user.fresh("value"));
         let path =
             format!("{}?ttl={}/{}", self.path(key), duration_text(given), duration_text(ttl));
         self.user.decide(&Call::put(&path, &value)).await?;
