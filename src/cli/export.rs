@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
@@ -223,6 +224,20 @@ impl Source<'_> {
         output.add(key, self.args)
     }
 
+    /// Streams the items of a scan. Only an eventual value needs its deadline to show that it expires, so a linearizable
+    /// namespace can be read while the cluster time is unknown.
+    async fn items_for_tsv(
+        &self,
+        request: ScanRequest,
+    ) -> BoxStream<'static, Result<(Item, Option<u64>), ClientError>> {
+        let (client, name) = (&self.client, &self.args.ns);
+        if client.namespace(name).await.is_ok_and(|namespace| namespace.mode == "linearizable") {
+            client.scan_stream(name, request).map_ok(|item| (item, None)).boxed()
+        } else {
+            client.scan_stream_with_deadlines(name, request).boxed()
+        }
+    }
+
     async fn export_all(&self, output: &mut ExportOutput) -> Result<(), CommandError> {
         let prefix = self.args.prefix.clone().into();
         let request = ScanRequest { prefix, ..ScanRequest::default() };
@@ -239,10 +254,7 @@ impl Source<'_> {
                     }
                     Item::Prefix(_) => Ok(None),
                 };
-                self.client
-                    .scan_stream_with_deadlines(&self.args.ns, request)
-                    .try_filter_map(value)
-                    .boxed()
+                self.items_for_tsv(request).await.try_filter_map(value).boxed()
             }
         };
         let mut keys = keys.map_err(|error| CommandError::read(&error));

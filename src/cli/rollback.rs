@@ -203,7 +203,8 @@ pub(super) async fn run(args: RollbackArgs, env: &Env) -> Result<(), CommandErro
     done.print(namespace.json);
     if done.refused > 0 {
         return Err(CommandError::failed(format!(
-            "{} keys were refused: raise the limit or the quota with `tetrarch ns set`, then {}",
+            "{} keys were refused for the reasons above: for a limit or the quota, raise it with `tetrarch ns set`, \
+             then {}",
             done.refused,
             plan.remedy()
         )));

@@ -170,6 +170,16 @@ impl Client {
         self.call(Call::new(Method::POST, CUT_PATH.to_owned(), Repeat::Free)).await?.json()
     }
 
+    /// Does what [`Self::cut`] does, but only at an endpoint that knows the cluster time.
+    ///
+    /// # Errors
+    ///
+    /// Also when no endpoint knows it, or one has a release up to 0.5.0.
+    pub async fn cut_at_known_time(&self) -> Result<CutView, ClientError> {
+        let path = format!("{CUT_PATH}?known_time=1");
+        self.call(Call::new(Method::POST, path, Repeat::Free)).await?.json()
+    }
+
     /// Compares the replicas of the groups for about a second. The cursor of the page continues the comparison.
     ///
     /// # Errors

@@ -126,6 +126,11 @@ impl ClusterClock {
         };
     }
 
+    /// Returns whether this node has peers, and has neither an agreement nor the time of any of them.
+    pub fn awaits_first_answer(&self) -> bool {
+        matches!(*self.0.read(), Comparison::Disagreed(None))
+    }
+
     /// Returns the cluster time.
     pub fn read(&self, clock: &dyn Clock) -> ClusterTime {
         let own_ms = clock.wall_ms();

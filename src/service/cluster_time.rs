@@ -19,8 +19,8 @@ pub async fn known_time_ms(env: &Env, deadline: Instant) -> Result<u64, ServiceE
         if let Some(ms) = env.cluster_time().known_ms() {
             return Ok(ms);
         }
-        if env.clock.now().since(began) >= wait {
-            let reason = "the deadlines of keys need the time, and the clocks of no majority of the nodes agree: \
+        if !env.cluster_clock().awaits_first_answer() || env.clock.now().since(began) >= wait {
+            let reason = "this request needs the time, and the clocks of no majority of the nodes agree: \
                           correct the clocks that `tetrarch cluster health` names, or start the stopped nodes";
             return Err(ErrorKind::Unavailable { reason: reason.to_owned() }.into());
         }

@@ -111,7 +111,7 @@ impl<'a> BackupReader<'a> {
     }
 
     /// Tells the user of something that does not end the backup.
-    pub(super) fn warn(&self, text: &str) {
+    pub(crate) fn warn(&self, text: &str) {
         (self.limiter.source.warn)(text);
     }
 

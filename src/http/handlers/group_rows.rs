@@ -12,11 +12,12 @@ use super::placement::group_in;
 use crate::ApiState;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
-use crate::request::parameters::query::{AFTER, NODE};
+use crate::request::parameters::query::{AFTER, KNOWN_TIME, NODE};
 use crate::request::parameters::sets;
-use crate::request::parse::{Query, refuse_query};
+use crate::request::parse::Query;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_service::ErrorCode;
+use tetrarch_service::cluster_time::known_time_ms;
 use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, ROWS_TYPE};
 
 /// Streams the rows of a group: of this node's replica, or relayed from another node.
@@ -76,8 +77,11 @@ pub(crate) async fn cut(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    refuse_query(request.uri().query())?;
-    let cut = state.jobs.cut(&request_ctx.context()).await?;
+    let context = request_ctx.context();
+    if Query::of(request.uri().query(), sets::CUT.names())?.flag(&KNOWN_TIME)? {
+        known_time_ms(state.service.env(), context.deadline).await?;
+    }
+    let cut = state.jobs.cut(&context).await?;
     let groups = cut.groups.into_iter().map(|(group, index)| GroupIndex { group: group.0, index });
     let view = CutView { wall_ms: cut.wall_ms, groups: groups.collect() };
     Ok(answer(state, request_ctx, view))

@@ -6,14 +6,17 @@ use axum::body::BodyDataStream;
 use axum::http::Method;
 use futures_util::StreamExt;
 use serde_json::json;
+use tetrarch_backup::{CutPolicy, Source};
 use tokio::time::sleep;
 use tower::ServiceExt;
 
 use super::call::{Call, key_path};
 use super::cluster::{Cluster, Failure};
 use super::gray_failures::seconds;
+use super::restores::empty_repository;
 use super::run;
 use crate::simulation::request::exchange;
+use crate::simulation::swarm::user::User;
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -109,6 +112,29 @@ fn isolated_node_exports_no_eventual_namespace_whose_keys_its_clock_hides() {
         cluster.world.wall_offset(1).store(HOUR_MS, Ordering::Relaxed);
         let refused = exchange(&cluster.world, 1, scan.request()).await.unwrap();
         assert!(refused.text().contains("only by the clock of this node"), "{}", refused.text());
+        cluster.end(outage);
+    });
+}
+
+#[test]
+fn backup_is_dated_by_an_endpoint_that_knows_the_time() {
+    run(async |cluster| {
+        let user = User::new(&cluster.world);
+        sleep(seconds(6)).await;
+        let outage = cluster.fail(3, Failure::Crash);
+        cluster.world.wall_offset(2).store(HOUR_MS, Ordering::Relaxed);
+        sleep(seconds(70)).await;
+        let source = Source {
+            client: user.client_of(&[2, 1], true),
+            bytes_per_second: None,
+            cut_policy: CutPolicy::Required,
+            progress: &|_, _| {},
+            warn: &|warning| panic!("{warning}"),
+        };
+        let env = user.env();
+        let made =
+            Box::pin(tetrarch_backup::create(&empty_repository(), source, &env)).await.unwrap();
+        assert!(made.moment_ms <= Some(env.clock.wall_ms()), "{:?}", made.moment_ms);
         cluster.end(outage);
     });
 }

@@ -38,7 +38,7 @@ async fn roll_back(cluster: &Cluster, at: &Value) -> String {
     cluster.expect(200, &Call::get(KEY)).await.text()
 }
 
-fn empty_repository() -> Repository {
+pub(super) fn empty_repository() -> Repository {
     let place = Location::parse("s3://memory".as_ref()).unwrap();
     Repository::with_store(&place, Arc::new(InMemory::new()))
 }

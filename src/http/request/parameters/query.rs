@@ -155,6 +155,8 @@ pub(crate) const SALT: QueryParameter<String> = text("salt")
     .min(1)
     .max(64)
     .pattern("^[A-Za-z0-9]+$");
+pub(crate) const KNOWN_TIME: QueryParameter<bool> = flag("known_time")
+    .describe("`1`: a node that does not know the cluster time responds with 503.");
 pub(crate) const AFTER: QueryParameter<u64> =
     number("after").describe("The last index that is known; 0 if omitted");
 pub(crate) const NODE: QueryParameter<u64> = number("node")

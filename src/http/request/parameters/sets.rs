@@ -161,6 +161,7 @@ sets! {
     ];
     TIMELINE for "get_timeline" => [query::RANGE];
     GROUP_ROWS for "get_group_rows" => [query::NODE];
+    CUT for "cut" => [query::KNOWN_TIME];
     GROUP_CHANGES for "get_group_changes" => [query::AFTER, query::NODE];
     // The handler ignores other parameters.
     READYZ for "readyz" => [query::SERVES];
