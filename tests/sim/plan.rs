@@ -308,6 +308,12 @@ impl Plan {
         })
     }
 
+    /// Returns whether wrong clocks never become a majority, so that the cluster time is never wrong.
+    pub fn has_right_majority(&self) -> bool {
+        let wrong = (1..=self.nodes).filter(|node| self.has_wrong_clock(*node)).count();
+        wrong <= usize::from(self.nodes >= 3)
+    }
+
     /// Returns the lowest replication factor of the run.
     pub fn fewest_replicas(&self) -> u64 {
         self.faults.iter().fold(self.replicas, |fewest, fault| match fault.kind {

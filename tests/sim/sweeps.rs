@@ -14,8 +14,8 @@ use crate::simulation::plan::Mix;
 use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
 use crate::simulation::swarm::features::{
-    CHUNKS_OF_FAILED_BACKUPS, COPY_ORACLE, HOT_KEYS, REFUSED_CONTEXTS, REFUSED_FOR_OVERLOAD, SITES,
-    copy_oracle,
+    CHUNKS_OF_FAILED_BACKUPS, COPY_ORACLE, HISTORY, HOT_KEYS, REFUSED_CONTEXTS,
+    REFUSED_FOR_OVERLOAD, SITES, copy_oracle,
 };
 use crate::simulation::sweep::{Sweep, Total, processors};
 use crate::{command, seeds};
@@ -124,12 +124,20 @@ fn swarm_runs_with_etcd_reads_at_a_near_follower() {
 }
 
 #[test]
-#[ignore = "long: runs the plans with the copy oracle among `TETRARCH_SIM_SEEDS` seeds"]
-fn swarm_runs_with_the_copy_oracle() {
-    let has_oracle =
-        |seed: &u64| crate::simulation::swarm::draw::plan(*seed).features.contains(&COPY_ORACLE);
-    let total = check_seeds(Mix::Swarm, chosen_seeds().filter(has_oracle));
-    assert!(total.coverage.0.keys().any(|pair| pair.1 == COPY_ORACLE), "it has met no fault");
+#[ignore = "long: runs copies and histories beside one wrong clock with `TETRARCH_SIM_SEEDS` seeds"]
+fn swarm_runs_with_copies_and_a_wrong_clock() {
+    let is_suitable = |seed: &u64| {
+        let plan = crate::simulation::swarm::draw::plan(*seed);
+        let has_wrong_clock = (1..=plan.nodes).any(|node| plan.has_wrong_clock(node));
+        has_wrong_clock
+            && [COPY_ORACLE, HISTORY].iter().all(|feature| plan.features.contains(feature))
+    };
+    let count = usize::try_from(number("TETRARCH_SIM_SEEDS", 6)).unwrap();
+    let total = check_seeds(Mix::Swarm, seeds(u64::MAX).filter(is_suitable).take(count));
+    assert!(
+        total.coverage.0.keys().any(|pair| pair.1 == COPY_ORACLE),
+        "the oracle has met no fault"
+    );
 }
 
 #[test]

@@ -121,7 +121,7 @@ pub fn plan(seed: u64) -> Plan {
     if rng.u8(0..6) == 0 {
         plan.features.push(LARGE_KEYS);
     }
-    if has_right_majority(&plan) {
+    if plan.has_right_majority() {
         if plan.features.contains(&"ttls") {
             plan.features.push(features::EVENTUAL_TTLS);
         }
@@ -132,12 +132,6 @@ pub fn plan(seed: u64) -> Plan {
     add_companions(&mut plan);
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan
-}
-
-/// Returns whether wrong clocks never become a majority, as the features with absolute deadlines need it.
-fn has_right_majority(plan: &Plan) -> bool {
-    let wrong = (1..=plan.nodes).filter(|node| plan.has_wrong_clock(*node)).count();
-    wrong <= usize::from(plan.nodes >= 3)
 }
 
 /// Adds the features that a plan has whenever it has a certain other one.
