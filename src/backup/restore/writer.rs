@@ -164,9 +164,12 @@ impl<'a> Writer<'a> {
         let mut budget = RetryBudget::for_write();
         while !is_recorded {
             let mut vectors = Vec::new();
+            let mut imported_bytes = 0;
             for export in &exports {
                 let import = self.requests.import(&export.parts, &target.alias, vectors.is_empty());
                 vectors.push(import.await?.vector);
+                imported_bytes += export.parts.iter().map(|part| part.bytes).sum::<u64>();
+                (self.progress)(self.bytes + imported_bytes, &target.progress.name);
             }
             target.progress.steps = target.source.steps;
             target.progress.vectors = Some(vectors.clone());
@@ -187,7 +190,6 @@ impl<'a> Writer<'a> {
         }
         self.bytes +=
             exports.iter().flat_map(|export| &export.parts).map(|part| part.bytes).sum::<u64>();
-        (self.progress)(self.bytes, &target.progress.name);
         Ok(())
     }
 
