@@ -111,8 +111,12 @@ impl BackupRecords<'_> {
             (node.process_clock.continuity_id(&node.env), node.env.clock.wall_ms());
         let mark =
             Command::Lineage(LineageChange::Mark { cluster: catalog.cluster, process, at_ms });
-        let Ok(index) = self.propose(&mark, &Context { deadline, ..context.clone() }).await else {
-            return Ok(false);
+        let index = match self.propose(&mark, &Context { deadline, ..context.clone() }).await {
+            Ok(index) => index,
+            Err(error) => {
+                tracing::warn!(%error, "cannot add a backup's mark to the lineage");
+                return Ok(false);
+            }
         };
         Ok(node.groups.wait_applied(GroupId::SYSTEM, index, deadline).await.is_ok())
     }

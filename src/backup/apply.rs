@@ -36,7 +36,9 @@ pub(super) async fn key_ops(
     leases: &LeaseTimes,
     is_wanted: impl Fn(NamespaceId) -> bool,
 ) -> Result<Ops, BackupError> {
-    let puts = |keys: Vec<SavedKey>| keys.iter().map(|it| put(&it.key, &it.row, it.ttl)).collect();
+    let puts = |keys: Vec<SavedKey>| {
+        keys.iter().map(|saved| put(&saved.key, &saved.row, saved.ttl)).collect()
+    };
     let all = saved_keys(repository, chunk, leases, is_wanted).await?;
     Ok(all.into_iter().map(|(namespace, keys)| (namespace, puts(keys))).collect_btree())
 }

@@ -13,11 +13,10 @@ use tetrarch_model::rows::LEASE;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
-use tetrarch_wire::{CutView, NamespaceDetails, TimeSourceView};
+use tetrarch_wire::{CutView, NamespaceDetails};
 
 use super::create::BackupReader;
 use super::error::BackupError;
-use super::id::time_text;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
 use super::manifest::{GroupChanges, GroupRows, HighestRevision, is_recorded, settings};
 use super::retry::{RetryBudget, is_retryable_read, retry_read};
@@ -92,25 +91,15 @@ impl BackupReader<'_> {
         Err(BackupError::Changing)
     }
 
-    /// Asks an endpoint that knows the cluster time for a cut. If none does, a doubtful time is better than no backup.
+    /// Asks an endpoint that knows the cluster time for a cut. A wrong time would make a restore choose another backup.
     async fn dated_cut(&self) -> Result<CutView, BackupError> {
         let client = self.client();
-        if self.has_lease_log
-            && let Ok(cut) = client.cut_at_known_time().await
-        {
-            return Ok(cut);
-        }
         let what = "cannot read the indexes of all groups at one point in time";
-        let cut = retry_read(what, self.env, || client.cut()).await?;
-        let time = client.cluster_time().await.ok().flatten();
-        if time.is_some_and(|time| time.source == TimeSourceView::Unknown) {
-            self.warn(&format!(
-                "the backup has the time {}, which may be wrong: the clocks of no majority of the nodes agree. Correct \
-                 the clocks that `tetrarch cluster health` names, or start the stopped nodes",
-                time_text(cut.wall_ms)
-            ));
+        if self.has_lease_log {
+            retry_read(what, self.env, || client.cut_at_known_time()).await
+        } else {
+            retry_read(what, self.env, || client.cut()).await
         }
-        Ok(cut)
     }
 
     /// Reads what has changed so far in the groups whose rows were read. The nodes keep changes for some time

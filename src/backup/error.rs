@@ -168,7 +168,8 @@ pub enum BackupError {
     OtherProcess(String),
     /// The cluster cannot add a mark to its lineage.
     #[error(
-        "no restore point was made, since the system group takes no writes: `tetrarch cluster health` says why"
+        "no restore point was made, since the system group has not taken a write in time: `tetrarch cluster health` or \
+         the log of the node says why"
     )]
     Unmarked,
     /// Namespaces change all the time.

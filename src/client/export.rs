@@ -105,9 +105,35 @@ impl Client {
     ///
     /// As [`Client::vector`].
     pub async fn export_copy(&self, ns: &str, since: Option<&str>) -> Result<Copy, ClientError> {
+        self.export_file(ns, since, false).await
+    }
+
+    /// Does what [`Client::export_copy`] does, and includes the lengths of TTLs. Releases up to 0.5.0 can neither
+    /// write nor import such a file.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::vector`].
+    pub async fn export_copy_with_ttl_lengths(
+        &self,
+        ns: &str,
+        since: Option<&str>,
+    ) -> Result<Copy, ClientError> {
+        self.export_file(ns, since, true).await
+    }
+
+    async fn export_file(
+        &self,
+        ns: &str,
+        since: Option<&str>,
+        has_ttl_lengths: bool,
+    ) -> Result<Copy, ClientError> {
         let mut query = self.relayed(format!("/v1/ns/{}/export", segment(ns)));
         if let Some(since) = since {
             query.add("since", since);
+        }
+        if has_ttl_lengths {
+            query.add("ttl_lengths", "1");
         }
         let call = Call::new(Method::POST, query.path(), Repeat::Free).stream();
         let Answer { stream, endpoint, status, .. } = self.call(call).await?;

@@ -134,6 +134,7 @@ fn shard_settings(
         stores_duplicates: catalog.allows(Feature::RequestsV2),
         tracks_removals: catalog.allows(Feature::TrackedRemovals),
         allows_ttls: catalog.allows(Feature::EventualTtls),
+        stores_ttl_lengths: catalog.allows(Feature::TtlLengths),
         epoch: catalog.epoch,
     }
 }

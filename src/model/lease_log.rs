@@ -2,8 +2,8 @@
 //!
 //! The row of a key only names its lease. A reader that looks the lease up later gets the state of another moment, or
 //! none if the lease has ended meanwhile. So each log entry that changes a lease records that in the group's change
-//! history, beside the changes of keys. Whoever replays the history up to an index has keys, leases and clock as of
-//! that index:
+//! history, beside the changes of keys. A reader that replays the history up to an index gets the keys, the leases and
+//! the lease clock as they were at that index:
 //!
 //! ```text
 //! entry 40   put k with a TTL of 60 s   records k, and the new lease

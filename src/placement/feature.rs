@@ -122,6 +122,8 @@ pub enum Feature {
     LeaseLog,
     /// Ids of versions that name their history, a fence before recording stops, and the repair of stored times.
     HistoryGenerations,
+    /// Values of eventual namespaces that have the length of their TTL.
+    TtlLengths,
 }
 
 impl Feature {
@@ -176,7 +178,7 @@ impl Feature {
             | Self::AdminEvents
             | Self::VersionDetails
             | Self::NearReplicas => 5,
-            Self::LeaseLog | Self::HistoryGenerations => 6,
+            Self::LeaseLog | Self::HistoryGenerations | Self::TtlLengths => 6,
         }
     }
 }

@@ -84,7 +84,7 @@ async fn joining_and_leaving_nodes_refuse_clients() {
     assert_ask_another_node(
         of_joined.scan(&EventualScanRequest::default(), 10, None, &context).await,
     );
-    assert_ask_another_node(of_joined.export(NAME, Vector::default()).await);
+    assert_ask_another_node(of_joined.export(NAME, Default::default()).await);
     assert_ask_another_node(of_joined.totals(&Bytes::new(), &context).await);
     let readiness = joined.readiness();
     assert!(!readiness.eventual);

@@ -189,7 +189,13 @@ impl BackupReader<'_> {
     ) -> Result<Result<(), ClientError>, BackupError> {
         let name = &namespace.name;
         let since = (!merge.has.0.is_empty()).then(|| merge.has.to_string());
-        let mut download = match route.client.export_copy(name, since.as_deref()).await {
+        // The same catalog format brings the lease log and the lengths of TTLs.
+        let export = if self.has_lease_log {
+            route.client.export_copy_with_ttl_lengths(name, since.as_deref()).await
+        } else {
+            route.client.export_copy(name, since.as_deref()).await
+        };
+        let mut download = match export {
             Ok(export) => Download::new(export.into_stream()),
             Err(error) => return Ok(Err(error)),
         };

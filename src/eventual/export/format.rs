@@ -89,6 +89,27 @@ impl ExportSection {
             Self::Head(_) | Self::End => false,
         }
     }
+
+    /// Drops the lengths of TTLs, which release 0.5.0 cannot decode.
+    pub(super) fn omit_ttl_lengths(&mut self) {
+        match self {
+            Self::Ops(ops) => ops.iter_mut().for_each(Op::omit_ttl_lengths),
+            Self::Page(page) => page.omit_ttl_lengths(),
+            Self::Head(_) | Self::End => {}
+        }
+    }
+}
+
+impl SnapshotPage {
+    /// Drops the lengths of the TTLs of all values, also of lost ones.
+    pub(super) fn omit_ttl_lengths(&mut self) {
+        for (_, _, cell) in &mut self.entries {
+            cell.omit_ttl_lengths();
+        }
+        for content in self.lost.iter_mut().filter_map(|lost| lost.content.as_mut()) {
+            content.omit_ttl_length();
+        }
+    }
 }
 
 /// Why an export file cannot be read.

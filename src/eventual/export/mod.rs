@@ -36,4 +36,4 @@ pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin}
 pub use reader::{
     ImportError, ImportErrorKind, ImportMemory, ImportSummary, import, import_within,
 };
-pub use writer::NamespaceExport;
+pub use writer::{ExportRequest, NamespaceExport};

@@ -232,12 +232,15 @@ impl Importer<'_> {
         piece.transpose().map_err(ImportErrorKind::Body)
     }
 
-    async fn part(&mut self, section: ExportSection) -> Result<(), ImportErrorKind> {
+    async fn part(&mut self, mut section: ExportSection) -> Result<(), ImportErrorKind> {
         const ORDER: ImportErrorKind =
             ImportErrorKind::Damaged(ExportFormatError::Broken("its sections are out of order"));
         let shard = &self.sync.shard;
         if !shard.settings().allows_ttls && section.has_deadline() {
             return Err(ImportErrorKind::TtlNotFinalized);
+        }
+        if !shard.settings().stores_ttl_lengths {
+            section.omit_ttl_lengths();
         }
         if let Some(head) = self.undecided.take() {
             let sources = &self.sync.merged_sources;

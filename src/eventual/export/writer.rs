@@ -15,17 +15,28 @@ use bytes::Bytes;
 
 use super::format::{ExportHeader, ExportWriter, NamespaceOrigin, START};
 use crate::compat::export_naming::proven_since;
+use crate::decode_op;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage, SyncHeads};
 use crate::stream::limits::STREAM_BATCH_BYTES;
-use tetrarch_model::eventual::{Head, Vector, rows};
+use tetrarch_model::eventual::{Head, Vector, encode_op, rows};
 use tetrarch_storage::state::CheckpointRows;
+
+/// What an export file is to contain.
+#[derive(Clone, Debug, Default)]
+pub struct ExportRequest {
+    /// What the receiver has already.
+    pub since: Vector,
+    /// Whether values have the length of their TTL beside their deadline. Releases up to 0.5.0 cannot read that.
+    pub has_ttl_lengths: bool,
+}
 
 /// An export file that is being written.
 pub struct NamespaceExport {
     shard: Shard,
     since: Vector,
+    has_ttl_lengths: bool,
     vector: Vector,
     /// Bytes that are encoded and not yet returned.
     ready: VecDeque<Bytes>,
@@ -74,8 +85,9 @@ impl NamespaceExport {
     /// The first bytes of every file. While the rows are copied, a response may send them one by one.
     pub const START: [u8; 8] = START;
 
-    /// Begins an export of what the shard has and `since` lacks. Blocks.
-    pub fn begin(shard: Shard, name: &str, cluster: u64, since: Vector) -> Self {
+    /// Begins an export of what the shard has and the receiver lacks. Blocks.
+    pub fn begin(shard: Shard, name: &str, cluster: u64, request: ExportRequest) -> Self {
+        let ExportRequest { since, has_ttl_lengths } = request;
         let since = proven_since(&shard, since);
         let vector = (*shard.vector()).clone();
         let head = ExportHeader {
@@ -99,7 +111,7 @@ impl NamespaceExport {
             }
             None => RemainingExport::AllRows { head: Box::new(head) },
         };
-        Self { shard, since, vector, ready, remaining: Some(remaining) }
+        Self { shard, since, has_ttl_lengths, vector, ready, remaining: Some(remaining) }
     }
 
     /// Returns what a replica has, at least, after it has imported the whole file.
@@ -166,7 +178,10 @@ impl NamespaceExport {
         from: Option<Bytes>,
     ) -> Result<(), ReadError> {
         let read = Arc::clone(&rows);
-        let page = self.shard.tasks().blocking(move || read.page(from)).await?;
+        let mut page = self.shard.tasks().blocking(move || read.page(from)).await?;
+        if !self.has_ttl_lengths {
+            page.omit_ttl_lengths();
+        }
         let next = page.to.clone();
         self.ready.push_back(writer.page(page));
         self.remaining = Some(match next {
@@ -174,6 +189,19 @@ impl NamespaceExport {
             None => RemainingExport::End { writer },
         });
         Ok(())
+    }
+
+    /// Returns a record of the log as the file has it.
+    fn exported(&self, record: Bytes) -> Result<Bytes, ReadError> {
+        if self.has_ttl_lengths {
+            return Ok(record);
+        }
+        let mut op = decode_op(&record)?;
+        if !op.has_deadline() {
+            return Ok(record);
+        }
+        op.omit_ttl_lengths();
+        Ok(encode_op(&op))
     }
 
     /// Returns the next operations that the receiver lacks, and the log index at which to continue.
@@ -185,7 +213,7 @@ impl NamespaceExport {
             }
             let next = part.next;
             let lacking = part.ops.into_iter().filter(|op| !self.since.covers(op.dot));
-            let ops: Vec<Bytes> = lacking.map(|op| op.bytes).collect();
+            let ops = lacking.map(|op| self.exported(op.bytes)).collect::<Result<Vec<_>, _>>()?;
             // An empty result means that nothing is left.
             if !ops.is_empty() || next > to {
                 return Ok((ops, next));

@@ -170,7 +170,7 @@ impl ShardInner {
         let lacks_downtime = compared_ms.is_none() && !self.is_only_node();
         let behind_ms =
             start_ms.saturating_sub(if lacks_downtime { self.time_ms() } else { now_ms });
-        match ttl.ms {
+        match ttl.left_ms {
             // Either side may be wrong, so the key would expire far too early or far too late.
             Some(ms) if behind_ms > ms / 2 + MAX_DRIFT_MS => {
                 Err(WriteError::ClockBehind { behind_ms })

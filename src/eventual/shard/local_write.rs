@@ -218,6 +218,7 @@ impl ShardWorker {
         OpOrigin {
             observed: ack.filter(|_| can_confirm).map(|ack| &ack.vector),
             tracks_removals: settings.tracks_removals,
+            stores_ttl_lengths: settings.stores_ttl_lengths,
             is_syncing: batch.writes.is_syncing(),
             ..OpOrigin::new(actor, &head.vector)
         }

@@ -98,6 +98,8 @@ pub struct ShardSettings {
     pub tracks_removals: bool,
     /// Whether the catalog allows values with a deadline, which release 0.3.0 cannot decode.
     pub allows_ttls: bool,
+    /// Whether the catalog allows values with the length of their TTL, which release 0.5.0 cannot decode.
+    pub stores_ttl_lengths: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
 }

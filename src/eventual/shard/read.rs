@@ -380,14 +380,18 @@ fn restored(data_type: DataType, records: Vec<LostRecord>) -> Result<KeyChange, 
     let mut is_any = false;
     for lost in records {
         is_any = true;
+        let ttl_ms = lost.content.as_ref().and_then(|content| content.ttl_ms(lost.hlc));
         match lost.content {
             None => return Err("its value is no longer kept"),
             Some(Content::Value { value, content_type }) if data_type != DataType::Map => {
                 return Ok(KeyChange::Put { value, content_type });
             }
-            Some(Content::Expiring { value, content_type, deadline_ms }) => {
+            Some(
+                Content::Expiring { value, content_type, .. }
+                | Content::ExpiringWithTtl { value, content_type, .. },
+            ) => {
                 // The TTL begins again: an expired value would only delete the present one.
-                let ttl = Duration::from_millis(deadline_ms.saturating_sub(lost.hlc.ms()));
+                let ttl = Duration::from_millis(ttl_ms.unwrap_or(0));
                 let ms = u64::try_from(ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX).as_millis());
                 return Ok(KeyChange::put(value, content_type, ms.ok().map(Ttl::of_ms)));
             }

@@ -263,7 +263,7 @@ async fn put_keeps_a_deadline_only_on_request_and_until_it_passes() {
     let replica = TestNode::new(1, DataType::Lww, 3).open();
     let start_ms = replica.host.clock.wall_ms();
     for deadline_ms in [3_000, 3_000, 7_000] {
-        replica.write("k", put_of("v", Ttl { ms: Some(3_000), keeps: true })).await.unwrap();
+        replica.write("k", put_of("v", Ttl { keeps: true, ..Ttl::of_ms(3_000) })).await.unwrap();
         assert_eq!(replica.shown("k").deadline_ms(), Some(start_ms + deadline_ms));
         replica.tick().await;
     }

@@ -118,6 +118,7 @@ fn settings(nodes: u64) -> ShardSettings {
         stores_duplicates: true,
         tracks_removals: true,
         allows_ttls: true,
+        stores_ttl_lengths: true,
         epoch: 1,
     }
 }

@@ -23,6 +23,7 @@ use super::{RejectionCode, changes_gone, not_here};
 use crate::Jobs;
 use crate::limits::GROUP_CHANGES_BYTES;
 use crate::rpc_server::BACKUP_READ;
+use tetrarch_eventual::export::ExportRequest;
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::PeerStream;
@@ -50,6 +51,7 @@ pub(super) enum Read {
     Changes { group: GroupId, after: u64 },
     Vector { namespace: String },
     Export { namespace: String, since: Vector },
+    ExportWithTtlLengths { namespace: String, since: Vector },
 }
 
 /// A message of the node that reads.
@@ -152,7 +154,7 @@ impl Jobs {
         Ok(Arc::new(self.open_relay(node, read, context).await?.0))
     }
 
-    /// Exports the writes of an eventual namespace that a node has and `since` lacks. Returns also what a
+    /// Exports the writes of an eventual namespace that a node has and the receiver lacks. Returns also what a
     /// replica has after the import. The stream holds `permit`.
     ///
     /// # Errors
@@ -162,15 +164,24 @@ impl Jobs {
         &self,
         node: NodeId,
         (name, local): (&str, &EventualNamespace),
-        since: Vector,
+        request: ExportRequest,
         permit: impl Send + 'static,
         context: &Context,
     ) -> Result<(Vector, BoxStream<'static, io::Result<Bytes>>), ServiceError> {
         let (vector, pieces) = if node == self.service.node() {
-            let export = local.export(name, since).await?;
+            let export = local.export(name, request).await?;
             (export.vector().clone(), streams::export(export, self.service.memory().clone()))
         } else {
-            self.relay(node, Read::Export { namespace: name.to_owned(), since }, context).await?
+            let ExportRequest { since, has_ttl_lengths } = request;
+            let namespace = name.to_owned();
+            let catalog = self.service.catalog();
+            let is_known = catalog.is_some_and(|catalog| catalog.allows(Feature::TtlLengths));
+            let read = if has_ttl_lengths && is_known {
+                Read::ExportWithTtlLengths { namespace, since }
+            } else {
+                Read::Export { namespace, since }
+            };
+            self.relay(node, read, context).await?
         };
         Ok((vector, holding(pieces, permit)))
     }

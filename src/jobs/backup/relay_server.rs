@@ -16,6 +16,7 @@ use super::streams::{self, Pieces};
 use crate::Jobs;
 use crate::limits::GROUP_CHANGES_BYTES;
 use crate::rpc_server::BACKUP_READ;
+use tetrarch_eventual::export::ExportRequest;
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{GroupId, codec};
 use tetrarch_peer::PeerStream;
@@ -49,7 +50,7 @@ impl Jobs {
         let context = Context::new(self.service.env().clock.now() + timeout, "relay");
         let group = match &request.read {
             Read::Rows { group } | Read::Changes { group, .. } => Some(*group),
-            Read::Vector { .. } | Read::Export { .. } => None,
+            Read::Vector { .. } | Read::Export { .. } | Read::ExportWithTtlLengths { .. } => None,
         };
         let (vector, mut pieces) = match self.read_here(request.read, &context).await {
             Ok(read) => read,
@@ -77,6 +78,7 @@ impl Jobs {
         read: Read,
         context: &Context,
     ) -> Result<(Vector, Pieces), ServiceError> {
+        let has_ttl_lengths = matches!(read, Read::ExportWithTtlLengths { .. });
         match read {
             Read::Rows { group } => {
                 let permit =
@@ -102,9 +104,10 @@ impl Jobs {
                 let vector = self.local_namespace(&namespace, context).await?.vector();
                 Ok((Vector::clone(&vector), stream::empty().boxed()))
             }
-            Read::Export { namespace, since } => {
+            Read::Export { namespace, since } | Read::ExportWithTtlLengths { namespace, since } => {
                 let local = self.local_namespace(&namespace, context).await?;
-                let export = local.export(&namespace, since).await?;
+                let export =
+                    local.export(&namespace, ExportRequest { since, has_ttl_lengths }).await?;
                 Ok((
                     export.vector().clone(),
                     streams::export(export, self.service.memory().clone()),

@@ -14,12 +14,13 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::ttls::{Lifetime, has_ttl};
+use super::ttls::has_ttl;
 use crate::limits::SWITCH_OP_BYTES_MAX;
 use tetrarch_model::Row;
 use tetrarch_model::eventual::{
     Actor, Cell, CellReader, DataType, Dot, Field, Hlc, KeyChange, KeyContent, KeyView, KeyWrite,
-    LocalError, Op, OpKind, OpOrigin, Sibling, Ttl, Vector, apply, encode_op, local, read,
+    Lifetime, LocalError, Op, OpKind, OpOrigin, Sibling, Ttl, Vector, apply, encode_op, local,
+    read,
 };
 use tetrarch_placement::Siblings;
 
@@ -45,10 +46,9 @@ pub(super) fn to_plain_value(
     let one = |sibling: Sibling| PlainValue {
         value: sibling.value,
         content_type: sibling.content_type,
-        lifetime: sibling.deadline_ms.map(|deadline_ms| Lifetime {
-            deadline_ms,
-            ttl_ms: deadline_ms.checked_sub(sibling.hlc.ms()),
-        }),
+        lifetime: sibling
+            .deadline_ms
+            .map(|deadline_ms| Lifetime { deadline_ms, ttl_ms: sibling.ttl_ms }),
     };
     Ok(match view.content {
         KeyContent::Missing => None,
@@ -92,8 +92,7 @@ pub(super) struct SeedSettings {
 }
 
 impl SeedSettings {
-    /// Returns the operation that creates the `nth` key, from 1. A key with a TTL needs its lifetime, and is
-    /// dated at the start of that.
+    /// Returns the operation that creates the `nth` key, from 1. A key with a TTL needs its lifetime.
     pub(super) fn op(
         &self,
         nth: u64,
@@ -101,8 +100,7 @@ impl SeedSettings {
         row: Row,
         lifetime: Option<Lifetime>,
     ) -> Result<Op, String> {
-        let deadline_ms = lifetime.map(|lifetime| lifetime.deadline_ms);
-        if row.lease.is_some() && deadline_ms.is_none() {
+        if row.lease.is_some() && lifetime.is_none() {
             let reason = match has_ttl(&row) {
                 true => {
                     "it has a time to live, which needs the type lww or mv and a finalized upgrade"
@@ -111,15 +109,16 @@ impl SeedSettings {
             };
             return Err(reason.to_owned());
         }
+        // The time of the origin is 0, so the time left is the deadline.
+        let ttl = lifetime.map(|lifetime| Ttl::of_copy(lifetime.deadline_ms, lifetime.ttl_ms));
         let change = match self.data_type {
             DataType::Counter => KeyChange::Add(number(&row.value)?),
-            // The time of the origin is 0.
-            _ => KeyChange::put(row.value, row.content_type, deadline_ms.map(Ttl::of_ms)),
+            _ => KeyChange::put(row.value, row.content_type, ttl),
         };
         let value_bytes_max = self.value_bytes_max;
         let write = KeyWrite { key, change, context: None, idempotency_key: None, value_bytes_max };
         let vector = Vector([(self.actor, nth.saturating_sub(1))].into());
-        let origin = OpOrigin::new(self.actor, &vector);
+        let origin = OpOrigin { stores_ttl_lengths: true, ..OpOrigin::new(self.actor, &vector) };
         let kind = match local(self.data_type, &EmptyNamespace, origin, &write) {
             Ok(kind) => kind,
             Err(LocalError::Refused(rejection)) => return Err(rejection.to_string()),
@@ -129,9 +128,7 @@ impl SeedSettings {
             return Err("an eventual namespace cannot hold an empty set".to_owned());
         }
         let dot = Dot { actor: self.actor, counter: nth };
-        let start_ms =
-            lifetime.and_then(|lifetime| lifetime.deadline_ms.checked_sub(lifetime.ttl_ms?));
-        let op = Op { dot, hlc: Hlc::at_ms(start_ms.unwrap_or(self.began_ms)), kind };
+        let op = Op { dot, hlc: Hlc::at_ms(self.began_ms), kind };
         let bytes = encode_op(&op).len();
         if bytes > SWITCH_OP_BYTES_MAX {
             return Err(format!(

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use super::convert::{SeedSettings, to_plain_value};
 use super::copy::check_limits;
 use super::key_reader::{KeyReader, StoredKey};
-use super::ttls::{Lifetime, has_ttl, takes_ttls};
+use super::ttls::{has_ttl, takes_ttls};
 use crate::Jobs;
 use crate::limits::SWITCH_NAMED_MAX;
 use tetrarch_model::eventual::Actor;
+use tetrarch_model::eventual::Lifetime;
 use tetrarch_placement::links::{connects_all, holders};
 use tetrarch_placement::{Catalog, Mode, ModeSwitchTarget, NamespaceEntry};
 use tetrarch_runtime::boxed;
@@ -113,7 +114,7 @@ fn check_key_converts(
             let settings =
                 SeedSettings { actor, data_type, value_bytes_max, began_ms: to.began_ms };
             let is_carried = has_ttl(&row) && takes_ttls(catalog, to.data_type);
-            let longest = Lifetime { deadline_ms: u64::MAX, ttl_ms: None };
+            let longest = Lifetime { deadline_ms: u64::MAX, ttl_ms: Some(u64::MAX) };
             settings.op(1, key.clone(), row, is_carried.then_some(longest)).map(drop)
         }
         _ => Ok(()),

@@ -4,8 +4,6 @@
 //! make different seed operations under the same dots. A run that meets a key with a TTL therefore replaces
 //! the hidden namespace by one that only it fills.
 //!
-//! An eventual value has no field for the length of its TTL: that is the time from its timestamp to its deadline.
-//!
 //! Promises: times are converted only while the clocks of a majority agree, and rounded towards a later expiry.
 
 use std::collections::BTreeMap;
@@ -20,7 +18,7 @@ use super::copy::CopyJob;
 use super::freeze::{context, open, shard};
 use super::key_reader::StoredKey;
 use crate::limits::{SWITCH_CALL_MAX, SWITCH_STEP_MAX, SWITCH_TICK, SWITCH_TTL_READS};
-use tetrarch_model::eventual::DataType;
+use tetrarch_model::eventual::{DataType, Lifetime};
 use tetrarch_model::{KeyExpiry, LeaseId, Row, data_key};
 use tetrarch_placement::{Catalog, Feature, Mode, ModeSwitchStep};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
@@ -39,15 +37,6 @@ pub(super) fn has_ttl(row: &Row) -> bool {
 /// Returns whether the keys of an eventual namespace of this type can have a TTL.
 pub(super) fn takes_ttls(catalog: &Catalog, data_type: Option<DataType>) -> bool {
     matches!(data_type, Some(DataType::Lww | DataType::Mv)) && catalog.allows(Feature::EventualTtls)
-}
-
-/// When a value expires, and how long its TTL is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Lifetime {
-    /// In milliseconds since 1970.
-    pub(super) deadline_ms: u64,
-    /// In milliseconds; `None` if it is not known.
-    pub(super) ttl_ms: Option<u64>,
 }
 
 /// Returns the expiry of a linearizable key with this lifetime.
@@ -147,6 +136,7 @@ impl CopyJob<'_> {
                 let now_ms = self.service.env().cluster_time().ms;
                 let agreed_ms = *self.agreed_time_ms()?.end();
                 let deadline_ms = agreed_ms.saturating_add(deadline_ms.saturating_sub(now_ms));
+                let ttl_ms = ttl_ms.filter(|_| self.routes.catalog.allows(Feature::TtlLengths));
                 lifetimes.insert(key, Lifetime { deadline_ms, ttl_ms });
             }
         }

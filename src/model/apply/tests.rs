@@ -70,7 +70,8 @@ impl Rows {
     pub(super) fn put(&mut self, effects: Vec<Effect>) {
         let effects = effects.into_iter().filter(|effect| !effect.is_control_record());
         for Effect { key, value, history: recorded } in effects {
-            if let Some(recorded) = recorded.filter(|it| it.change_kind != CHANGE_LEASE_END) {
+            if let Some(recorded) = recorded.filter(|change| change.change_kind != CHANGE_LEASE_END)
+            {
                 assert_eq!(recorded.before, self.rows.get(&key).cloned(), "before, in the record");
             }
             match value {

@@ -106,7 +106,7 @@ pub enum Content {
     Element,
     /// A value that is no longer kept. Only in versions that were removed unseen.
     ValueDropped,
-    /// A register's value that has a TTL. Needs catalog format 4.
+    /// A register's value that has a deadline. Needs catalog format 4.
     Expiring {
         /// The bytes.
         value: Bytes,
@@ -115,20 +115,40 @@ pub enum Content {
         /// When the value expires, in milliseconds since 1970.
         deadline_ms: u64,
     },
+    /// A register's value that has a deadline and the length of its TTL. Needs catalog format 6.
+    ExpiringWithTtl {
+        /// The bytes.
+        value: Bytes,
+        /// Their media type, if the client gave one.
+        content_type: Option<String>,
+        /// When the value expires, in milliseconds since 1970.
+        deadline_ms: u64,
+        /// The TTL in milliseconds, which a renewal gives the key after a switch to the linearizable mode.
+        ttl_ms: u64,
+    },
 }
 
 impl Content {
+    /// Returns the bytes and the media type, if it is the value of a register.
+    pub fn value(&self) -> Option<(&Bytes, Option<&str>)> {
+        match self {
+            Self::Value { value, content_type }
+            | Self::Expiring { value, content_type, .. }
+            | Self::ExpiringWithTtl { value, content_type, .. } => {
+                Some((value, content_type.as_deref()))
+            }
+            Self::Counter(_) | Self::Element | Self::ValueDropped => None,
+        }
+    }
+
     /// Returns whether it is the value of a register.
-    pub(super) const fn is_value(&self) -> bool {
-        matches!(self, Self::Value { .. } | Self::Expiring { .. })
+    pub(super) fn is_value(&self) -> bool {
+        self.value().is_some()
     }
 
     /// Returns the length of the value.
     pub fn value_bytes(&self) -> usize {
-        match self {
-            Self::Value { value, .. } | Self::Expiring { value, .. } => value.len(),
-            Self::Counter(_) | Self::Element | Self::ValueDropped => 0,
-        }
+        self.value().map_or(0, |(value, _)| value.len())
     }
 }
 
@@ -138,6 +158,7 @@ pub(super) fn sum(cell: &Cell) -> Option<i128> {
         Content::Counter(total) => i128::from(total),
         Content::Value { .. }
         | Content::Expiring { .. }
+        | Content::ExpiringWithTtl { .. }
         | Content::Element
         | Content::ValueDropped => 0,
     };

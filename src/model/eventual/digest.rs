@@ -75,7 +75,10 @@ fn write_dot(hash: &mut Xxh3, dot: Dot) {
 
 fn write_content(hash: &mut Xxh3, content: &Content) {
     match content {
-        Content::Value { value, content_type } | Content::Expiring { value, content_type, .. } => {
+        // The length of a TTL is left out, since an export may omit it.
+        Content::Value { value, content_type }
+        | Content::Expiring { value, content_type, .. }
+        | Content::ExpiringWithTtl { value, content_type, .. } => {
             if let Some(deadline_ms) = content.deadline_ms() {
                 hash.update(&[4]);
                 hash.update(&deadline_ms.to_le_bytes());

@@ -352,8 +352,6 @@ fn is_live(cell: Option<&Cell>) -> bool {
 
 /// Returns the value that a register shows.
 pub(super) fn value(cell: &Cell) -> Option<&Bytes> {
-    match &cell.winner()?.1.content {
-        Content::Value { value, .. } | Content::Expiring { value, .. } => Some(value),
-        Content::Counter(_) | Content::Element | Content::ValueDropped => None,
-    }
+    let (_, winner) = cell.winner()?;
+    winner.content.value().map(|(value, _)| value)
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::cell::{Cell, Content};
 use super::cell_reader::CellReader;
-use super::dot::Dot;
+use super::dot::{Dot, Hlc};
 use super::make_op::local;
 use super::op::{Op, OpKind};
 use super::read::{KeyContent, KeyView};
@@ -20,24 +20,52 @@ use tetrarch_runtime::CollectBTree;
 /// When the value of a put expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ttl {
-    /// The time to live in milliseconds.
-    pub ms: Option<u64>,
-    /// Whether a deadline that the key has stays instead.
+    /// The time until the deadline in milliseconds.
+    pub left_ms: Option<u64>,
+    /// The length of the TTL in milliseconds, if it is known. A copied key has less than this left.
+    pub full_ms: Option<u64>,
+    /// Whether a deadline and a TTL that the key has stay instead.
     pub keeps: bool,
 }
 
+/// When a value expires, and how long its TTL is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lifetime {
+    /// In milliseconds since 1970.
+    pub deadline_ms: u64,
+    /// In milliseconds; `None` if it is not known.
+    pub ttl_ms: Option<u64>,
+}
+
 impl Ttl {
+    /// Keeps the deadline and the TTL of the key, or its lack of them.
+    pub const KEEP: Self = Self { left_ms: None, full_ms: None, keeps: true };
+
     /// Creates a TTL that replaces that of the key.
     pub const fn of_ms(ms: u64) -> Self {
-        Self { ms: Some(ms), keeps: false }
+        Self::of_copy(ms, Some(ms))
     }
 
-    /// Returns the deadline of a value that is written to a cell.
-    pub(super) fn deadline_ms(self, ty: DataType, cell: Option<&Cell>, now_ms: u64) -> Option<u64> {
-        let kept = cell
-            .filter(|_| self.keeps)
-            .and_then(|cell| last(cell.shown(ty).map(|(_, deadline)| deadline)));
-        kept.filter(|kept| *kept > now_ms).or(self.ms.map(|ms| now_ms.saturating_add(ms)))
+    /// Creates a TTL of which only a part is left.
+    pub const fn of_copy(left_ms: u64, full_ms: Option<u64>) -> Self {
+        Self { left_ms: Some(left_ms), full_ms, keeps: false }
+    }
+
+    /// Returns the lifetime of a value that is written to a cell; `None` if the value is permanent.
+    pub(super) fn lifetime(
+        self,
+        ty: DataType,
+        cell: Option<&Cell>,
+        now_ms: u64,
+    ) -> Option<Lifetime> {
+        if self.keeps
+            && let Some(kept) = cell.and_then(|cell| cell.last_lifetime(ty))
+            && kept.deadline_ms > now_ms
+        {
+            return Some(kept);
+        }
+        let deadline_ms = now_ms.saturating_add(self.left_ms?);
+        Some(Lifetime { deadline_ms, ttl_ms: self.full_ms })
     }
 }
 
@@ -47,16 +75,62 @@ fn last(deadlines: impl Iterator<Item = Option<u64>>) -> Option<u64> {
 }
 
 impl Content {
+    /// Creates the value of a register that expires.
+    pub(super) fn expiring(value: Bytes, content_type: Option<String>, lifetime: Lifetime) -> Self {
+        let deadline_ms = lifetime.deadline_ms;
+        match lifetime.ttl_ms {
+            Some(ttl_ms) => Self::ExpiringWithTtl { value, content_type, deadline_ms, ttl_ms },
+            None => Self::Expiring { value, content_type, deadline_ms },
+        }
+    }
+
     /// Returns when the value expires, in milliseconds since 1970.
     pub const fn deadline_ms(&self) -> Option<u64> {
         match self {
-            Self::Expiring { deadline_ms, .. } => Some(*deadline_ms),
+            Self::Expiring { deadline_ms, .. } | Self::ExpiringWithTtl { deadline_ms, .. } => {
+                Some(*deadline_ms)
+            }
             Self::Value { .. } | Self::Counter(_) | Self::Element | Self::ValueDropped => None,
+        }
+    }
+
+    /// Returns the length of the TTL in milliseconds. If none is stored, it is the time from the write to the deadline.
+    pub fn ttl_ms(&self, written: Hlc) -> Option<u64> {
+        match self {
+            Self::ExpiringWithTtl { ttl_ms, .. } => Some(*ttl_ms),
+            _ => self.deadline_ms()?.checked_sub(written.ms()),
+        }
+    }
+
+    /// Drops the length of the TTL, which releases up to 0.5.0 cannot decode.
+    pub fn omit_ttl_length(&mut self) {
+        if let Self::ExpiringWithTtl { value, content_type, deadline_ms, .. } = self {
+            *self = Self::Expiring {
+                value: std::mem::take(value),
+                content_type: content_type.take(),
+                deadline_ms: *deadline_ms,
+            };
         }
     }
 }
 
 impl Cell {
+    /// Returns the lifetime of the shown version that expires last; `None` if one of them is permanent.
+    fn last_lifetime(&self, ty: DataType) -> Option<Lifetime> {
+        let deadline_ms = last(self.shown(ty).map(|(_, deadline)| deadline))?;
+        let (dot, _) = self.shown(ty).find(|(_, deadline)| *deadline == Some(deadline_ms))?;
+        let version = self.live.get(&dot)?;
+        Some(Lifetime { deadline_ms, ttl_ms: version.content.ttl_ms(version.hlc) })
+    }
+
+    /// Drops the lengths of the TTLs of all versions.
+    pub fn omit_ttl_lengths(&mut self) {
+        let removed = self.removed_unseen.values_mut().map(|removed| &mut removed.version);
+        for version in self.live.values_mut().chain(removed) {
+            version.content.omit_ttl_length();
+        }
+    }
+
     /// Returns whether a live version has a deadline.
     pub fn has_deadline(&self) -> bool {
         self.live.values().any(|version| version.content.deadline_ms().is_some())
@@ -107,6 +181,14 @@ impl Op {
         let OpKind::Write { changes, .. } = &self.kind else { return false };
         let mut puts = changes.iter().filter_map(|change| change.put.as_ref());
         puts.any(|put| put.content.deadline_ms().is_some())
+    }
+
+    /// Drops the lengths of the TTLs of the values that the operation puts.
+    pub fn omit_ttl_lengths(&mut self) {
+        let OpKind::Write { changes, .. } = &mut self.kind else { return };
+        for put in changes.iter_mut().filter_map(|change| change.put.as_mut()) {
+            put.content.omit_ttl_length();
+        }
     }
 }
 

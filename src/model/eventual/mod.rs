@@ -49,7 +49,7 @@ pub use cell_reader::CellReader;
 pub use clock::HybridClock;
 pub use deletion::{DeletionPart, PartLimits, deletion_part};
 pub use dot::{Actor, Dot, Hlc, Vector};
-pub use expiry::{Ttl, expiry};
+pub use expiry::{Lifetime, Ttl, expiry};
 pub use fate::{
     Fate, Loss, LostRecord, Member, Members, StabilityAck, can_acknowledge, fate, record_ack,
     stable, stable_losses,

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::cell::{Cell, Content, Version, sum};
+use super::cell::{Cell, Version, sum};
 use super::dot::{Dot, Hlc};
 use super::op::Field;
 use super::request::DataType;
@@ -52,6 +52,8 @@ pub struct Sibling {
     pub content_type: Option<String>,
     /// When it expires, in milliseconds since 1970.
     pub deadline_ms: Option<u64>,
+    /// The length of its TTL in milliseconds.
+    pub ttl_ms: Option<u64>,
 }
 
 /// Returns the value of a key. `cells` are all of its cells, in the order of fields.
@@ -95,17 +97,16 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
 
 /// Returns the values of a register, the latest first.
 pub fn siblings(cell: &Cell) -> Vec<Sibling> {
-    let sibling = |(dot, version): (&Dot, &Version)| match &version.content {
-        Content::Value { value, content_type } | Content::Expiring { value, content_type, .. } => {
-            Some(Sibling {
-                dot: *dot,
-                hlc: version.hlc,
-                value: value.clone(),
-                content_type: content_type.clone(),
-                deadline_ms: version.content.deadline_ms(),
-            })
-        }
-        Content::Counter(_) | Content::Element | Content::ValueDropped => None,
+    let sibling = |(dot, version): (&Dot, &Version)| {
+        let (value, content_type) = version.content.value()?;
+        Some(Sibling {
+            dot: *dot,
+            hlc: version.hlc,
+            value: value.clone(),
+            content_type: content_type.map(str::to_owned),
+            deadline_ms: version.content.deadline_ms(),
+            ttl_ms: version.content.ttl_ms(version.hlc),
+        })
     };
     let mut siblings: Vec<Sibling> = cell.live.iter().filter_map(sibling).collect();
     siblings.sort_by_key(|sibling| std::cmp::Reverse((sibling.hlc, sibling.dot)));

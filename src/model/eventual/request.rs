@@ -170,6 +170,8 @@ pub struct OpOrigin<'a> {
     pub observed: Option<&'a Vector>,
     /// Whether removals leave [markers](super::removal).
     pub tracks_removals: bool,
+    /// Whether a value that expires has the length of its TTL.
+    pub stores_ttl_lengths: bool,
     /// Whether a state sync is incomplete, so that the cells of a key may be of different moments.
     pub is_syncing: bool,
     /// The time from which a TTL counts, and by which values have expired, in milliseconds since 1970.
@@ -186,6 +188,7 @@ impl<'a> OpOrigin<'a> {
             vector,
             observed: None,
             tracks_removals: false,
+            stores_ttl_lengths: false,
             is_syncing: false,
             now_ms: 0,
             lead_ms: 0,

@@ -10,13 +10,12 @@ use super::EventualNamespace;
 use crate::error::ServiceError;
 use crate::memory::{MemoryBudget, Purpose, Reservation};
 use tetrarch_eventual::export::{
-    ImportError, ImportErrorKind, ImportMemory, ImportOptions, ImportSummary, NamespaceExport,
-    import_within,
+    ExportRequest, ImportError, ImportErrorKind, ImportMemory, ImportOptions, ImportSummary,
+    NamespaceExport, import_within,
 };
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_eventual::{AccessMode, ShardStopped};
 use tetrarch_model::NodeId;
-use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::boxed;
 
 /// The memory of the section that an import reads: its bytes, and as much for their decoded form.
@@ -38,16 +37,20 @@ impl ImportMemory for SectionMemory {
 }
 
 impl EventualNamespace {
-    /// Exports the operations on this node that `since` does not include.
+    /// Exports the operations on this node that the receiver lacks.
     ///
     /// # Errors
     ///
     /// When this node has not received the namespace yet.
     #[boxed]
-    pub async fn export(&self, name: &str, since: Vector) -> Result<NamespaceExport, ServiceError> {
+    pub async fn export(
+        &self,
+        name: &str,
+        request: ExportRequest,
+    ) -> Result<NamespaceExport, ServiceError> {
         self.check_received()?;
         let (shard, name, cluster) = (self.shard.clone(), name.to_owned(), self.cluster);
-        let begin = move || NamespaceExport::begin(shard, &name, cluster, since);
+        let begin = move || NamespaceExport::begin(shard, &name, cluster, request);
         Ok(self.coordinator.env.tasks.blocking(begin).await)
     }
 

@@ -274,7 +274,7 @@ impl<'a> TtlReader<'a> {
                 // A read of only the key of control records may leave out those of TTLs.
                 let (from, to) = (control_key(namespace), data_key(namespace, &[0, 0]));
                 let found = self.groups.changes(self.group, index - 1, (&from, Some(&to)), 1)?;
-                unread.insert(found.map(|it| recorded_ttls(&it.changes)).unwrap_or_default())
+                unread.insert(found.map(|entry| recorded_ttls(&entry.changes)).unwrap_or_default())
             }
         };
         Ok(TtlState::of_record(ttls.get(&version.lease)))

@@ -84,6 +84,10 @@ fn deadlines_are_refused_until_a_majority_agrees_on_the_time() {
         let scan = Call::get("/v1/ns/default/keys?deadlines=1");
         assert_eq!([source(1).await, source(3).await], ["unknown", "majority"]);
         assert_eq!(exchange(world, 1, scan.request()).await.unwrap().status, 503);
+        assert_eq!(cluster.decide_at(1, &Call::get("/v1/ns/default/keys")).await.status, 200);
+        let client = User::new(world).client_of(&[1], true);
+        let refused = client.export_key("default", "k".into()).await.unwrap_err();
+        assert!(refused.to_string().contains("no majority"), "{refused}");
 
         // The deadline of a value that is replaced now is not guessed later.
         assert_eq!(cluster.decide_at(1, &Call::put(&key_path("k"), "new")).await.status, 204);
@@ -124,17 +128,44 @@ fn backup_is_dated_by_an_endpoint_that_knows_the_time() {
         let outage = cluster.fail(3, Failure::Crash);
         cluster.world.wall_offset(2).store(HOUR_MS, Ordering::Relaxed);
         sleep(seconds(70)).await;
-        let source = Source {
-            client: user.client_of(&[2, 1], true),
-            bytes_per_second: None,
-            cut_policy: CutPolicy::Required,
-            progress: &|_, _| {},
-            warn: &|warning| panic!("{warning}"),
-        };
         let env = user.env();
-        let made =
-            Box::pin(tetrarch_backup::create(&empty_repository(), source, &env)).await.unwrap();
+        let back_up = async |endpoints: &[u64]| {
+            let source = Source {
+                client: user.client_of(endpoints, true),
+                bytes_per_second: None,
+                cut_policy: CutPolicy::Required,
+                progress: &|_, _| {},
+                warn: &|warning| panic!("{warning}"),
+            };
+            Box::pin(tetrarch_backup::create(&empty_repository(), source, &env)).await
+        };
+        let made = back_up(&[2, 1]).await.unwrap();
         assert!(made.moment_ms <= Some(env.clock.wall_ms()), "{:?}", made.moment_ms);
+        let refused = back_up(&[2]).await.unwrap_err();
+        assert!(format!("{refused:?}").contains("no majority"), "{refused:?}");
         cluster.end(outage);
+    });
+}
+
+#[test]
+fn version_that_has_left_an_expired_lease_gets_no_deadline() {
+    run(async |cluster| {
+        let attach = async |ttl: &str| {
+            let lease =
+                cluster.decide(&Call::post("/v1/leases", &json!({"ttl": ttl}))).await.json();
+            let put =
+                Call::put(&key_path("k"), ttl).header("kv-lease", lease["id"].as_str().unwrap());
+            assert!(cluster.decide(&put).await.status < 300);
+        };
+        cluster.expect(201, &Call::put(&key_path("a"), "v")).await;
+        attach("5s").await;
+        let scan = "/v1/ns/default/keys?deadlines=1&limit=1";
+        let first_page = cluster.expect(200, &Call::get(scan)).await.json();
+        attach("1h").await;
+        sleep(seconds(10)).await;
+        let next = format!("{scan}&cursor={}", first_page["next"].as_str().unwrap());
+        let item = cluster.expect(200, &Call::get(&next)).await.json()["items"][0].take();
+        // A past deadline would make an import drop a key that has never expired.
+        assert!(item["value"] == "5s" && item["expires_at_ms"].is_null(), "{item}");
     });
 }

@@ -132,7 +132,22 @@ fn restore_point_has_the_time_left_of_its_moment() {
 
 #[test]
 fn restore_goes_on_when_its_importing_node_is_lost() {
-    run(async |cluster| {
+    restore_beside_a_lost_importer(Endpoints::All);
+}
+
+#[test]
+fn restore_repeats_its_import_when_its_only_endpoint_restarts() {
+    restore_beside_a_lost_importer(Endpoints::One);
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Endpoints {
+    All,
+    One,
+}
+
+fn restore_beside_a_lost_importer(endpoints: Endpoints) {
+    run(async move |cluster| {
         let (world, user, repository) =
             (&cluster.world, User::new(&cluster.world), empty_repository());
         let settings = json!({"name": "cache", "mode": "eventual", "type": "lww"});
@@ -142,10 +157,12 @@ fn restore_goes_on_when_its_importing_node_is_lost() {
         let manifest = repository.backup(None).await.unwrap();
         let parts =
             [Part { manifest: &manifest, selection: [("cache".into(), "restored".into())].into() }];
+        let client = match endpoints {
+            Endpoints::All => user.client_of(&world.members(), false),
+            Endpoints::One => user.client_of(&[cluster.any_node()], false),
+        };
 
-        let client = user.client_of(&world.members(), false);
-
-        // The first node that has the key is lost for good, before it can pass the key on.
+        // The first node that has the key crashes before it can pass the key on. Only the single endpoint returns.
         let has_import = |run: &Arc<NodeRun>| {
             let shards = run.up().map(|node| node.shards().all()).unwrap_or_default();
             shards.iter().filter(|shard| shard.exists(b"k").unwrap()).count() == 2
@@ -153,7 +170,12 @@ fn restore_goes_on_when_its_importing_node_is_lost() {
         let lose_importer = async {
             loop {
                 if let Some(importer) = world.node_runs().into_iter().find(has_import) {
-                    return cluster.fail(importer.id, Failure::Crash).node;
+                    let outage = cluster.fail(importer.id, Failure::Crash);
+                    if endpoints == Endpoints::One {
+                        sleep(seconds(5)).await;
+                        cluster.end(outage);
+                    }
+                    return importer.id;
                 }
                 sleep(Duration::from_micros(200)).await;
             }
@@ -201,5 +223,45 @@ fn namespace_without_restore_points_keeps_the_leases_of_its_backup() {
         let found = cluster.expect(200, &Call::get("/v1/ns/restored/keys/service")).await;
         let left_ms: u64 = found.header("kv-expires-in-ms").unwrap().parse().unwrap();
         assert!(left_ms > 3_500_000, "{left_ms} ms are left");
+    });
+}
+
+#[test]
+fn kept_ttl_outlasts_a_backup_and_mode_switches_without_history() {
+    run(async |cluster| {
+        let (user, repository) = (User::new(&cluster.world), empty_repository());
+        let switch = async |namespace: &str, order: Value| {
+            let path = format!("/v1/namespaces/{namespace}/switch");
+            let job = cluster.decide(&Call::post(&path, &order)).await.json()["job"].take();
+            let is_done = |view: Value| view["job"] == job && view["phase"] == "done";
+            while !is_done(cluster.decide(&Call::get(&path)).await.json()) {
+                sleep(seconds(1)).await;
+            }
+        };
+        cluster
+            .expect(201, &Call::post("/v1/namespaces", &json!({"name": "cache", "history": "0s"})))
+            .await;
+        cluster.expect(201, &Call::put("/v1/ns/cache/keys/k?ttl=10m", "v")).await;
+        switch("cache", json!({"to": "eventual", "type": "lww"})).await;
+        sleep(seconds(8)).await;
+        assert!(cluster.decide(&Call::put("/v1/ns/cache/keys/k?ttl=keep", "w")).await.status < 300);
+
+        write_and_archive(&user, 0, &repository, None).await;
+        let manifest = repository.backup(None).await.unwrap();
+        let selection = [("cache".into(), "restored".into())].into();
+        let parts = [Part { manifest: &manifest, selection }];
+        let (client, env) = (user.client(false), user.env());
+        let restore = tetrarch_backup::restore(&repository, &parts, &client, &|_, _| {}, &env);
+        Box::pin(restore).await.unwrap();
+
+        for namespace in ["cache", "restored"] {
+            switch(namespace, json!({"to": "linearizable"})).await;
+            let found =
+                cluster.expect(200, &Call::get(&format!("/v1/ns/{namespace}/keys/k"))).await;
+            let path = format!("/v1/leases/{}", found.header("kv-lease").unwrap());
+            let lease = cluster.expect(200, &Call::get(&path)).await.json();
+            let has_aged = lease["expires_in_ms"].as_u64().unwrap() < 595_000;
+            assert!(has_aged && lease["ttl_ms"] == 600_000, "{namespace} has {lease}");
+        }
     });
 }

@@ -144,7 +144,7 @@ fn slow_import_does_not_block_other_syncs() {
         world.pass(Duration::from_secs(2)).await;
         world.trim(1);
         let mut writer =
-            NamespaceExport::begin(world.shard(1), "space", world.homes(), Vector::default());
+            NamespaceExport::begin(world.shard(1), "space", world.homes(), Default::default());
         assert!(writer.is_rows());
         let mut copy = Vec::new();
         while let Some(bytes) = writer.next().await.unwrap() {

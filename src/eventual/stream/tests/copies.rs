@@ -18,8 +18,8 @@ use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
 pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
-    let mut writer =
-        NamespaceExport::begin(world.shard(node), "space", world.homes(), since.clone());
+    let request = crate::export::ExportRequest { since: since.clone(), has_ttl_lengths: false };
+    let mut writer = NamespaceExport::begin(world.shard(node), "space", world.homes(), request);
     let mut copy = Vec::new();
     while let Some(bytes) = writer.next().await.unwrap() {
         copy.push(bytes);
@@ -189,7 +189,12 @@ fn mismatched_import_is_refused_before_merging() {
         until("it is everywhere", || other.value(3, "late").is_some()).await;
         let allow_ttls = |world: &World, allows_ttls| {
             let shard = world.shard(1);
-            shard.set_settings(crate::ShardSettings { allows_ttls, ..shard.settings() });
+            let settings = crate::ShardSettings {
+                allows_ttls,
+                stores_ttl_lengths: allows_ttls,
+                ..shard.settings()
+            };
+            shard.set_settings(settings);
         };
         allow_ttls(&one, true);
         let put = KeyChange::put("v".into(), None, Some(Ttl::of_ms(3_600_000)));
@@ -203,6 +208,9 @@ fn mismatched_import_is_refused_before_merging() {
         allow_ttls(&other, true);
         import(&other, 1, &with_ttl).await.unwrap();
         assert_eq!(other.shard(1).stats().expiring, 1);
+        // Release 0.5.0 can decode this file, since it lacks the length of the TTL.
+        let encoded = tetrarch_model::codec::encode(&3_600_000_u64, &[]).slice(1..);
+        assert!(!with_ttl.concat().windows(encoded.len()).any(|bytes| bytes == encoded));
     });
 }
 
@@ -239,7 +247,7 @@ fn write_during_export_is_deletable_after_import() {
         one.pass(Duration::from_secs(2)).await;
         one.trim(1);
         let shard = one.shard(1);
-        let mut writer = NamespaceExport::begin(shard, "space", one.homes(), Vector::default());
+        let mut writer = NamespaceExport::begin(shard, "space", one.homes(), Default::default());
         assert!(writer.is_rows());
         let mut copy = Vec::new();
         while let Some(bytes) = writer.next().await.unwrap() {

@@ -20,10 +20,12 @@ use crate::ApiState;
 use crate::limits::{BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
-use crate::request::parameters::query::{DIFFERENT, NEW, NODE, SAME, SINCE_VECTOR};
+use crate::request::parameters::query::{DIFFERENT, NEW, NODE, SAME, SINCE_VECTOR, TTL_LENGTHS};
 use crate::request::parameters::sets;
 use crate::request::parse::{Query, content_type, namespace_path};
-use tetrarch_eventual::export::{ImportError, ImportErrorKind, ImportOptions, ImportSummary};
+use tetrarch_eventual::export::{
+    ExportRequest, ImportError, ImportErrorKind, ImportOptions, ImportSummary,
+};
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_service::{ErrorCode, Outcome};
@@ -61,12 +63,15 @@ pub(crate) async fn export(
 ) -> Result<Response, HttpError> {
     let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::EXPORT.eventual_names())?;
-    let (node, since) =
-        (node_of(&query, &eventual)?, query.get(&SINCE_VECTOR)?.unwrap_or_default());
+    let node = node_of(&query, &eventual)?;
+    let wanted = ExportRequest {
+        since: query.get(&SINCE_VECTOR)?.unwrap_or_default(),
+        has_ttl_lengths: query.flag(&TTL_LENGTHS)?,
+    };
     let permit = eventual.state.permits.scan(&request_ctx.access)?;
     let name = namespace_path(parts.uri.path())?;
     let (namespace, context) = ((&*name, &eventual.namespace), request_ctx.context());
-    let (vector, export) = state.jobs.export_at(node, namespace, since, permit, &context).await?;
+    let (vector, export) = state.jobs.export_at(node, namespace, wanted, permit, &context).await?;
     let mut response = Response::new(Body::from_stream(export));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(COPY_TYPE));

@@ -196,13 +196,9 @@ fn fate(dot: Dot, seen: &WriteFate) -> ReceiptView {
 /// Converts a loss into its JSON type.
 fn conflict(lost: &LostRecord) -> ConflictDetails {
     let (key, key64) = text_or_64(&lost.key);
-    let (content, content_type) = match &lost.content {
-        Some(
-            Content::Value { value, content_type } | Content::Expiring { value, content_type, .. },
-        ) => (Some(value), content_type.clone()),
-        _ => (None, None),
-    };
-    let (value, value64) = content.map_or((None, None), |value| text_or_64(value));
+    let content = lost.content.as_ref().and_then(Content::value);
+    let content_type = content.and_then(|(_, content_type)| content_type).map(str::to_owned);
+    let (value, value64) = content.map_or((None, None), |(value, _)| text_or_64(value));
     let name = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
     ConflictDetails {
         receipt: lost.dot.to_string(),

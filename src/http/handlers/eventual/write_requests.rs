@@ -45,10 +45,10 @@ pub(super) fn patch(headers: &HeaderMap, body: &Bytes) -> Result<KeyChange, Http
 pub(super) fn ttl_of(expiry: Option<KeyExpiry>) -> Result<Option<Ttl>, HttpError> {
     match expiry.unwrap_or_default() {
         KeyExpiry::None => Ok(None),
-        // Nothing renews an eventual value.
-        KeyExpiry::Ttl(ms) | KeyExpiry::Resumed { left_ms: ms, .. } => Ok(Some(Ttl::of_ms(ms))),
-        KeyExpiry::Keep => Ok(Some(Ttl { ms: None, keeps: true })),
-        KeyExpiry::KeepOrTtl(ms) => Ok(Some(Ttl { ms: Some(ms), keeps: true })),
+        KeyExpiry::Ttl(ms) => Ok(Some(Ttl::of_ms(ms))),
+        KeyExpiry::Resumed { left_ms, ttl_ms } => Ok(Some(Ttl::of_copy(left_ms, Some(ttl_ms)))),
+        KeyExpiry::Keep => Ok(Some(Ttl::KEEP)),
+        KeyExpiry::KeepOrTtl(ms) => Ok(Some(Ttl { keeps: true, ..Ttl::of_ms(ms) })),
         KeyExpiry::Lease(_) => Err(no_lease()),
     }
 }

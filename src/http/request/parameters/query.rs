@@ -155,6 +155,9 @@ pub(crate) const SALT: QueryParameter<String> = text("salt")
     .min(1)
     .max(64)
     .pattern("^[A-Za-z0-9]+$");
+pub(crate) const TTL_LENGTHS: QueryParameter<bool> = flag("ttl_lengths").describe(
+    "`1`: values have the length of their TTL beside their deadline. Releases up to 0.5.0 cannot import that.",
+);
 pub(crate) const KNOWN_TIME: QueryParameter<bool> = flag("known_time")
     .describe("`1`: a node that does not know the cluster time responds with 503.");
 pub(crate) const AFTER: QueryParameter<u64> =

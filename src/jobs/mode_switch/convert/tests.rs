@@ -80,6 +80,7 @@ fn siblings_are_refused_unless_latest_is_chosen() {
         value: Bytes::from_static(value.as_bytes()),
         content_type: None,
         deadline_ms: None,
+        ttl_ms: None,
     };
     let content = KeyContent::Siblings(vec![sibling(9, "late"), sibling(3, "early")]);
     let view = KeyView { content, context: Vec::new(), partial: false, latest: None };

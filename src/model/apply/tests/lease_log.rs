@@ -26,7 +26,10 @@ fn grant(number: u8) -> Action {
 /// Returns the payloads of the changes of one kind.
 fn payloads(outcome: &Outcome, kind: u8) -> Vec<Bytes> {
     let recorded = outcome.effects.iter().filter_map(|effect| effect.history.clone());
-    recorded.filter(|it| it.change_kind == kind).filter_map(|it| it.before).collect()
+    recorded
+        .filter(|change| change.change_kind == kind)
+        .filter_map(|change| change.before)
+        .collect()
 }
 
 fn start_of(group: &Group) -> Option<u64> {

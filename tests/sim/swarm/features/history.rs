@@ -57,9 +57,10 @@ fn common_time(user: &User) -> Option<u64> {
     user.has_right_clocks().then(|| user.env().clock.wall_ms())
 }
 
-/// Returns whether a node may miss changes since a time. A majority of wrong clocks takes them for expired.
+/// Returns whether a node may miss changes since a time. A majority of wrong clocks takes retired parents for expired.
 fn may_miss_changes(user: &User, since: Duration) -> bool {
-    user.may_lack_history(since) || !user.world.plan.has_right_majority()
+    let has_parents = user.world.catalog().is_none_or(|known| !known.resharding.lineage.is_empty());
+    user.may_lack_history(since) || (has_parents && !user.world.plan.has_right_majority())
 }
 
 impl History {

@@ -89,8 +89,8 @@ impl<'a> Archiver<'a> {
         let choice = self.repository.choose(&wanted, &selection, &[]).await;
         let choice = choice.map_err(|error| chain(&error))?;
         let parts = choice.parts();
-        let settings = parts[0].manifest.namespaces.iter().find(|it| it.name == *name);
-        let is_recorded = settings.is_some_and(|it| it.history != "0s");
+        let settings = parts[0].manifest.namespaces.iter().find(|saved| saved.name == *name);
+        let is_recorded = settings.is_some_and(|settings| settings.history != "0s");
         let (mut what, mut counter, mut period) = ("a backup", BACKUPS, periods.backup);
         // A namespace without a history has no restore points.
         if let Some(point) = periods.point.filter(|_| is_recorded) {

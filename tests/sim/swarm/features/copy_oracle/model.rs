@@ -169,7 +169,10 @@ fn difference(copy: &Copy, key: &str, states: &[State], tolerance: Tolerance) ->
         (None, None) => true,
         (Some(_), None) => {
             let until = (copy.read + tolerance.early).saturating_sub(copy.paused);
-            states[0].leases.get(lease.unwrap_or(usize::MAX)).is_some_and(|it| it.may_end_by(until))
+            states[0]
+                .leases
+                .get(lease.unwrap_or(usize::MAX))
+                .is_some_and(|lease| lease.may_end_by(until))
         }
         (Some(expected), Some(found)) if expected.value == found.value => match found.expiry {
             None => lease.is_none(),

@@ -52,7 +52,7 @@ pub(super) async fn write_and_undo(user: &User, writer: &Writer<'_>) -> Result<(
         check_left_out(user, change, &earlier, &expected)?;
     }
     let is_undone =
-        |name: &String| is_in_range(name) && left_out.iter().all(|it| it["key"] != **name);
+        |name: &String| is_in_range(name) && left_out.iter().all(|change| change["key"] != **name);
     expected.keys.retain(|name, _| !is_undone(name));
     expected.keys.extend(earlier.keys.into_iter().filter(|(name, _)| is_undone(name)));
     let mut model = Model::default();

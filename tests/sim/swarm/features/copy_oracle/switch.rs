@@ -20,8 +20,10 @@ pub(super) async fn there_and_back(user: &User, writer: &Writer<'_>) -> Result<(
     let key = writer.random_key();
     writer.put_with_ttl(&key).await?;
     let version = newest_version(user, &writer.namespace, &key).await?;
+    writer.begin_session().await?;
 
     switch(user, &writer.namespace, "eventual").await?;
+    writer.write_in_eventual_mode().await?;
     switch(user, &writer.namespace, "linearizable").await?;
     let keys = read::keys_of(user, &writer.namespace).await?;
     let read = user.now();

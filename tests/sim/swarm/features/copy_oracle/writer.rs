@@ -23,6 +23,9 @@ const SESSION: &str = "k-session";
 /// A further key that is written only while the history is off, so that no later write hides its loss.
 const IN_GAP: &str = "k-in-gap";
 
+/// A further key that is written only in the eventual mode.
+const RESUMED: &str = "k-resumed";
+
 /// The most writes beside the copies, which bounds the model.
 const WRITES_MAX: usize = 300;
 
@@ -142,8 +145,25 @@ impl<'a> Writer<'a> {
         if lease.is_some_and(|lease| self.model.borrow().present().leases[lease].given == PART) {
             self.renew(SESSION).await
         } else {
-            self.put_with_time_left(SESSION, PART, LONG).await
+            self.begin_session().await
         }
+    }
+
+    pub(super) async fn begin_session(&self) -> Result<(), Stop> {
+        self.put_with_time_left(SESSION, PART, LONG).await
+    }
+
+    /// Makes the two writes whose TTL is longer than the time to their deadline: one keeps a TTL, one resumes it.
+    pub(super) async fn write_in_eventual_mode(&self) -> Result<(), Stop> {
+        // The node must have the key, or else it would keep no TTL.
+        let node = self.user.node();
+        self.user.try_at(node, &Call::get(&self.path(SESSION))).await?;
+        let sent = self.user.now();
+        let value = self.user.fresh("value");
+        let keep = Call::put(&format!("{}?ttl=keep", self.path(SESSION)), &value);
+        self.user.try_at(node, &keep).await?;
+        self.note(sent, |state| state.keys.get_mut(SESSION).unwrap().value = value);
+        self.put_with_time_left(RESUMED, PART, LONG).await
     }
 
     /// Turns the history off and on as the guide says for a leaked secret, and writes in between.
