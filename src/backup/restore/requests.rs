@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
+use tetrarch_eventual::export::ExportDowngrade;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::{CollectBTree, Env};
@@ -36,6 +38,8 @@ pub(super) struct Requests<'a> {
     pub(super) resumes_ttls: bool,
     pub(super) env: &'a Env,
 }
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// For each linearizable namespace of a backup: where it is written, and its first missing step.
 pub(super) type Destinations = BTreeMap<NamespaceId, (String, u64)>;
@@ -275,6 +279,13 @@ impl Requests<'_> {
             let content = stream::iter(parts).then(move |part| {
                 let repository = repository.clone();
                 async move { repository.chunk(&part).await }
+            });
+            let mut downgrade = (!self.resumes_ttls).then(ExportDowngrade::default);
+            let content = content.map(move |piece| -> Result<Bytes, BoxError> {
+                match &mut downgrade {
+                    Some(downgrade) => Ok(downgrade.push(&piece?)?),
+                    None => Ok(piece?),
+                }
             });
             // A closed namespace is a new one: it knows only what an earlier run has imported.
             let must_be_new = is_first && !budget.has_failed_try() && self.run.is_none();

@@ -21,6 +21,7 @@
 //! across clusters and namespaces. `naming` deals with those of older releases, which are not.
 
 mod contents;
+mod downgrade;
 pub(crate) mod format;
 mod offline;
 mod reader;
@@ -32,6 +33,7 @@ mod tests;
 pub(crate) use crate::compat::export_naming::MergedSources;
 pub use crate::compat::export_naming::{ImportOptions, NameConflict};
 pub use contents::{ExportCheck, ExportContents};
+pub use downgrade::ExportDowngrade;
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
 pub use reader::{
     ImportError, ImportErrorKind, ImportMemory, ImportSummary, import, import_within,

@@ -13,7 +13,7 @@ use crate::export::{self, ImportErrorKind, ImportOptions, NamespaceExport};
 use crate::limits::SESSION_ACTORS_UNTRIMMED_MAX;
 use crate::shard::worker::ShardCommand;
 use tetrarch_model::NodeId;
-use tetrarch_model::eventual::{DataType, Vector};
+use tetrarch_model::eventual::DataType;
 use tetrarch_placement::{LinkMode, SiteLink, Topology};
 
 fn paced(rate: u64, hours: Option<(u8, u8)>) -> Topology {

@@ -10,15 +10,18 @@ use futures_util::stream;
 use super::world::{SPACE, World, lose_writes, until};
 use super::{for_seeds, with_all_seeds};
 use crate::export::{
-    self, ExportFormatError, ImportError, ImportErrorKind, ImportOptions, ImportSummary,
-    NamespaceExport,
+    self, ExportFormatError, ExportRequest, ImportError, ImportErrorKind, ImportOptions,
+    ImportSummary, NamespaceExport,
 };
 use tetrarch_model::eventual::{DataType, KeyChange, Ttl, Vector};
 use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
 pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
-    let request = crate::export::ExportRequest { since: since.clone(), has_ttl_lengths: false };
+    export_of(world, node, ExportRequest { since: since.clone(), has_ttl_lengths: false }).await
+}
+
+async fn export_of(world: &World, node: u64, request: ExportRequest) -> Vec<Bytes> {
     let mut writer = NamespaceExport::begin(world.shard(node), "space", world.homes(), request);
     let mut copy = Vec::new();
     while let Some(bytes) = writer.next().await.unwrap() {
@@ -211,6 +214,14 @@ fn mismatched_import_is_refused_before_merging() {
         // Release 0.5.0 can decode this file, since it lacks the length of the TTL.
         let encoded = tetrarch_model::codec::encode(&3_600_000_u64, &[]).slice(1..);
         assert!(!with_ttl.concat().windows(encoded.len()).any(|bytes| bytes == encoded));
+
+        // A restore into that release makes the same file from the export of a backup.
+        let request = ExportRequest { since: (*before).clone(), has_ttl_lengths: true };
+        let with_lengths = export_of(&one, 1, request).await.concat();
+        assert_ne!(with_lengths, with_ttl.concat());
+        let mut downgrade = export::ExportDowngrade::default();
+        let pieces = with_lengths.chunks(7).map(|piece| downgrade.push(piece).unwrap());
+        assert_eq!(pieces.collect::<Vec<_>>().concat(), with_ttl.concat());
     });
 }
 
