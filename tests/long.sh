@@ -223,6 +223,7 @@ deterministic_steps() {
     sweep sweeps::runs_with_dead_nodes TETRARCH_SIM_SEEDS 12 200
     sweep scenarios::transactions_pass_with_many_seeds TETRARCH_TXN_SEEDS 50 1000
     sweep scenarios::reshardings_pass_with_many_seeds TETRARCH_RESHARD_SEEDS 20 1000
+    sweep scenarios::groups_with_a_quorum_work_with_many_seeds TETRARCH_QUORUM_SEEDS 30 500
     sweep scenarios::each_scenario_passes_with_more_seeds TETRARCH_SIM_SCENARIO_SEEDS 1 3
     # A broken rule may need thousands of histories. A short test finds each, and only a soak counts their errors.
     TETRARCH_MODEL_BROKEN_HISTORIES=$(size 0 4000) sweep model::sweep_of_histories TETRARCH_MODEL_HISTORIES 5000 20000
@@ -258,6 +259,10 @@ cluster_steps() {
   wants harness && once "fast paths" matrix fast-paths --nodes 4 --jobs "$jobs" \
     -w register,set,append-spread,append-hot,bank-spread,bank-hot \
     -n packet:lost-replies -n packet:lost-relays -n packet:late-replies -n packet:lost-replies,kill
+  wants harness && once "lost replies around a broken link" matrix detours --nodes 3 --jobs "$jobs" -w register,set \
+    -n gray:link,packet:lost-replies
+  wants harness && once "near reads of etcd's API" matrix near-reads --nodes 5 --jobs "$jobs" -w etcd-register \
+    --serve-flag=--zone=north,south -n partition,pause -n packet
   wants sites && site_steps
   wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
     --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m

@@ -1,7 +1,7 @@
 //! The state of the whole cluster as one node sees it: its own replicas, and the reports of the
 //! other nodes.
 //!
-//! Promises: takes at most `STATUS_TIMEOUT`; a node that does not respond is shown as
+//! Promises: takes at most `STATUS_TIMEOUT` and a round trip; a node that does not respond is shown as
 //! unreachable, not left out. Relies on every node responding on the channel `STATUS` with a
 //! [`NodeReport`].
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The timeout of a node's report for `/v1/cluster`.
+/// The timeout of a node's report for `/v1/cluster`, besides the round trip.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an order that changes the members waits for the nodes that it needs before it is refused.
@@ -44,6 +44,9 @@ pub const HEALTH_ELECTION_MAX: Duration = Duration::from_secs(5);
 
 /// The entries that a replica may lag before this counts as a problem: a burst of writes causes some.
 pub const HEALTH_LAG_ENTRIES: u64 = 10_000;
+
+/// The time without a completed write, while some wait, from which a group counts as stalled: the default timeout.
+pub const HEALTH_WRITES_STALLED: Duration = Duration::from_secs(5);
 
 /// The time without a connection between two nodes that counts as a new connection, not as a problem.
 pub const HEALTH_RECONNECT_MAX: Duration = Duration::from_secs(2);

@@ -25,7 +25,7 @@ use crate::rpc_server::{HEALTH_REPORT, STATUS};
 use crate::{Admin, BackupRecords, ClusterView};
 use tetrarch_consensus::fitness::{Diagnosis, Symptom};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{CallChannel, Encoded, Suspicion};
+use tetrarch_peer::{CallChannel, Encoded, Suspicion, Transport};
 use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::clock::ms;
 use tetrarch_runtime::{CollectBTree, Instant, boxed};
@@ -217,9 +217,10 @@ impl Admin {
         call: &CallChannel<(), R>,
     ) -> Option<Encoded<R>> {
         let transport = &self.coordinator.leaders.detours;
-        let call = call.call_encoded(transport, node, call.encode_request(&()), STATUS_TIMEOUT);
+        let timeout = transport.time_limit(&[node], STATUS_TIMEOUT, 1);
+        let call = call.call_encoded(transport, node, call.encode_request(&()), timeout);
         // The transport has a timeout of its own; this one holds even if that one does not.
-        tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()
+        tokio::time::timeout(timeout, call).await.ok()?.ok()
     }
 
     /// Merges the reports of all nodes, with that of this one.

@@ -117,6 +117,8 @@ struct Unserved {
     leaderless: Vec<GroupId>,
     /// How many of those have a confirmed leader, behind which the replica here has fallen.
     behind: usize,
+    /// How many of those had a confirmed leader a moment ago, as during a transfer of the leadership.
+    electing: usize,
     /// The number of groups with a replica on this node.
     held: usize,
     /// Groups without a replica on this node that have too few reachable nodes.
@@ -128,7 +130,8 @@ struct Unserved {
 impl Unserved {
     /// Returns whether the node serves none of so many groups, or lags in most of its own.
     const fn is_own_fault(&self, groups: usize) -> bool {
-        self.without_majority.len() + self.leaderless.len() + self.unreachable.len() >= groups
+        let leaderless = self.leaderless.len() - self.electing;
+        self.without_majority.len() + leaderless + self.unreachable.len() >= groups
             || self.behind * 2 > self.held
     }
 }
@@ -213,6 +216,7 @@ impl Admin {
                             .staleness(*group)
                             .is_none_or(|it| it > READY_AGE_MAX);
                         unserved.behind += usize::from(is_confirmed && is_stale);
+                        unserved.electing += usize::from(is_confirmed && !is_stale);
                     }
                 }
             } else if reached * 2 <= entry.replicas.len() {

@@ -60,8 +60,9 @@ pub async fn transfer_all_leaders(groups: &Groups, time_max: Duration) {
     let led = groups.all().into_iter().filter(|group| group.is_leader());
     let given = futures_util::future::join_all(led.map(|group| async move {
         // A slow or drained node is better than an election.
-        if !group.transfer_leader_to_any(|voter| groups.may_lead(voter)).await {
-            let is_last_resort = |voter| groups.is_available(voter) && !groups.may_lead(voter);
+        let may_lead = |voter| groups.may_lead_group(group.id(), voter);
+        if !group.transfer_leader_to_any(may_lead).await {
+            let is_last_resort = |voter| groups.is_available(voter) && !may_lead(voter);
             group.transfer_leader_to_any(is_last_resort).await;
         }
     }));

@@ -1,4 +1,4 @@
-//! Takes messages around a broken link, through a third node that reaches both of its ends.
+//! Takes messages around a broken or degraded link, through a third node that reaches both of its ends.
 //!
 //! ```text
 //!   node 3 --x--> node 1          node 3 ---> node 2, the relay ---> node 1
@@ -108,7 +108,7 @@ fn open_result(reply: &Bytes) -> Result<Bytes, PeerError> {
     }
 }
 
-/// A transport that uses a relay for each node to which the direct link is broken.
+/// A transport that uses a relay for each node to which the direct link is broken or avoided.
 #[derive(Clone, Debug)]
 pub struct Detours {
     direct: Arc<dyn Transport>,
@@ -158,8 +158,21 @@ impl Detours {
     /// Returns the node through which messages to another one go now.
     pub fn relay_to(&self, node: NodeId) -> Option<NodeId> {
         let relay = self.assessment.borrow().relays.get(&node).copied()?;
-        let is_suspected = |node| self.direct.suspicion(node).is_some();
-        (is_suspected(node) && !is_suspected(relay)).then_some(relay)
+        self.direct.suspicion(relay).is_none().then_some(relay)
+    }
+
+    /// Makes a call through a certain relay.
+    pub(crate) async fn call_through(
+        &self,
+        relay: NodeId,
+        to: NodeId,
+        channel: Channel,
+        priority: Priority,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let body = self.seal(to, channel, priority, timeout, body)?;
+        open_result(&self.direct.call(relay, DETOUR, priority, body, timeout).await?)
     }
 }
 
@@ -176,8 +189,7 @@ impl Transport for Detours {
         let Some(relay) = self.relay_to(to) else {
             return self.direct.call(to, channel, priority, body, timeout).await;
         };
-        let body = self.seal(to, channel, priority, timeout, &body)?;
-        open_result(&self.direct.call(relay, DETOUR, priority, body, timeout).await?)
+        self.call_through(relay, to, channel, priority, &body, timeout).await
     }
 
     async fn open_stream(

@@ -64,8 +64,8 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 /// counting the time in which the connection delivers a backlog.
 pub const STREAM_ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Minimum timeout of a heartbeat, vote or transfer, also when the heartbeat interval is shorter.
-pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+/// How long the reply to a heartbeat, a vote request or a transfer still counts: the default timeout of a request.
+pub const RAFT_ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// The pause before a new group asks a voter again that has not opened it yet.
 pub const FIRST_VOTE_RETRY: Duration = Duration::from_millis(50);
@@ -311,6 +311,9 @@ pub const UPKEEP_TICK: Duration = Duration::from_millis(500);
 /// when the cluster is idle.
 pub const COMMIT_REPORTS_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long a node may take to send its commit reports, besides round trips and the wait for confirmations.
+pub const COMMIT_REPORTS_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// The age up to which the confirmation of a leader serves further commit reports. It bounds the
 /// number of leadership checks, however many nodes ask.
 pub const CONFIRMATION_REUSE_MAX: Duration = Duration::from_millis(100);
@@ -344,6 +347,9 @@ pub const CHECK_QUORUM_LEASE_BEATS: u32 = 5;
 /// Heartbeat intervals during which a leader whose lease has expired goes on with its heartbeats,
 /// as a leader does that has just unquiesced.
 pub const CHECK_QUORUM_GRACE_BEATS: u32 = 2;
+
+/// Round trips to its voters that are added to that time.
+pub const CHECK_QUORUM_GRACE_ROUND_TRIPS: u32 = 3;
 
 /// Heartbeat intervals for which a leader without a quorum sends no heartbeats, and then sends them
 /// again. They are enough for followers to wait for the end of its lease and for their election

@@ -59,6 +59,7 @@ pub struct ConsensusMetrics {
     pub disk_in_trouble: Gauge,
     /// 1 for each node that this one holds sick.
     sick_nodes: Family<SickLabels, Gauge>,
+    degraded_links: Gauge,
     /// Checkpoints sent to followers.
     pub checkpoints_sent: Counter,
     /// Leases of the groups led here.
@@ -153,6 +154,11 @@ impl ConsensusMetrics {
                 "disk_in_trouble",
                 "1 while other nodes lead this node's groups because its disk hangs or is full",
             ),
+            degraded_links: gauge(
+                r,
+                "degraded_links",
+                "Links of this node that connect, but lose packets, have little bandwidth or break repeatedly",
+            ),
             sick_nodes: r.add(
                 "node_sick",
                 "1 for each node that is `unreachable` or `cpu_starved`, or has a `slow_link` or a `slow_disk`",
@@ -185,8 +191,9 @@ impl ConsensusMetrics {
         })
     }
 
-    /// Sets which nodes are sick. This node has a sample for each symptom, so that the metric is never absent.
-    pub(crate) fn set_sick_nodes(&self, own: NodeId, assessment: &Assessment) {
+    /// Sets which nodes and links are sick. This node has a sample for each symptom, so that the metric is never absent.
+    pub(crate) fn set_assessment(&self, own: NodeId, assessment: &Assessment) {
+        self.degraded_links.set(i64::try_from(assessment.degraded_links.len()).unwrap_or(i64::MAX));
         self.sick_nodes.clear();
         for symptom in Symptom::SICK.iter().filter_map(|symptom| symptom.name()) {
             self.sick_nodes.get_or_create(&SickLabels { node: own.0, symptom }).set(0);

@@ -121,6 +121,8 @@ pub(crate) const DETOUR: Channel = Channel(30);
 /// The claim with which a relay has accepted a node, and whether that node has proven its id.
 pub(crate) const ACCEPTED_CLAIM: CallChannel<NodeId, Option<(PeerLogClaim, bool)>> =
     CallChannel::postcard(64, Control);
+/// A large message that tests a link. The reply is the request.
+pub(crate) const LINK_PROBE: Channel = Channel(66);
 /// Lets a node write a batch, which no copy of its directory has; the reply is its LSN.
 pub(crate) const OUTDATE_COPIES: CallChannel<(), u64> = CallChannel::postcard(65, Control);
 /// The first request for a digest of a range of rows.

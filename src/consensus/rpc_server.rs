@@ -26,9 +26,9 @@ use super::raft::{codec, rebuild};
 use super::reads::commit_reports;
 use super::rpc_channels::{
     ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
-    DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, MEMBER_LIST,
-    NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE,
-    RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
+    DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, LINK_PROBE,
+    MEMBER_LIST, NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES,
+    QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
     REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY,
     RESHARD_PROGRESS, RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
@@ -216,6 +216,8 @@ impl PeerRequestHandler for ConsensusRpcServer {
         let groups = || self.groups();
         if channel == DETOUR {
             return detour::relay_call(groups()?, &body).await;
+        } else if channel == LINK_PROBE {
+            return Ok(body);
         }
         serve_calls!(from, channel, &body, {
             RAFT_APPEND((id, request)) => {

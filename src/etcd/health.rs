@@ -28,6 +28,8 @@ enum Test {
     /// Only that the process answers.
     Process,
     Storage,
+    /// What `/readyz` of the native API tests.
+    Readiness,
     SerializableRead,
     LinearizableRead,
 }
@@ -44,6 +46,7 @@ const READY: &[Check] = &[
     ("linearizable_read", Test::LinearizableRead),
     // Unlike a learner of etcd, every node serves all calls.
     ("non_learner", Test::Process),
+    ("node_ready", Test::Readiness),
 ];
 
 /// The checks that a request asks for, and the form of the response.
@@ -73,9 +76,14 @@ impl Probe {
             ("readyz", _) => READY,
             _ => return None,
         };
+        // A probe without the linearizable read asks for an answer that needs no quorum.
+        let is_excluded = |(name, test): &Check| {
+            has("exclude", name)
+                || (*test == Test::Readiness && has("exclude", "linearizable_read"))
+        };
         let checks = match only {
             Some(only) => vec![*all.iter().find(|(name, _)| *name == only)?],
-            None => all.iter().copied().filter(|(name, _)| !has("exclude", name)).collect(),
+            None => all.iter().copied().filter(|check| !is_excluded(check)).collect(),
         };
         let is_verbose = root != "health" && pairs.clone().any(|(name, _)| name == "verbose");
         Some(Self { checks, is_verbose, is_json: only.is_none() && !is_verbose })
@@ -110,6 +118,13 @@ impl Test {
                 "the storage of this node has failed: see its log",
             )),
             Self::Process | Self::Storage => Ok(()),
+            Self::Readiness => {
+                let readiness = listener.store.admin.readiness();
+                if readiness.overall {
+                    return Ok(());
+                }
+                Err(Failure::new(Code::UNAVAILABLE, readiness.obstacles.join("; ")))
+            }
             Self::SerializableRead | Self::LinearizableRead => {
                 let namespace =
                     listener.store.namespace(&listener.options.namespace, &context).await?;

@@ -135,6 +135,20 @@ impl<Q, R> CallChannel<Q, R> {
         }
     }
 
+    /// Calls like [`Self::call`], with a timeout that is meant for a near node and grows with the round trip. It is for
+    /// background work: the deadline of a request does not grow.
+    pub fn call_at_any_distance<'a>(
+        &'a self,
+        transport: &'a dyn Transport,
+        to: NodeId,
+        request: &Q,
+        near_timeout: Duration,
+    ) -> impl Future<Output = Result<R, PeerError>> + use<'a, Q, R> {
+        let timeout =
+            transport.time_limit(&[to], near_timeout, crate::limits::PEER_CALL_ROUND_TRIPS);
+        self.call(transport, to, request, timeout)
+    }
+
     /// Calls like [`Self::call`], but leaves encoding and decoding to the caller.
     pub async fn call_encoded(
         &self,

@@ -5,7 +5,7 @@
 //!
 //! Promises: no frame is served before both ends have admitted each other. If nodes can prove which
 //! one they are (`security`), what a node says has an effect only after its proof. After the name lookup,
-//! all steps of a connecting node end within `PEER_CONNECT_TIMEOUT`.
+//! each step of a connecting node ends within `PEER_CONNECT_TIMEOUT`.
 //! Relies on `upgrade` for the steps before the handshake, and on a
 //! `HandshakePolicy` to admit or reject a node.
 
@@ -334,9 +334,7 @@ pub(super) async fn connect_to_process(
         is_last_known: lookup_error.is_some(),
         renews,
     };
-    let attempt =
-        tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect_resolved(env, policy, wanted, options));
-    let connected = attempt.await.unwrap_or(Err(ConnectError::TimedOut));
+    let connected = connect_resolved(env, policy, wanted, options).await;
     let Some(lookup) = lookup_error else { return connected };
     match connected {
         Ok(connected) => {
@@ -354,6 +352,14 @@ pub(super) async fn connect_to_process(
     }
 }
 
+/// Limits the time of one step. A limit for all steps together would be too short for a distant node, or too long for
+/// one that does not answer.
+async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, ConnectError> {
+    tokio::time::timeout(PEER_CONNECT_TIMEOUT, step)
+        .await
+        .map_err(|_elapsed| ConnectError::TimedOut)
+}
+
 /// Does the steps after the name lookup.
 async fn connect_resolved(
     env: &Env,
@@ -363,7 +369,7 @@ async fn connect_resolved(
 ) -> Result<(UpgradedConnection, u64), ConnectError> {
     let upgrade::Wanted { to, kind, .. } = wanted;
     if let Some(faults) = &options.faults {
-        faults.whole(to).await;
+        in_time(faults.whole(to)).await?;
     }
     let (mut upgraded, is_proven, position) = wanted.connect(env, options).await?;
     let is_trusted = options.security.trusts(is_proven);
@@ -371,8 +377,8 @@ async fn connect_resolved(
         end.get_or_init(|| to);
     }
     let (hello, before) = (Hello { wanted: Some(to), ..policy.hello() }, policy.last_flushed(to));
-    upgraded.client_handshake(Kind::Hello, hello.encode()).await?;
-    let frame = upgraded.server_handshake().await?;
+    in_time(upgraded.client_handshake(Kind::Hello, hello.encode())).await??;
+    let frame = in_time(upgraded.server_handshake()).await??;
     if frame.kind == Kind::Refusal {
         let rejection = HandshakeRejection::decode(&frame.payload)?;
         if is_trusted {
@@ -384,7 +390,7 @@ async fn connect_resolved(
     if theirs.node != to {
         return Err(ConnectError::WrongNode { wanted: to, found: theirs.node });
     }
-    upgraded.conclude(check_hello(&**policy, &theirs, is_trusted, before), kind).await?;
+    in_time(upgraded.conclude(check_hello(&**policy, &theirs, is_trusted, before), kind)).await??;
     options.dialer.record_handshake(to, position);
     Ok((upgraded, theirs.process_id))
 }

@@ -30,6 +30,9 @@ pub const PEER_SOCKET_UNSENT_BYTES: u32 = 32 * 1024;
 /// Longest round trip by which time limits grow, so that an overloaded link does not lift them.
 pub const PEER_ROUND_TRIP_COUNTED_MAX: Duration = Duration::from_secs(1);
 
+/// Round trips by which the timeout of a call in the background grows: its own, and one that the other node makes.
+pub const PEER_CALL_ROUND_TRIPS: u32 = 2;
+
 /// Most calls of one connection that run at the same time; more are rejected as overload.
 pub const PEER_CALLS_RUNNING_MAX: usize = 4 * 1024;
 
@@ -89,7 +92,7 @@ pub const SUSPICION_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Time for which the limit of silence is doubled after a false suspicion.
 pub const SUSPICION_DOUBLED_FOR: Duration = Duration::from_secs(60);
 
-/// Time limit for connecting: TCP, HTTP upgrade and handshake together.
+/// Time limit for each step of connecting: TCP, TLS, a request for the upgrade, the handshake. Each takes a round trip.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time that an attempt to connect waits for a name lookup, before its own time limit begins. The lookup goes on, and

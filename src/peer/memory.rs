@@ -8,13 +8,14 @@
 //! the nodes notice. They notice after `PEER_SILENCE_MAX`. Then the connections of the pair break
 //! in both directions, and waiting messages are lost. Order within a stream is kept. A lost message
 //! breaks its connection, as when TCP gives up: no message is missing on a connection that is up.
-//! A link may have a limited bandwidth; the limits of queues are not simulated.
+//! A link may have a limited bandwidth, or lose packets; the limits of queues are not simulated.
 //!
 //! Relies on tokio's clock, which tests may pause. All delays come from one seeded source, in the
 //! order in which tasks run.
 
 mod bandwidth;
 mod link;
+mod packets;
 mod suspects;
 mod transport;
 
@@ -109,6 +110,7 @@ struct Inner {
     slow: BTreeMap<(NodeId, NodeId), (Duration, Duration)>,
     lost_per_million: u64,
     links: bandwidth::Links,
+    packets: packets::PacketFaults,
     suspicions: suspects::Suspicions,
 }
 
@@ -238,6 +240,7 @@ impl MemoryNetwork {
         inner.slow.clear();
         inner.links.remove_limits();
         inner.lost_per_million = 0;
+        inner.packets = packets::PacketFaults::default();
         drop(inner);
         self.healed.notify_waiters();
         self.update_suspects();
@@ -380,13 +383,13 @@ impl MemoryNetwork {
     }
 
     fn travel(&self, from: NodeId, to: NodeId) -> Delivery {
-        let ((shortest, longest), lost_per_million) = {
-            let inner = self.inner.lock();
+        let ((shortest, longest), lost_per_million, stall) = {
+            let mut inner = self.inner.lock();
             if inner.cut.contains(&(from, to)) {
                 return Delivery::Waits;
             }
             let delay = inner.slow.get(&(from, to)).copied().unwrap_or(inner.delay);
-            (delay, inner.lost_per_million)
+            (delay, inner.lost_per_million, inner.packets.stall((from, to), &self.rng))
         };
         if lost_per_million > 0 && self.rng.below(1_000_000) < lost_per_million {
             self.reset(from, to);
@@ -394,7 +397,7 @@ impl MemoryNetwork {
         }
         let spread = u64::try_from((longest - shortest).as_nanos()).unwrap_or(u64::MAX);
         let jitter = if spread == 0 { 0 } else { self.rng.below(spread) };
-        Delivery::Takes(shortest + Duration::from_nanos(jitter))
+        Delivery::Takes(stall + shortest + Duration::from_nanos(jitter))
     }
 }
 

@@ -124,6 +124,8 @@ pub enum Feature {
     HistoryGenerations,
     /// Values of eventual namespaces that have the length of their TTL.
     TtlLengths,
+    /// Leaders that are unfit for single groups, and tests of links.
+    GroupFitness,
 }
 
 impl Feature {
@@ -178,7 +180,7 @@ impl Feature {
             | Self::AdminEvents
             | Self::VersionDetails
             | Self::NearReplicas => 5,
-            Self::LeaseLog | Self::HistoryGenerations | Self::TtlLengths => 6,
+            Self::LeaseLog | Self::HistoryGenerations | Self::TtlLengths | Self::GroupFitness => 6,
         }
     }
 }

@@ -112,6 +112,14 @@ pub enum Bug {
     UnreachableLeaderStays,
     /// Leadership returns to a node that cannot connect to the others.
     LeadershipReturnsUnchecked,
+    /// A reply to a heartbeat counts only until the next heartbeat is due.
+    LateHeartbeatDropped,
+    /// A node is fit for all groups or for none, as the majority of the cluster sees it.
+    FitnessIgnoresGroups,
+    /// A link is used again as soon as its node is no longer suspected.
+    LinkReturnsUntested,
+    /// Local reads wait in one window with reads that need the network, whose distance is not measured under load.
+    ReadsShareOneWindow,
     /// Admission control takes every request for tiny.
     AdmissionIgnoresCost,
     /// Any new process of a node is its successor, if its batch number is high enough.

@@ -119,6 +119,11 @@ pub trait LocalGroups: LocalReader {
     /// knows.
     fn confirmation_age(&self, group: GroupId) -> Option<Duration>;
 
+    /// Returns the groups led here that wait to complete a write, each with the time since it has completed one.
+    fn write_waits(&self) -> Vec<(GroupId, Duration)> {
+        Vec::new()
+    }
+
     /// Returns the catalog, as far as this node knows it.
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>>;
 
@@ -256,6 +261,10 @@ impl LocalGroups for Groups {
 
     fn confirmation_age(&self, group: GroupId) -> Option<Duration> {
         Self::confirmation_age(self, group)
+    }
+
+    fn write_waits(&self) -> Vec<(GroupId, Duration)> {
+        Self::write_waits(self)
     }
 
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {

@@ -24,6 +24,9 @@ const SLOW_LINK_BYTES_PER_S: u64 = 125_000;
 /// The longest pause of a node with 5 % of a CPU.
 const PAUSE_MAX: Duration = Duration::from_millis(475);
 
+/// The time of a message to or from a distant node.
+const DISTANCE: Duration = Duration::from_millis(200);
+
 /// The pause between two writes. With their size it makes 2.5 Mbit/s.
 const WRITE_EVERY: Duration = Duration::from_millis(50);
 const VALUE_BYTES: usize = 16_000;
@@ -53,20 +56,43 @@ pub enum Sickness {
     SlowLink,
     /// Its messages wait as long as for a process with 5 % of a CPU. Its timers are on time.
     Starved,
+    /// Its link to one other node loses a quarter of the packets.
+    LossyLink,
+    /// Its link to one other node drops large packets.
+    BlackHole,
+    /// Its round trips take longer than a heartbeat interval.
+    Distant,
 }
 
 impl Sickness {
     /// All kinds.
-    pub const ALL: [Self; 5] =
-        [Self::Unreachable, Self::CannotConnect, Self::BrokenLink, Self::SlowLink, Self::Starved];
+    pub const ALL: [Self; 8] = [
+        Self::Unreachable,
+        Self::CannotConnect,
+        Self::BrokenLink,
+        Self::SlowLink,
+        Self::Starved,
+        Self::LossyLink,
+        Self::BlackHole,
+        Self::Distant,
+    ];
 
     const fn is_slowness(self) -> bool {
-        matches!(self, Self::SlowLink | Self::Starved)
+        matches!(self, Self::SlowLink | Self::Starved | Self::Distant)
+    }
+
+    /// Returns whether only one link is affected, so that the node stays healthy.
+    pub const fn is_of_one_link(self) -> bool {
+        matches!(self, Self::BrokenLink | Self::LossyLink | Self::BlackHole)
     }
 
     /// Returns the time from which on no write at a healthy node may fail.
     const fn bound(self) -> Duration {
-        Duration::from_secs(if self.is_slowness() { 15 } else { 3 })
+        Duration::from_secs(match self {
+            Self::Unreachable | Self::CannotConnect | Self::BrokenLink => 3,
+            Self::LossyLink | Self::BlackHole => 10,
+            Self::SlowLink | Self::Starved | Self::Distant => 15,
+        })
     }
 
     /// Begins or ends the fault.
@@ -88,7 +114,18 @@ impl Sickness {
                         let (shortest, longest) = world.delay(from.0, to.0);
                         network.set_slow(from, to, Some((shortest, longest + PAUSE_MAX)));
                     }
-                    Self::Starved => world.reset_delay(from.0, to.0),
+                    Self::Distant if is_sick => {
+                        let (shortest, longest) = world.delay(from.0, to.0);
+                        network.set_slow(from, to, Some((shortest + DISTANCE, longest + DISTANCE)));
+                    }
+                    Self::Starved | Self::Distant => world.reset_delay(from.0, to.0),
+                    Self::LossyLink if is_sick && number == 0 => {
+                        network.set_packet_loss(from, to, 25)
+                    }
+                    Self::LossyLink if !is_sick => network.set_packet_loss(from, to, 0),
+                    Self::BlackHole if number == 0 || !is_sick => {
+                        network.set_black_hole(from, to, is_sick)
+                    }
                     _ => {}
                 }
             }
@@ -117,7 +154,7 @@ pub async fn check(
     during: impl Future<Output = ()>,
 ) -> Result<String, String> {
     let mut healthy = world.members();
-    healthy.retain(|id| sickness == Sickness::BrokenLink || !sick.contains(id));
+    healthy.retain(|id| sickness.is_of_one_link() || !sick.contains(id));
     let usual = write_for(world, WARM_UP).await.iter().map(|it| it.took).max();
     world.trace.log(&format!("{sickness:?} at the nodes {sick:?}"));
     sick.iter().for_each(|id| sickness.set(world, *id, true));

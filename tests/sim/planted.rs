@@ -57,6 +57,26 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "availability: ",
     },
     Detection {
+        bug: "late-heartbeat-dropped",
+        scenario: "slow_quorums::every_quorum_works_under_two_random_faults",
+        message: "has a quorum, but",
+    },
+    Detection {
+        bug: "reads-share-one-window",
+        scenario: "slow_quorums::every_quorum_works_under_two_random_faults",
+        message: "a stale read waits",
+    },
+    Detection {
+        bug: "fitness-ignores-groups",
+        scenario: "slow_quorums::group_on_the_small_side_of_a_partition_has_no_election",
+        message: "needless elections",
+    },
+    Detection {
+        bug: "link-returns-untested",
+        scenario: "slow_quorums::messages_go_around_a_black_hole",
+        message: "availability: ",
+    },
+    Detection {
         bug: "copy-replaces-original",
         scenario: "copies::random_copies_leave_the_original_alone",
         message: "a copy has joined",

@@ -12,7 +12,7 @@ use super::world::World;
 /// The number of sites. Each is a zone.
 const SITES: u64 = 3;
 
-/// The default heartbeat. Shorter ones are too short for these distances.
+/// The default heartbeat.
 const HEARTBEAT: Duration = Duration::from_millis(300);
 
 /// What distinguishes the sites; by default nothing.

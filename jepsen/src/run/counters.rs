@@ -25,6 +25,8 @@ struct Settings<'a> {
     groups: usize,
     has_three_voters: bool,
     is_distant: bool,
+    /// Whether the nodes are in two zones.
+    has_two_zones: bool,
     faults: &'a [String],
 }
 
@@ -34,12 +36,14 @@ impl Settings<'_> {
         let has =
             |variant| self.faults.iter().any(|it| it.strip_prefix("packet:") == Some(variant));
         let (has_spare_node, has_groups) = (self.nodes > VOTERS, self.groups != 1);
+        let has_broken_link = self.faults.iter().any(|fault| fault == "gray:link");
+        // Writes to distant nodes are not batched. Beside a broken link, a run may lose no batch on the other ones.
+        let loses_batches = has(LOST_REPLIES) && !self.is_distant && !has_broken_link;
         match path {
             FastPath::FollowerReply => self.is_distant && self.has_three_voters,
             FastPath::FollowerCommitRead => has(LATE_REPLIES) && self.has_three_voters,
-            // Writes to distant nodes are not batched.
-            FastPath::ForwardBatchLost => has(LOST_REPLIES) && !self.is_distant,
-            FastPath::ForwardBatchLocked => has(LOST_REPLIES) && !self.is_distant && has_groups,
+            FastPath::ForwardBatchLost => loses_batches,
+            FastPath::ForwardBatchLocked => loses_batches && has_groups,
             FastPath::RelayLost => has(LOST_RELAYS) && has_spare_node && self.has_three_voters,
             // Without a delay, transactions may never meet.
             FastPath::TxnBatch => self.is_distant && has_groups,
@@ -50,6 +54,11 @@ impl Settings<'_> {
                 has(LOST_REPLIES) && has_spare_node && self.has_three_voters
             }
             FastPath::FirstPagesLocked => has(LATE_REPLIES) && has_groups,
+            FastPath::DetourLost => has(LOST_REPLIES) && has_broken_link,
+            // The zone without the leader needs a follower, and a node without a replica.
+            FastPath::NearRead => {
+                self.has_two_zones && self.nodes > VOTERS + 1 && self.has_three_voters
+            }
         }
     }
 }
@@ -78,7 +87,7 @@ impl Counters {
         cluster: &Cluster,
     ) -> Self {
         // Beside an older release the upgrade is not finalized.
-        let Target::Start { older_binary: None, nodes, .. } = target else {
+        let Target::Start { older_binary: None, nodes, flags, .. } = target else {
             return Self::default();
         };
         let nodes = *nodes as usize;
@@ -88,7 +97,10 @@ impl Counters {
         let has_three_voters = groups.is_empty()
             || groups.values().any(|group| matches!(group.voters.len(), 0 | VOTERS));
         let (groups, is_distant) = (groups.len(), target.is_distant());
-        let settings = Settings { nodes, groups, has_three_voters, is_distant, faults };
+        let zones = flags.iter().find_map(|flag| flag.strip_prefix("--zone="));
+        let has_two_zones = zones.is_some_and(|zones| zones.split(',').count() == 2);
+        let settings =
+            Settings { nodes, groups, has_three_voters, is_distant, has_two_zones, faults };
         let mut required = workload.fast_paths().to_vec();
         required.extend((!workload.is_eventual()).then_some(FastPath::FollowerReply));
         required.retain(|path| nodes >= VOTERS && settings.reaches(*path));
@@ -153,12 +165,24 @@ mod tests {
     fn only_paths_that_the_settings_reach_are_required() {
         use FastPath::*;
         let reached = |nodes, groups, is_distant, fault: &str| {
-            let faults = &[fault.to_owned()];
-            let settings = Settings { nodes, groups, has_three_voters: true, is_distant, faults };
+            let faults = &Vec::from_iter(fault.split(',').map(str::to_owned));
+            let has_two_zones = fault == "zones";
+            let settings = Settings {
+                nodes,
+                groups,
+                has_three_voters: true,
+                is_distant,
+                has_two_zones,
+                faults,
+            };
             Vec::from_iter(FastPath::ALL.into_iter().filter(|path| settings.reaches(*path)))
         };
         assert_eq!(reached(5, 10, false, "packet"), []);
         assert_eq!(reached(3, 1, false, "packet:lost-replies"), [ForwardBatchLost]);
+        assert_eq!(reached(3, 1, false, "gray:link"), []);
+        assert_eq!(reached(3, 1, false, "gray:link,packet:lost-replies"), [DetourLost]);
+        assert_eq!(reached(4, 6, false, "zones"), []);
+        assert_eq!(reached(5, 6, false, "zones"), [NearRead]);
         assert_eq!(reached(3, 6, false, "packet:lost-relays"), []);
         assert_eq!(reached(4, 6, false, "packet:lost-relays"), [RelayLost]);
         let late = [FollowerCommitRead, FirstPagesLocked];

@@ -23,6 +23,10 @@ pub enum FastPath {
     FirstPagesLost,
     /// Such a page waits for a transaction.
     FirstPagesLocked,
+    /// A write that goes around a broken link loses its reply.
+    DetourLost,
+    /// A follower serves a read of etcd's API for a node of its zone.
+    NearRead,
 }
 
 macro_rules! event {
@@ -33,7 +37,7 @@ macro_rules! event {
 
 impl FastPath {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::FollowerReply,
         Self::FollowerCommitRead,
         Self::ForwardBatchLost,
@@ -44,6 +48,8 @@ impl FastPath {
         Self::TxnBatchLocked,
         Self::FirstPagesLost,
         Self::FirstPagesLocked,
+        Self::DetourLost,
+        Self::NearRead,
     ];
 
     /// Those that transactions with a hot key use.
@@ -63,6 +69,8 @@ impl FastPath {
             Self::TxnBatchLocked => event!("txn_batch", "open_transaction"),
             Self::FirstPagesLost => event!("first_pages", "lost_reply"),
             Self::FirstPagesLocked => event!("first_pages", "open_transaction"),
+            Self::DetourLost => event!("detour", "lost_reply"),
+            Self::NearRead => "tetrarch_etcd_near_reads_total",
         }
     }
 }

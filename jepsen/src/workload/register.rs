@@ -153,10 +153,13 @@ impl Workload for Register {
 
     fn fast_paths(&self) -> &'static [FastPath] {
         match self.etcd {
-            None => {
-                &[FastPath::FollowerCommitRead, FastPath::ForwardBatchLost, FastPath::RelayLost]
-            }
-            Some(_) => &[],
+            None => &[
+                FastPath::FollowerCommitRead,
+                FastPath::ForwardBatchLost,
+                FastPath::RelayLost,
+                FastPath::DetourLost,
+            ],
+            Some(_) => &[FastPath::NearRead],
         }
     }
 

@@ -46,7 +46,7 @@ impl Workload for Set {
     }
 
     fn fast_paths(&self) -> &'static [FastPath] {
-        &[FastPath::ForwardBatchLost, FastPath::RelayLost]
+        &[FastPath::ForwardBatchLost, FastPath::RelayLost, FastPath::DetourLost]
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {

@@ -187,6 +187,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     found.extend(no_majority(facts, &groups.with(Availability::NoMajority)));
     found.extend(no_leader(facts, &groups.with(Availability::NoLeader)));
+    found.extend(stalled(facts, &groups.with(Availability::Served)));
     found.extend(lagging(facts));
     found.extend(copying(facts));
     found
@@ -231,6 +232,33 @@ fn no_leader(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
         remedy: "Enough nodes run, so an election should end this within seconds. If it does not, check the logs of \
                  the nodes for errors, and the network between them."
             .to_owned(),
+        command: None,
+    })
+}
+
+/// Returns the problem of the groups whose leaders report that they complete no writes.
+fn stalled(facts: &Facts, led: &[&Assessed<'_>]) -> Option<Problem> {
+    let stalled_ms = |group: &Assessed<'_>| {
+        let report = facts.reports.get(&group.info.leader?)?;
+        let (_, age_ms) = report.stalled_groups.iter().find(|(id, _)| *id == group.info.id)?;
+        Some(*age_ms)
+    };
+    let age_ms = led.iter().filter_map(|group| stalled_ms(group)).max()?;
+    let groups: Vec<_> = led.iter().copied().filter(|group| stalled_ms(group).is_some()).collect();
+    let voters: BTreeSet<NodeId> =
+        groups.iter().flat_map(|group| group.voters).copied().collect_btree();
+    Some(Problem {
+        code: "writes_stalled",
+        severity: Severity::Critical,
+        subject: subject(&groups),
+        title: title(&groups, "stopped completing writes"),
+        since_ms: Some(facts.at(age_ms)),
+        effect: "Writes time out or are refused, and leases are not renewed. Reads may still work."
+            .to_owned(),
+        remedy: format!(
+            "No majority of the replicas stores new entries. Check the disks of {}, and the links between them.",
+            nodes(voters)
+        ),
         command: None,
     })
 }

@@ -16,6 +16,7 @@ mod drains;
 mod forks;
 mod groups;
 mod last_backup;
+mod links;
 mod machines;
 mod namespaces;
 mod nodes;

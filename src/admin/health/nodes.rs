@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::groups::{Assessment, Availability};
 use super::text::{capitalized, count, count_groups, names, nodes, unserved_keys};
-use super::{Facts, Problem, Severity, Subject, sick};
+use super::{Facts, Problem, Severity, Subject, links, sick};
 use crate::cluster::NodeInfo;
-use crate::limits::HEALTH_RECONNECT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_placement::NodeState;
 use tetrarch_placement::waits::Wait;
@@ -21,7 +20,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     for node in facts.present_nodes().filter(is_down) {
         found.push(unreachable(facts, groups, node));
     }
-    found.extend(disconnected(facts));
+    found.extend(links::problems(facts));
     found.extend(silent(facts));
     found.extend(super::clocks::problems(facts));
     found.extend(releases(facts));
@@ -148,42 +147,6 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
     )
 }
 
-/// Returns pairs of nodes that both run, but do not reach each other.
-fn disconnected(facts: &Facts) -> Vec<Problem> {
-    let max = tetrarch_runtime::clock::ms(HEALTH_RECONNECT_MAX);
-    let mut pairs: BTreeMap<(NodeId, NodeId), Option<u64>> = BTreeMap::new();
-    for (from, report) in &facts.reports {
-        // A node that has just started connects at the moment.
-        let known = facts.view.nodes.iter().find(|node| node.id == *from);
-        let uptime = known.and_then(|node| node.answered.as_ref()).map_or(0, |answered| answered.0);
-        for (to, age) in &report.lost_nodes {
-            let is_explained = sick::explains(facts, *from) || sick::explains(facts, *to);
-            if facts.runs(*to) && !is_explained && age.unwrap_or(uptime) > max {
-                let pair = (*from.min(to), *from.max(to));
-                let longest = pairs.entry(pair).or_default();
-                *longest = (*longest).max(*age);
-            }
-        }
-    }
-    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| Problem {
-        code: "nodes_disconnected",
-        severity: Severity::Warning,
-        subject: one.into(),
-        title: format!("Nodes {one} and {other} do not reach each other"),
-        since_ms: age.map(|age| facts.at(age)),
-        effect:
-            "Both run and reach other nodes, so requests and replication go through a third node, \
-             and take longer. If none reaches both, or during an upgrade, groups may lack a copy \
-             that counts."
-                .to_owned(),
-        remedy: "Check the network and the firewalls between the two, and their logs: a node says \
-             there why it refuses another one."
-            .to_owned(),
-        command: None,
-    };
-    pairs.into_iter().map(problem).collect()
-}
-
 /// Returns whether a node is connected to the one that responds, but has not answered it in time.
 fn is_slow(facts: &Facts, node: NodeId) -> bool {
     let own = facts.reports.get(&facts.view.answered_by);
@@ -196,7 +159,7 @@ fn silent(facts: &Facts) -> Vec<Problem> {
     // A sick node gets late answers from all others.
     let is_explained =
         |node| [node, facts.view.answered_by].iter().any(|it| sick::explains(facts, *it));
-    let silent = silent.filter(|node| !is_explained(node.id));
+    let silent = silent.filter(|node| !is_explained(node.id) && !links::explains(facts, node.id));
     let problem = |node: &NodeInfo| {
         Problem {
         code: "node_slow",

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Admin;
 use crate::limits::{
-    HEALTH_CONFIRMED_RECENTLY, HEALTH_EVENTUAL_MAX, HEALTH_NAMESPACES_MAX, WAIT_NAMESPACES_MAX,
+    HEALTH_CONFIRMED_RECENTLY, HEALTH_EVENTUAL_MAX, HEALTH_NAMESPACES_MAX, HEALTH_WRITES_STALLED,
+    WAIT_NAMESPACES_MAX,
 };
 use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::codec::{self, CodecError};
@@ -69,6 +70,13 @@ pub struct HealthReport {
     /// The namespaces whose requests it keeps refusing. They come after a version byte; release 0.4.0 sends none.
     #[serde(skip)]
     pub refusals: Vec<SustainedRefusals>,
+    /// The groups that it leads and that complete no writes, and for how many milliseconds. They come last, after a
+    /// version byte; release 0.5.0 sends none.
+    #[serde(skip)]
+    pub stalled_groups: Vec<(GroupId, u64)>,
+    /// The nodes to which its link is degraded, and for how many milliseconds. They follow the stalled groups.
+    #[serde(skip)]
+    pub degraded_links: Vec<(NodeId, u64)>,
 }
 
 /// The transactions across groups at a node.
@@ -142,12 +150,14 @@ impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::encode(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
+        let since_0_6 = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[]);
+        let since_0_5 = codec::encode(
+            &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
+            &[&since_0_6],
+        );
         let warnings = codec::encode(
             &(&self.findings, &self.limits, &self.expiring_token, place, self.machine.disk_usage),
-            &[&codec::encode(
-                &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
-                &[],
-            )],
+            &[&since_0_5],
         );
         codec::encode(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
@@ -164,9 +174,13 @@ impl HealthReport {
         if let Some(backups) = &mut report.machine.backups {
             backups.found = place;
         }
-        let (refusals, inodes, refused_peers) =
+        let ((refusals, inodes, refused_peers), rest) =
+            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)? };
+        let (stalled_groups, degraded_links) =
             if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)?.0 };
         Ok(Self {
+            stalled_groups,
+            degraded_links,
             refusals,
             findings,
             limits,
@@ -209,8 +223,13 @@ impl Admin {
         not_handed_over.truncate(WAIT_NAMESPACES_MAX);
         let wall_ms = self.coordinator.env.clock.wall_ms();
         let expiring = self.coordinator.token_expiry.expiring(&routes.catalog.access, wall_ms);
+        let write_waits = self.coordinator.groups.write_waits().into_iter();
+        let stalled = write_waits.filter(|(_, time)| *time >= HEALTH_WRITES_STALLED);
+        let degraded = self.coordinator.groups.assessment().borrow().degraded_links.clone();
         HealthReport {
             wall_ms,
+            stalled_groups: stalled.map(|(group, time)| (group, ms(time))).collect(),
+            degraded_links: degraded.into_iter().map(|(node, since)| (node, age(since))).collect(),
             refusals: self.coordinator.admission_control.sustained_refusals(),
             expiring_token: expiring.into_iter().next(),
             machine: (self.state.machine)(),

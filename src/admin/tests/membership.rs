@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::SettingsChange;
-use tetrarch_model::eventual::{DataType, KeyChange, KeyContent, Vector};
+use tetrarch_model::eventual::{DataType, KeyChange, KeyContent};
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::MemoryNetwork;
 use tetrarch_placement::{CatalogCommand, Layout, Mode, NamespaceLimits, NodeState, Topology};

@@ -126,7 +126,12 @@ impl Admin {
         // An older release logs a warning for each request that it does not know.
         let may_ask = catalog.allows(Feature::Timeline);
         let ask = |other| async move {
-            let call = TIMELINE.call(&*node.transport, other, &window, STATUS_TIMEOUT);
+            let call = TIMELINE.call_at_any_distance(
+                &node.leaders.detours,
+                other,
+                &window,
+                STATUS_TIMEOUT,
+            );
             (other, if may_ask { call.await.ok() } else { None })
         };
         let others: Vec<NodeId> =

@@ -71,7 +71,7 @@ async fn announce(groups: &Groups, catalog: &Catalog, group: GroupId) {
     }
     let sets = vec![others.clone(), [groups.node()].into()];
     let verdict = (group, Verdict::Different(Difference { index: 0, sets }));
-    let send = |node| DIGEST_VERDICT.call(groups.detours(), node, &verdict, TICK);
+    let send = |node| DIGEST_VERDICT.call_at_any_distance(groups.detours(), node, &verdict, TICK);
     join_all(others.into_iter().map(send)).await;
 }
 

@@ -63,6 +63,9 @@ pub(super) const SUSPICION_SKEW_MAX: Duration = Duration::from_millis(400);
 /// The time that a slow node has to transfer its groups, which fails no request, before they are taken over.
 pub(super) const TRANSFER_GRACE: Duration = Duration::from_secs(2);
 
+/// The round trips that are added to that time, for the steps of a transfer.
+pub(super) const TRANSFER_GRACE_ROUND_TRIPS: u32 = 4;
+
 /// How a node's wait for its leaderships grows with each episode.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BackoffSteps {
@@ -96,3 +99,49 @@ pub(super) const SLOWNESS_BACKOFF: BackoffSteps = BackoffSteps {
     gap_max: Duration::from_secs(20),
     kept: Duration::from_secs(600),
 };
+
+/// After a link has broken or failed a test. The first time it is tested at once.
+pub(super) const LINK_BACKOFF: BackoffSteps = BackoffSteps {
+    first: Duration::ZERO,
+    second: Duration::from_secs(4),
+    max: Duration::from_secs(60),
+    gap_max: Duration::ZERO,
+    kept: Duration::from_secs(300),
+};
+
+/// The time from a suspicion within which a relay must report the node as well, for the link to be at fault. A later
+/// report may be that of a node which has returned.
+pub(super) const LINK_BLAMED_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// The milliseconds of delay with which a report shows a degraded link. It carries too little for its own measurement.
+pub(super) const DEGRADED_DELAY_MS: u32 = 1_000;
+
+/// The pause after a test that a link has passed, before it is tested for being late.
+pub(super) const LINK_TEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// The shortest pause after a failed test, in which the queue of the link empties.
+pub(super) const LINK_RETEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The bytes of a probe and of its reply: more than any MTU on a real network.
+pub(super) const LINK_PROBE_BYTES: usize = 32 * 1024;
+
+/// The probes of a test.
+pub(super) const LINK_PROBES_MAX: usize = 16;
+
+/// The time after which a test sends no further probe.
+pub(super) const LINK_TEST_MAX: Duration = Duration::from_secs(2);
+
+/// The timeout of a probe.
+pub(super) const LINK_PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// By how much a probe may exceed twice the time of the relayed ones. A retransmission timeout of TCP is twice as long.
+pub(super) const LINK_PROBE_SLACK: Duration = Duration::from_millis(100);
+
+/// The usual round trips of the link that are added to this, for TCP's slow start.
+pub(super) const LINK_PROBE_ROUND_TRIPS: u32 = 4;
+
+/// What takes the place of twice the relayed time if there is no relay.
+pub(super) const LINK_PROBE_ALONE_MAX: Duration = Duration::from_secs(1);
+
+/// The longest round trip in an assessment is a multiple of this.
+pub(super) const ROUND_TRIP_STEP: Duration = Duration::from_millis(250);

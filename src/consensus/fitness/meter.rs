@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::limits::{
     APPEND_DELAY_DIVISOR, BASELINE_PERIOD, DELAY_REPORTED_MIN_MS, LINK_DOWN_AFTER, LOAD_BYTES_MIN,
-    PEAK_DECAY_DIVISOR, WINDOW_SAMPLES, WRITE_SAMPLES_MIN,
+    PEAK_DECAY_DIVISOR, SLOW_DELAY_MIN_MS, WINDOW_SAMPLES, WRITE_SAMPLES_MIN,
 };
 use super::report::{Delay, FitnessReport, Link, ms};
 use crate::limits::CONFIRMATION_WAIT_MAX;
@@ -52,9 +52,31 @@ struct Peer {
     latest: Duration,
     baseline: Baseline,
     calls: Window<u32>,
+    /// For how many samples in a row a quarter of the calls in the window has been slow.
+    often_late_for: usize,
     appends: Window<u32>,
     bytes: Window<u64>,
     catching_up: Window<bool>,
+}
+
+impl Peer {
+    fn record_call(&mut self, time: Duration) {
+        self.calls.push(ms(self.baseline.excess(time)));
+        let is_often_late = self.calls.delay().high_ms >= SLOW_DELAY_MIN_MS;
+        self.often_late_for = if is_often_late { self.often_late_for + 1 } else { 0 };
+    }
+
+    /// Returns the delay of the calls. Packet loss may never delay half of them, so the high estimate also becomes
+    /// the low one if it has lasted for a whole window, and recent calls still show it.
+    fn call_delay(&self) -> Delay {
+        let delay = self.calls.delay();
+        let mut recent = self.calls.0.iter().rev().take(WINDOW_SAMPLES / 2);
+        let goes_on = recent.any(|time| *time >= SLOW_DELAY_MIN_MS);
+        if self.often_late_for >= WINDOW_SAMPLES && goes_on {
+            return Delay { low_ms: delay.high_ms, ..delay };
+        }
+        delay
+    }
 }
 
 /// The latest samples.
@@ -98,10 +120,13 @@ impl Baseline {
         }
     }
 
+    fn usual(&self) -> Option<Duration> {
+        self.shortest.iter().flatten().min().copied()
+    }
+
     /// Returns by how much a time exceeds the baseline and a quarter of it, which is left for jitter.
     fn excess(&self, time: Duration) -> Duration {
-        let usual = self.shortest.iter().flatten().min();
-        usual.map_or(Duration::ZERO, |usual| time.saturating_sub(*usual + *usual / 4))
+        self.usual().map_or(Duration::ZERO, |usual| time.saturating_sub(usual + usual / 4))
     }
 }
 
@@ -124,6 +149,11 @@ impl Meter {
         let peer = self.peers.entry(node).or_default();
         let began = peer.called_at.take().filter(|_| is_timeout);
         peer.latest = began.map_or(Duration::ZERO, |began| now.since(began));
+    }
+
+    /// Returns the shortest time of a call to a node in the last ten to twenty minutes; zero if there was none.
+    pub(super) fn usual_round_trip(&self, node: NodeId) -> Duration {
+        self.peers.get(&node).and_then(|peer| peer.baseline.usual()).unwrap_or_default()
     }
 
     /// Samples this node: how late its timer was, its longest write, and its round trips to the other voting nodes.
@@ -160,7 +190,7 @@ impl Meter {
             }
             let age = peer.called_at.map_or(Duration::ZERO, |began| now.since(began));
             let call = peer.latest.max(age.saturating_sub(CONFIRMATION_WAIT_MAX));
-            peer.calls.push(ms(peer.baseline.excess(call)));
+            peer.record_call(call);
             peer.appends.push(ms(peer.baseline.excess(replication.waited) / APPEND_DELAY_DIVISOR));
             peer.bytes.push(replication.bytes);
             peer.catching_up.push(replication.is_catching_up);
@@ -171,7 +201,7 @@ impl Meter {
         self.measured.load_bytes =
             if most >= LOAD_BYTES_MIN.max(self.peak_bytes / 2) { most } else { 0 };
         let link = |(node, peer): (&NodeId, &Peer)| {
-            let (call, append, bytes) = (peer.calls.delay(), peer.appends.delay(), carried(peer));
+            let (call, append, bytes) = (peer.call_delay(), peer.appends.delay(), carried(peer));
             let carries_less = bytes < most - most / 4 || bytes < self.peak_bytes / 2;
             let high_ms = call.high_ms.max(append.high_ms);
             let low_ms = call.low_ms.max(if carries_less { append.low_ms } else { 0 });
@@ -256,6 +286,18 @@ mod tests {
         assert_eq!(run.calls(1, 400), late(400, 400));
         assert_eq!(run.calls(WINDOW_SAMPLES / 2, 0), late(400, 0));
         assert_eq!(run.calls(WINDOW_SAMPLES / 4, 0), None);
+    }
+
+    #[test]
+    fn delay_of_a_third_of_the_calls_counts_once_it_has_lasted() {
+        let mut run = Run::default();
+        let mut lose_packets = |rounds| {
+            let round = |_| (run.calls(2, 0), run.calls(1, 200)).1;
+            (0..rounds).map(round).last().flatten()
+        };
+        assert_eq!(lose_packets(WINDOW_SAMPLES / 3), late(200, 0));
+        assert_eq!(lose_packets(WINDOW_SAMPLES / 3), late(200, 200));
+        assert_eq!(run.calls(WINDOW_SAMPLES / 2, 0), None);
     }
 
     #[test]

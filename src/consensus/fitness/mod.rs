@@ -8,7 +8,8 @@
 //!   `meter`       each node times its calls and appends to every other node, its timers and its disk
 //!   `report`      the result goes to all nodes, with the requests for commit reports and their replies
 //!   `diagnosis`   each node compares all reports: who reaches a majority much worse than most nodes do?
-//!   `assessment`  what follows: unfit nodes, relays around broken links, and when leadership may return
+//!   `assessment`  what follows: which nodes are unfit for which group, relays, and when leadership may return
+//!   `avoided_links`, `link_test`   which links half work, and are gone around until they pass a test
 //! ```
 //!
 //! For example, nodes 1 and 2 each report that node 3 answers 400 ms later than it used to, and that the other one
@@ -16,20 +17,24 @@
 //! other two take them over (`takeover`). If all three were 400 ms late, nothing would move.
 //!
 //! Promises: **safety does not depend on anything here**; a wrong diagnosis costs a change of leader. Only a minority
-//! of the voting nodes is diagnosed as unreachable or slow. Apart from that, a node is unfit while it reports that its
+//! of a group's voters is diagnosed as unreachable or slow. Apart from that, a node is unfit while it reports that its
 //! disk hangs or is full (`disks`).
 
 mod assessment;
+mod avoided_links;
 mod backoff;
 mod diagnosis;
 mod disks;
 mod limits;
+mod link_test;
 mod meter;
 mod report;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant as TokioInstant, sleep_until};
@@ -39,13 +44,16 @@ pub use diagnosis::{Diagnosis, Symptom};
 pub(crate) use report::{FitnessReport, ms};
 
 use crate::raft::groups::Groups;
-use assessment::Assessor;
+use assessment::{Assessor, GroupsByVoters};
+use avoided_links::LinkTest;
 use disks::DiskTrouble;
-use limits::{SAMPLE_PAUSE_MAX, SAMPLE_PAUSE_MIN};
+use limits::{DEGRADED_DELAY_MS, ROUND_TRIP_STEP, SAMPLE_PAUSE_MAX, SAMPLE_PAUSE_MIN};
 use meter::{Meter, Replication};
-use tetrarch_model::NodeId;
+use report::{Delay, Link};
+use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
-use tetrarch_placement::NodeState;
+use tetrarch_peer::limits::PEER_ROUND_TRIP_COUNTED_MAX;
+use tetrarch_placement::{Catalog, Feature, NodeState};
 use tetrarch_runtime::{CollectBTree, Instant};
 
 /// What a node knows of the fitness of all nodes.
@@ -76,9 +84,20 @@ impl Fitness {
         !is_unfit && self.disks.is_well(now, node) && !self.assessor.lock().declines(now, node)
     }
 
+    /// Returns whether another node may be given the leadership of a group: it is fit, also among the group's voters.
+    pub(crate) fn is_fit_for(&self, now: Instant, group: GroupId, node: NodeId) -> bool {
+        let is_unfit = self.assessment().unfitness(group, node).is_some();
+        !is_unfit && self.is_fit(now, node)
+    }
+
     /// Returns from when on a node that was silent or unfit may lead again, which may be in the future.
     pub(crate) fn stable_from(&self, node: NodeId) -> Option<Instant> {
         self.assessor.lock().stable_from(node)
+    }
+
+    /// Returns how many links another node reports as late or broken. That shows slowness before a diagnosis does.
+    pub(crate) fn bad_links(&self, node: NodeId) -> usize {
+        self.assessor.lock().report(node).map_or(0, FitnessReport::bad_links)
     }
 
     /// Returns whether a node sends reports. Released nodes do not.
@@ -114,11 +133,22 @@ impl Groups {
             && !self.is_drained(node)
     }
 
+    /// Returns whether another node may lead, and is also fit among the voters of a group.
+    pub(crate) fn may_lead_group(&self, group: GroupId, node: NodeId) -> bool {
+        let is_unfit = self.fitness().assessment().unfitness(group, node).is_some();
+        !is_unfit && self.may_lead(node)
+    }
+
     /// Returns the first of these nodes that may lead, or else the first that is available; a relayed one comes last.
     pub(crate) fn best_successor(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
         nodes
             .filter(|node| self.is_available(*node))
-            .min_by_key(|node| (self.transport().suspicion(*node).is_some(), !self.may_lead(*node)))
+            .min_by_key(|node| (self.is_relayed(*node), !self.may_lead(*node)))
+    }
+
+    /// Returns whether messages to another node go around the direct link.
+    pub(crate) fn is_relayed(&self, node: NodeId) -> bool {
+        self.detours().relay_to(node).is_some()
     }
 
     /// Returns whether an operator keeps leadership off a node.
@@ -129,12 +159,15 @@ impl Groups {
     /// Returns this node's report.
     pub(crate) fn fitness_report(&self) -> FitnessReport {
         let (fitness, suspects) = (self.fitness(), self.transport().suspects().borrow().clone());
-        let measured = fitness.meter.lock().report(self.env().clock.now(), &suspects);
-        FitnessReport {
-            is_disk_in_trouble: fitness.disks.reports_trouble(),
-            is_unfit: fitness.assessment().is_unfit(self.node()),
-            ..measured
+        let mut report = fitness.meter.lock().report(self.env().clock.now(), &suspects);
+        report.is_disk_in_trouble = fitness.disks.reports_trouble();
+        let assessment = fitness.assessment();
+        report.is_unfit = assessment.is_unfit(self.node());
+        for node in assessment.degraded_links.keys().filter(|node| !suspects.contains_key(node)) {
+            let delay = Delay { high_ms: DEGRADED_DELAY_MS, low_ms: DEGRADED_DELAY_MS };
+            report.links.insert(*node, Link::Late(delay));
         }
+        report
     }
 }
 
@@ -148,8 +181,9 @@ pub async fn run(groups: &Groups) {
             + SAMPLE_PAUSE_MIN
             + Duration::from_millis(groups.env().rng.below(spread))
     };
-    groups.metrics().set_sick_nodes(groups.node(), &Assessment::default());
+    groups.metrics().set_assessment(groups.node(), &Assessment::default());
     let mut due = next();
+    let mut link_tests = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
@@ -159,8 +193,14 @@ pub async fn run(groups: &Groups) {
             }
             Ok(()) = suspects.changed() => {}
             () = fitness.has_news.notified() => {}
+            Some((node, has_passed)) = link_tests.next() => {
+                let now = groups.env().clock.now();
+                fitness.assessor.lock().avoided_links.record_test(now, node, has_passed);
+            }
         }
-        assess(groups);
+        for test in assess(groups) {
+            link_tests.push(async move { (test.node, link_test::passes(groups, test).await) });
+        }
     }
 }
 
@@ -192,27 +232,62 @@ fn sample(groups: &Groups, stall: Duration) {
     meter.sample_peers(now, &peers);
 }
 
-fn assess(groups: &Groups) {
-    let Some(catalog) = groups.catalog().borrow().clone() else { return };
-    let (fitness, own) = (groups.fitness(), groups.fitness_report());
-    let suspected_since = fitness.meter.lock().suspected_since();
-    // A dead node that is being replaced would count against every majority.
-    let votes = |id, state| {
-        !catalog.is_reader(id) && (state == NodeState::Active || !suspected_since.contains_key(&id))
-    };
-    let view = assessment::View {
+/// Publishes a new assessment. Returns the links to test.
+fn assess(groups: &Groups) -> Vec<LinkTest> {
+    let Some(catalog) = groups.catalog().borrow().clone() else { return Vec::new() };
+    let fitness = groups.fitness();
+    let view = view(groups, &catalog);
+    let before = fitness.assessment().clone();
+    let by_voters = || groups_by_voters(&catalog, groups.node());
+    let (assessment, tests) = fitness.assessor.lock().assess(&view, &before, by_voters);
+    if assessment != before {
+        assessment.log_changes(&before);
+        groups.metrics().set_assessment(groups.node(), &assessment);
+        fitness.assessment.send_replace(assessment);
+    }
+    tests
+}
+
+fn view(groups: &Groups, catalog: &Catalog) -> assessment::View {
+    let transport = groups.transport();
+    let own = groups.fitness_report();
+    let suspected_since = groups.fitness().meter.lock().suspected_since();
+    let mut members = BTreeMap::new();
+    let mut distances = BTreeMap::new();
+    let mut longest = Duration::ZERO;
+    for (node, entry) in catalog.present_nodes() {
+        let answers = !suspected_since.contains_key(&node);
+        // A dead node that is being replaced would count against every majority.
+        let votes = !catalog.is_reader(node) && (entry.state == NodeState::Active || answers);
+        members.insert(node, votes);
+        if answers && node != groups.node() {
+            distances.extend(transport.distance(node).map(|distance| (node, distance)));
+            if votes && !groups.is_relayed(node) {
+                let round_trip = transport.round_trip(node).unwrap_or_default();
+                longest = longest.max(round_trip.min(PEER_ROUND_TRIP_COUNTED_MAX));
+            }
+        }
+    }
+    assessment::View {
         now: groups.env().clock.now(),
         node: groups.node(),
         own,
-        members: catalog.present_nodes().map(|(id, it)| (id, votes(id, it.state))).collect_btree(),
+        members,
         suspected_since,
-    };
-    let distance = |node| groups.transport().distance(node);
-    let before = fitness.assessment().clone();
-    let assessment = fitness.assessor.lock().assess(&view, &before, distance);
-    if assessment != before {
-        assessment.log_changes(&before);
-        groups.metrics().set_sick_nodes(groups.node(), &assessment);
-        fitness.assessment.send_replace(assessment);
+        distances,
+        longest_round_trip: ROUND_TRIP_STEP * (ms(longest) / ms(ROUND_TRIP_STEP)),
     }
+}
+
+fn groups_by_voters(catalog: &Catalog, here: NodeId) -> GroupsByVoters {
+    let mut groups = GroupsByVoters::new();
+    // A voter of an older release would give a group straight back.
+    if !catalog.allows(Feature::GroupFitness) {
+        return groups;
+    }
+    for id in catalog.groups_on(here) {
+        let Some(entry) = catalog.hosted_group(id) else { continue };
+        groups.entry(entry.replicas.iter().copied().collect_btree()).or_default().push(id);
+    }
+    groups
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::APPEND_WRITES_MAX;
+use super::limits::{APPEND_WRITES_MAX, SLOW_DELAY_MIN_MS};
 use tetrarch_model::NodeId;
 
 /// The report of a node. New fields go to its end.
@@ -60,6 +60,13 @@ impl FitnessReport {
     pub(super) fn broken_links(&self) -> impl Iterator<Item = (NodeId, bool)> + '_ {
         let broken = self.links.iter().filter(|(_, link)| !matches!(link, Link::Late(_)));
         broken.map(|(node, link)| (*node, *link == Link::Down))
+    }
+
+    /// Returns how many of the sender's links are broken, or often late enough to make a node slow.
+    pub(super) fn bad_links(&self) -> usize {
+        let is_nearly_usual =
+            |link: &&Link| matches!(link, Link::Late(delay) if delay.high_ms < SLOW_DELAY_MIN_MS);
+        self.links.len() - self.links.values().filter(is_nearly_usual).count()
     }
 
     /// Returns how much of the wait for an append the sender's disk can explain.

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::pending::{PendingNotices, SentNotice};
 use super::{FlushNotice, NoticeHeader, Ticket};
+use crate::detour::Detours;
 use crate::limits::{
     NOTICE_PENDING_MAX, NOTICE_PENDING_ROUND_TRIPS, NOTICE_QUEUE_MAX, STREAM_ANSWER_MAX,
 };
@@ -55,6 +56,7 @@ struct Shared {
     state: State,
     catalog: CatalogSender,
     transport: Arc<dyn Transport>,
+    detours: Detours,
     followers: Followers,
     sent_commit: SentCommit,
     pending: watch::Sender<PendingNotices>,
@@ -74,6 +76,7 @@ impl FlushNotices {
     pub(crate) fn start(
         group: GroupId,
         node: &GroupsConfig,
+        detours: Detours,
         followers: Followers,
         sent_commit: SentCommit,
     ) -> Self {
@@ -84,6 +87,7 @@ impl FlushNotices {
             state: node.state.clone(),
             catalog: Arc::clone(&node.catalog),
             transport: Arc::clone(&node.transport),
+            detours,
             followers,
             sent_commit,
             pending: watch::Sender::default(),
@@ -227,8 +231,9 @@ impl NoticeSender {
 
     async fn stream_to(&mut self, to: NodeId, leader: LeaderId) -> Option<&(u64, PeerStream)> {
         let transport = &*self.shared.transport;
-        // A notice to a node that does not answer could not be withdrawn.
-        if !transport.is_connected(to) || transport.suspicion(to).is_some() {
+        // A notice on a link that is broken or avoided could not be withdrawn.
+        let answers = transport.is_connected(to) && transport.suspicion(to).is_none();
+        if !answers || self.shared.detours.relay_to(to).is_some() {
             return None;
         }
         if self.streams.get(&to).is_none_or(|(_, stream)| stream.recv.is_closed()) {

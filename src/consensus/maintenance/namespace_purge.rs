@@ -29,7 +29,7 @@ pub(crate) fn local_purged(groups: &Groups) -> PurgedNamespaces {
 }
 
 async fn ask(groups: &Groups, node: NodeId) -> PurgedNamespaces {
-    let call = PURGED_NAMESPACES.call(groups.detours(), node, &(), USAGE_CALL_MAX);
+    let call = PURGED_NAMESPACES.call_at_any_distance(groups.detours(), node, &(), USAGE_CALL_MAX);
     call.await.unwrap_or_default()
 }
 

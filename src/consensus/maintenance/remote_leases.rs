@@ -74,7 +74,10 @@ impl RemoteLeaseOwners {
             return expired_locally(&self.groups, owner, ids).await;
         }
         let transport = self.groups.detours();
-        REMOTE_LEASES.call(transport, node, &(owner, ids.to_vec()), LEASE_CHECK_MAX).await.ok()?
+        REMOTE_LEASES
+            .call_at_any_distance(transport, node, &(owner, ids.to_vec()), LEASE_CHECK_MAX)
+            .await
+            .ok()?
     }
 }
 

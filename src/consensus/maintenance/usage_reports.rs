@@ -67,7 +67,10 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
 /// Requests from a node the usage in the groups that it leads; `None` when it does not answer.
 #[boxed]
 pub async fn ask(groups: &Groups, node: NodeId, wanted: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
-    NAMESPACE_USAGE.call(groups.detours(), node, &wanted.to_vec(), USAGE_CALL_MAX).await.ok()
+    NAMESPACE_USAGE
+        .call_at_any_distance(groups.detours(), node, &wanted.to_vec(), USAGE_CALL_MAX)
+        .await
+        .ok()
 }
 
 /// Answers a node that has no replica of these groups.

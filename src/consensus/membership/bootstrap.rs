@@ -266,7 +266,8 @@ impl Bootstrap {
         loop {
             let mut remaining = Vec::new();
             for other in missing {
-                let call = BOOTSTRAP.call(transport, other, record, FOUND_CALL_TIMEOUT);
+                let call =
+                    BOOTSTRAP.call_at_any_distance(transport, other, record, FOUND_CALL_TIMEOUT);
                 if let Err(error) = call.await {
                     let text = format!(
                         "it waits until node {other} has stored the bootstrap record: {error}"

@@ -70,7 +70,7 @@ pub(super) async fn request(
     node: NodeId,
     cluster: ClusterId,
 ) -> Result<Option<u64>, PeerError> {
-    match FOUNDING_FORMAT.call(transport, node, &cluster, NODE_REPORT_MAX).await {
+    match FOUNDING_FORMAT.call_at_any_distance(transport, node, &cluster, NODE_REPORT_MAX).await {
         Err(error) if node_report::is_from_older_release(&error) => Ok(None),
         result => result,
     }

@@ -14,6 +14,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::EmptyNode;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -53,13 +54,15 @@ pub async fn run(groups: Arc<Groups>) {
     let started = groups.env().clock.now();
     let mut owned = BTreeSet::new();
     let mut may_delete = false;
+    let mut first_catalog_at = None;
     loop {
         // Before the catalog is read, so that it holds for that catalog.
         may_delete = may_delete || has_catalog_since(&groups, started);
         let current = catalog.borrow_and_update().clone();
         let mut pause = HOSTING_TICK;
         if let Some(current) = current {
-            match reconcile(&groups, &current, started, may_delete, &mut owned).await {
+            let known_since = *first_catalog_at.get_or_insert(groups.env().clock.now());
+            match reconcile(&groups, &current, known_since, may_delete, &mut owned).await {
                 // Only a change of the catalog can require another action.
                 Ok(true) => pause = HOSTING_REST,
                 Ok(false) => {}
@@ -83,11 +86,11 @@ fn has_catalog_since(groups: &Groups, instant: Instant) -> bool {
 }
 
 /// Applies the catalog's placement to this node, as far as it is possible now; returns whether it
-/// is complete.
+/// is complete. `known_since` is when this node got its first catalog.
 async fn reconcile(
     groups: &Groups,
     catalog: &Catalog,
-    started: Instant,
+    known_since: Instant,
     may_delete: bool,
     owned: &mut BTreeSet<GroupId>,
 ) -> Result<bool, OpenError> {
@@ -136,11 +139,8 @@ async fn reconcile(
         }
         if entry.founders.contains(&node) && is_uninitialized(&group) {
             is_settled = false;
-            // The other replicas wait, because a preferred replica rarely fails before it has
-            // initialized the group.
-            let timeout = groups.timing().heartbeat * 20;
-            let waited = groups.env().clock.now().since(started) >= timeout;
-            if entry.preferred == node || waited {
+            let waited = groups.env().clock.now().since(known_since);
+            if waited >= wait_before_initializing(groups, entry) {
                 initialize(&group, entry.founders.iter().copied()).await;
             }
         }
@@ -209,6 +209,17 @@ async fn discard(groups: &Groups, id: GroupId) {
             groups.env().tasks.fail(format!("cannot remove a replica: {}", causes(&error)));
         }
     }
+}
+
+/// Returns how long after its first catalog a founding replica initializes a group.
+fn wait_before_initializing(groups: &Groups, entry: &GroupEntry) -> Duration {
+    if entry.preferred != groups.node() {
+        // The preferred replica rarely fails before it has initialized the group.
+        return groups.timing().heartbeat * 20;
+    }
+    // A distant replica that gets the catalog later could not vote yet.
+    let distances = entry.founders.iter().filter_map(|node| groups.transport().distance(*node));
+    distances.max().unwrap_or_default()
 }
 
 /// Returns whether the replica has never had an entry.

@@ -193,7 +193,7 @@ pub fn is_from_older_release(error: &PeerError) -> bool {
 
 /// Requests the report of another node.
 pub async fn ask(groups: &Groups, node: NodeId) -> Result<NodeReport, PeerError> {
-    NODE_REPORT.call(groups.detours(), node, &(), NODE_REPORT_MAX).await
+    NODE_REPORT.call_at_any_distance(groups.detours(), node, &(), NODE_REPORT_MAX).await
 }
 
 /// Returns the reports of these nodes, of which this one may be one.
@@ -220,7 +220,10 @@ pub async fn prepared_replica(
     group: GroupId,
     epoch: u64,
 ) -> Option<u64> {
-    REPLICA_READY.call(groups.detours(), node, &(group, epoch), NODE_REPORT_MAX).await.ok()?
+    REPLICA_READY
+        .call_at_any_distance(groups.detours(), node, &(group, epoch), NODE_REPORT_MAX)
+        .await
+        .ok()?
 }
 
 /// Answers [`prepared_replica`].

@@ -82,5 +82,5 @@ pub async fn ask(groups: &Groups) -> Option<PlacementReport> {
     if leader == groups.node() {
         return answer(groups).ok();
     }
-    PLACEMENT_VIEW.call(groups.detours(), leader, &(), NODE_REPORT_MAX).await.ok()
+    PLACEMENT_VIEW.call_at_any_distance(groups.detours(), leader, &(), NODE_REPORT_MAX).await.ok()
 }

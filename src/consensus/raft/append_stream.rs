@@ -250,8 +250,8 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
         };
         let result = match result {
             Ok(Ok(matched)) if needs_checkpoint(&matched) => Err(network(NEEDS_CHECKPOINT)),
-            Ok(Ok(_)) if self.relay.is_some() && self.network.relay().is_none() => {
-                Err(network("the link works again"))
+            Ok(Ok(_)) if self.relay != self.network.relay() => {
+                Err(network("the route to the follower has changed"))
             }
             result => result,
         };

@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt};
 use super::network::{Network, NetworkFactory};
 use super::types::{AppendError, AppendRequest, AppendResponse, Entry, EntryPayload, LogId};
 use super::wire::conflict;
-use crate::limits::{APPEND_UNCHECKED_BYTES, STREAM_ANSWER_MAX};
+use crate::limits::APPEND_UNCHECKED_BYTES;
 use tetrarch_model::{GroupId, NodeId};
 
 /// Returns the bytes of the commands in these entries.
@@ -132,7 +132,7 @@ pub(super) async fn trim(network: &Network, request: &mut AppendRequest) -> Opti
 async fn has(network: &Network, request: &AppendRequest, entry: Option<LogId>) -> Option<bool> {
     let (vote, leader_commit) = (request.vote, request.leader_commit);
     let empty = AppendRequest { vote, prev_log_id: entry, entries: Vec::new(), leader_commit };
-    match network.append_once(&empty, STREAM_ANSWER_MAX).await {
+    match network.append_once(empty).await {
         Ok(Ok(_)) => Some(true),
         Ok(Err(AppendError::Conflict { .. })) => Some(false),
         Ok(Err(AppendError::HigherVote(_))) | Err(_) => None,

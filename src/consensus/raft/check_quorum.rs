@@ -19,8 +19,8 @@ use openraft::Instant as _;
 use super::group::Group;
 use super::groups::Groups;
 use crate::limits::{
-    CHECK_QUORUM_GRACE_BEATS, CHECK_QUORUM_LEASE_BEATS, CHECK_QUORUM_SILENT_BEATS,
-    CHECK_QUORUM_TICK,
+    CHECK_QUORUM_GRACE_BEATS, CHECK_QUORUM_GRACE_ROUND_TRIPS, CHECK_QUORUM_LEASE_BEATS,
+    CHECK_QUORUM_SILENT_BEATS, CHECK_QUORUM_TICK,
 };
 use tetrarch_model::GroupId;
 use tetrarch_runtime::Instant;
@@ -37,18 +37,19 @@ impl QuorumLoss {
         group: GroupId,
         lacks_quorum: bool,
         heartbeat: Duration,
+        grace: impl FnOnce() -> Duration,
     ) -> Option<bool> {
         if !lacks_quorum {
             return self.0.remove(&group).map(|_| true);
         }
         let since = *self.0.entry(group).or_insert(now);
-        Some(heartbeats_allowed(now.since(since), heartbeat))
+        Some(heartbeats_allowed(now.since(since), grace(), heartbeat))
     }
 }
 
 /// Returns whether a leader that has had no quorum for `overdue` may send heartbeats.
-fn heartbeats_allowed(overdue: Duration, heartbeat: Duration) -> bool {
-    let Some(silent) = overdue.checked_sub(heartbeat * CHECK_QUORUM_GRACE_BEATS) else {
+fn heartbeats_allowed(overdue: Duration, grace: Duration, heartbeat: Duration) -> bool {
+    let Some(silent) = overdue.checked_sub(grace) else {
         return true;
     };
     let turn = (heartbeat * CHECK_QUORUM_SILENT_BEATS).as_nanos().max(1);
@@ -76,9 +77,15 @@ pub async fn run(groups: Arc<Groups>) {
         let (now, heartbeat) = (groups.env().clock.now(), groups.timing().heartbeat);
         let all = groups.all();
         overdue.0.retain(|id, _| groups.group(*id).is_some());
+        groups.stalled_writes.retain(|id| groups.group(id).is_some());
         for group in all {
             let lacks = has_lost_quorum(&group, heartbeat);
-            if let Some(may) = overdue.update(now, group.id(), lacks, heartbeat) {
+            groups.stalled_writes.check(now, &group, lacks);
+            let grace = || {
+                let near = heartbeat * CHECK_QUORUM_GRACE_BEATS;
+                group.followers().time_limit(groups.node(), near, CHECK_QUORUM_GRACE_ROUND_TRIPS)
+            };
+            if let Some(may) = overdue.update(now, group.id(), lacks, heartbeat, grace) {
                 group.raft().runtime_config().heartbeat(may);
             }
         }
@@ -100,7 +107,9 @@ mod tests {
     fn leader_without_quorum_pauses_heartbeats() {
         let mut overdue = QuorumLoss::default();
         let begin = Instant(1_000_000_000);
-        let mut look = |beats: u32, lacks| overdue.update(begin + BEAT * beats, GROUP, lacks, BEAT);
+        let grace = || BEAT * CHECK_QUORUM_GRACE_BEATS;
+        let mut look =
+            |beats: u32, lacks| overdue.update(begin + BEAT * beats, GROUP, lacks, BEAT, grace);
         assert_eq!(look(0, false), None, "a leader with a quorum is not changed");
         assert_eq!(look(10, true), Some(true));
         let first = 10 + CHECK_QUORUM_GRACE_BEATS;

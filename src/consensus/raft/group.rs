@@ -55,7 +55,7 @@ use tetrarch_storage::state::State;
 /// Timing of a group, all derived from the heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct RaftTiming {
-    /// Interval between two heartbeats. It must exceed the longest round trip, which is the time limit of one.
+    /// Interval between two heartbeats.
     pub heartbeat: Duration,
     /// Entries kept behind a checkpoint, so that a follower that was briefly away needs no snapshot.
     pub keep_entries: u64,

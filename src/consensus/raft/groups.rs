@@ -37,6 +37,7 @@ use crate::membership::placement_view::PlacementView;
 use crate::membership::rollback_detector::RollbackDetector;
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::service::QuiesceService;
+use crate::raft::stalled_writes::StalledWrites;
 use crate::reads::check_leader::LeadershipChecker;
 use crate::reads::confirmations::Confirmations;
 use crate::reads::newest_commits::NewestCommits;
@@ -98,6 +99,7 @@ pub struct Groups {
     pub(crate) newest_commits: NewestCommits,
     pub(crate) takeovers: Takeovers,
     pub(super) write_holds: WriteHolds,
+    pub(super) stalled_writes: StalledWrites,
     pub(crate) reshard_tasks: ReshardTasks,
     pub(crate) findings: Findings,
     pub(crate) digests: OpenDigests,
@@ -146,6 +148,7 @@ impl Groups {
             confirmations: Confirmations::default(),
             newest_commits: NewestCommits::default(),
             takeovers: Takeovers::default(),
+            stalled_writes: StalledWrites::default(),
             write_holds: WriteHolds::default(),
             reshard_tasks: ReshardTasks::default(),
             fitness,

@@ -4,7 +4,8 @@
 //! follower's disk busy, small enough that entries gather into batches. Heartbeats, votes and
 //! transfers are single calls with control priority. Checkpoints are sent as bulk transfers.
 //!
-//! Relies on: `append_stream` for the streams, `catch_up` for followers that are behind, and `detour` for broken links.
+//! Promises: a late reply still counts, up to [`RAFT_ANSWER_MAX`]. Relies on: `append_stream` for the streams, `heartbeats`
+//! for the leader's lease, `catch_up` for followers that are behind, and `detour` for broken links.
 
 use std::future::Future;
 use std::io;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::{AnyError, EmptyNode, OptionalSend};
@@ -25,6 +26,7 @@ use super::append_stream::AppendStream;
 use super::copy_pace::CopyPace;
 use super::followers::{Followers, Progress};
 use super::groups::GroupsConfig;
+use super::heartbeats::Heartbeats;
 use super::types::{
     AppendRequest, AppendResponse, LogId, RpcError, Snapshot, SnapshotResponse, StoredMembership,
     TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
@@ -33,7 +35,7 @@ use super::wire::{self, AppendReply};
 use super::{catch_up, codec};
 use crate::detour::Detours;
 use crate::follower_commit::leader::FlushNotices;
-use crate::limits::{FIRST_VOTE_RETRY, RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
+use crate::limits::{FIRST_VOTE_RETRY, RAFT_ANSWER_MAX, SNAPSHOT_CHUNK_BYTES};
 use crate::maintenance::log_gc::behind::Behind;
 use crate::membership::rollback_detector::RollbackDetector;
 use crate::rpc_channels::{
@@ -94,7 +96,13 @@ impl NetworkFactory {
         let followers = Followers::new(node.node, Arc::clone(&node.transport));
         let sent_commit = SentCommit::default();
         Self {
-            flush_notices: FlushNotices::start(group, node, followers.clone(), sent_commit.clone()),
+            flush_notices: FlushNotices::start(
+                group,
+                node,
+                transport.clone(),
+                followers.clone(),
+                sent_commit.clone(),
+            ),
             group,
             transport,
             behind: Behind::counting(node.metrics.checkpoints_sent.clone()),
@@ -131,7 +139,8 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 pub struct Network {
     pub(super) factory: NetworkFactory,
     target: NodeId,
-    is_heartbeat: bool,
+    /// `None` unless this is the client for heartbeats.
+    heartbeats: Option<Heartbeats>,
     pub(super) progress: Arc<Progress>,
     /// For a planted bug: whether a request was reported as accepted that the follower may not have
     /// accepted.
@@ -141,7 +150,8 @@ pub struct Network {
 impl Network {
     pub(super) fn new(factory: NetworkFactory, target: NodeId, is_heartbeat: bool) -> Self {
         let progress = factory.followers.progress(target);
-        Self { factory, target, is_heartbeat, progress, has_reported: false }
+        let heartbeats = is_heartbeat.then(Heartbeats::default);
+        Self { factory, target, heartbeats, progress, has_reported: false }
     }
 
     pub(super) fn is_distant(&self) -> bool {
@@ -153,31 +163,54 @@ impl Network {
     }
 
     /// Sends an append request as a single call, before all queued data.
-    pub(super) async fn append_once(
+    pub(super) fn append_once(
         &self,
-        request: &AppendRequest,
-        timeout: Duration,
-    ) -> Result<AppendResponse, RpcError> {
+        request: AppendRequest,
+    ) -> impl Future<Output = Result<AppendResponse, RpcError>> + use<> {
         self.factory.sent_commit.note(request.leader_commit);
-        match self.call(&RAFT_APPEND, request.clone(), timeout).await? {
-            AppendReply::Conflict if planted::active(Bug::AckBeforeCommit) => {
-                Err(network("a planted bug hides a conflict"))
-            }
-            reply => {
-                reply.response_to(request).ok_or_else(|| network("a conflict without an entry"))
+        let call = self.call(&RAFT_APPEND, request.clone());
+        async move {
+            match call.await? {
+                AppendReply::Conflict if planted::active(Bug::AckBeforeCommit) => {
+                    Err(network("a planted bug hides a conflict"))
+                }
+                reply => reply
+                    .response_to(&request)
+                    .ok_or_else(|| network("a conflict without an entry")),
             }
         }
     }
 
-    async fn call<Q, R>(
+    /// Sends a heartbeat, and waits for the next reply until another heartbeat is due.
+    async fn heartbeat(
+        &mut self,
+        request: AppendRequest,
+        interval: Duration,
+    ) -> Result<AppendResponse, RpcError> {
+        let matched = request.prev_log_id;
+        let call = self.append_once(request);
+        let Some(heartbeats) = &mut self.heartbeats else { return call.await };
+        let is_suspected = self.factory.transport.suspicion(self.target).is_some();
+        heartbeats.push(call.boxed(), is_suspected);
+        heartbeats.next_reply(interval, matched).await
+    }
+
+    /// Makes a call, which may outlive this client.
+    fn call<Q, R>(
         &self,
-        call: &RaftCall<Q, R>,
+        channel: &'static RaftCall<Q, R>,
         request: Q,
-        timeout: Duration,
-    ) -> Result<R, RpcError> {
-        let (transport, timeout) = (&self.factory.transport, timeout.max(RAFT_CALL_TIMEOUT_MIN));
-        let call = call.call(transport, self.target, &(self.factory.group, request), timeout);
-        Ok(self.record_flushed(call.await.map_err(rpc_error)?))
+    ) -> impl Future<Output = Result<R, RpcError>> + use<Q, R> {
+        let transport = self.factory.transport.clone();
+        let detector = Arc::clone(&self.factory.rollback_detector);
+        let target = self.target;
+        let request = (self.factory.group, request);
+        async move {
+            let call = channel.call(&transport, target, &request, RAFT_ANSWER_MAX);
+            let Flushed { lsn, reply } = call.await.map_err(rpc_error)?;
+            detector.record_flushed(target, lsn);
+            Ok(reply)
+        }
     }
 
     /// Decodes a result on the stream of append requests.
@@ -215,7 +248,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendResponse, RpcError> {
-        self.append_once(&rpc, option.hard_ttl()).await
+        self.heartbeat(rpc, option.hard_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -226,7 +259,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
-        if self.is_heartbeat {
+        if self.heartbeats.is_some() {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
@@ -255,7 +288,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let is_new = rpc.last_log_id.is_some_and(|id| id.index == 0);
         let until = Instant::now() + option.hard_ttl();
         loop {
-            match self.call(&RAFT_VOTE, rpc.clone().into(), option.hard_ttl()).await {
+            match self.call(&RAFT_VOTE, rpc.clone().into()).await {
                 Err(RpcError::Unreachable(_)) if is_new && Instant::now() < until => {
                     tokio::time::sleep(FIRST_VOTE_RETRY).await;
                 }
@@ -267,9 +300,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(&RAFT_PRE_VOTE, rpc.into(), option.hard_ttl()).await
+        self.call(&RAFT_PRE_VOTE, rpc.into()).await
     }
 
     async fn full_snapshot(
@@ -317,9 +350,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn transfer_leader(
         &mut self,
         req: TransferRequest,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferResponse, RpcError> {
-        self.call(&RAFT_TRANSFER, req, option.hard_ttl()).await
+        self.call(&RAFT_TRANSFER, req).await
     }
 }
 

@@ -15,13 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use super::confirmations;
 use crate::fitness::{FitnessReport, ms};
-use crate::limits::{COMMIT_REPORTS_INTERVAL, CONFIRMATION_WAIT_MAX, RAFT_CALL_TIMEOUT_MIN};
+use crate::limits::{COMMIT_REPORTS_INTERVAL, COMMIT_REPORTS_WAIT_MAX, CONFIRMATION_WAIT_MAX};
 use crate::raft::check_quorum::has_lost_quorum;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::reads::newest_commits::ConfirmedCommit;
 use crate::rpc_channels::COMMIT_REPORTS;
 use tetrarch_model::{GroupId, NodeId, codec};
+use tetrarch_peer::limits::PEER_CALL_ROUND_TRIPS;
 use tetrarch_peer::{Encoding, PeerError, Transport};
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
@@ -131,25 +132,63 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Requests the reports of one node and records them. A peer that does not answer is asked again
-/// later.
-async fn fetch(groups: &Groups, peer: NodeId) {
-    let requested_at = groups.env().clock.now();
-    if peer == groups.node() {
-        return record(groups, &local_commit_reports(groups).await, requested_at);
-    }
-    // Watches need the reports on every link that is fast enough for the heartbeats.
-    let timeout = (RAFT_CALL_TIMEOUT_MIN * 4).max(groups.heartbeat()) + CONFIRMATION_WAIT_MAX;
-    if let Some(relay) = groups.detours().relay_to(peer) {
-        groups.detours().verify(peer, timeout).await;
-        // A released node takes this for the relay's own word.
-        let refuses_leadership = !groups.fitness().is_fit(requested_at, relay);
-        let request = ReportsRequest { refuses_leadership, fitness: None, is_relayed: true };
-        if let Ok(reply) = COMMIT_REPORTS.call(groups.detours(), peer, &request, timeout).await {
-            record(groups, &reply.reports, requested_at);
+/// The way of a request for reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Route {
+    /// To this node.
+    Local,
+    /// Over the link to a node. The call also measures that link.
+    Direct(NodeId),
+    /// Around the link to a node.
+    Relayed(NodeId),
+}
+
+/// Returns the ways on which reports are requested now. A link that is avoided but connected is still measured.
+fn routes(groups: &Groups) -> Vec<Route> {
+    let transport = groups.transport();
+    let mut routes = Vec::new();
+    for peer in groups.peer_verifier().other_members() {
+        let has_relay = groups.detours().relay_to(peer).is_some();
+        if has_relay {
+            routes.push(Route::Relayed(peer));
         }
-        return;
+        if transport.is_connected(peer) && !(has_relay && transport.suspicion(peer).is_some()) {
+            routes.push(Route::Direct(peer));
+        }
     }
+    routes.push(Route::Local);
+    routes
+}
+
+/// Requests the reports of one node and records them. A peer that does not answer is asked again later.
+async fn fetch(groups: &Groups, route: Route) {
+    let requested_at = groups.env().clock.now();
+    match route {
+        Route::Local => record(groups, &local_commit_reports(groups).await, requested_at),
+        Route::Direct(peer) => fetch_directly(groups, peer, requested_at).await,
+        Route::Relayed(peer) => fetch_through_relay(groups, peer, requested_at).await,
+    }
+}
+
+fn timeout(groups: &Groups, peer: NodeId) -> Duration {
+    let near = COMMIT_REPORTS_WAIT_MAX.max(groups.heartbeat()) + CONFIRMATION_WAIT_MAX;
+    groups.detours().time_limit(&[peer], near, PEER_CALL_ROUND_TRIPS)
+}
+
+async fn fetch_through_relay(groups: &Groups, peer: NodeId, requested_at: Instant) {
+    let Some(relay) = groups.detours().relay_to(peer) else { return };
+    let timeout = timeout(groups, peer);
+    groups.detours().verify(peer, timeout).await;
+    // A released node takes this for the relay's own word.
+    let refuses_leadership = !groups.fitness().is_fit(requested_at, relay);
+    let request = ReportsRequest { refuses_leadership, fitness: None, is_relayed: true };
+    if let Ok(reply) = COMMIT_REPORTS.call(groups.detours(), peer, &request, timeout).await {
+        record(groups, &reply.reports, requested_at);
+    }
+}
+
+async fn fetch_directly(groups: &Groups, peer: NodeId, requested_at: Instant) {
+    let timeout = timeout(groups, peer);
     let (fitness, own) = (groups.fitness(), groups.fitness_report());
     let refuses_leadership = own.is_disk_in_trouble || own.is_unfit;
     let request = ReportsRequest { refuses_leadership, fitness: Some(own), is_relayed: false };
@@ -191,16 +230,14 @@ pub async fn run(groups: Arc<Groups>) {
     loop {
         tokio::select! {
             biased;
-            Some(node) = fetches.next() => {
-                unanswered.remove(&node);
+            Some(route) = fetches.next() => {
+                unanswered.remove(&route);
             }
             _ = tick.tick() => {
-                let peers = groups.peer_verifier().other_members().into_iter();
-                let connected = peers.filter(|peer| groups.detours().is_connected(*peer));
-                for node in connected.chain([groups.node()]).filter(|node| unanswered.insert(*node)) {
+                for route in routes(groups).into_iter().filter(|route| unanswered.insert(*route)) {
                     fetches.push(async move {
-                        fetch(groups, node).await;
-                        node
+                        fetch(groups, route).await;
+                        route
                     });
                 }
             }

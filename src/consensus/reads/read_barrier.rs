@@ -5,7 +5,7 @@
 //! Reads take it while the peers do not confirm the leader in the quicker way of `check_leader`.
 //!
 //! Promises: this leader has applied an entry of its own term when a read passes the barrier.
-//! `raft::group::reads` then asks the peers once more, so that all reads rest on one argument.
+//! `raft::group::reads` must then ask the peers once more: openraft may have counted the reply to an earlier heartbeat.
 //! Costs: one quorum round trip, shared by all reads that wait together. It uses no leases:
 //! they need clocks, and takeovers override them (docs/internals/decisions).
 

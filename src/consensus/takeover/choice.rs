@@ -45,11 +45,15 @@ pub(super) fn choose(
     if leader.is_some_and(|leader| leader.activity == Activity::Leads && leader.vote == own.vote) {
         return Choice::LeaderIsWell;
     }
-    // A candidate for which a quorum has voted waits only for their disks.
+    // A candidate for which a quorum has voted waits only for their disks. A replica with a longer log may have the
+    // candidate's vote too, but only from a rejection.
     let is_electing = |candidate: &ReplicaState| match candidate.activity {
         Activity::Campaigns => true,
         Activity::Overdue => {
-            is_quorum(voters, |node| state(node).is_some_and(|voter| voter.vote == candidate.vote))
+            let has_voted = |voter: ReplicaState| {
+                voter.vote == candidate.vote && voter.last_log <= candidate.last_log
+            };
+            is_quorum(voters, |node| state(node).is_some_and(has_voted))
         }
         Activity::Follows | Activity::Leads => false,
     };

@@ -34,7 +34,7 @@ pub async fn run(groups: Arc<Groups>) {
     };
     loop {
         let current = suspects.borrow_and_update().clone();
-        let unfit = assessment.borrow_and_update().overdue.clone();
+        let unfit = assessment.borrow_and_update().overdue_nodes();
         driver.observe(current, unfit);
         driver.poll_due().await;
         let now = groups.env().clock.now();
@@ -54,7 +54,7 @@ struct Driver {
     doubts: Doubts,
     poller: Poller,
     suspects: Suspects,
-    /// The unfit nodes whose groups are to be taken over.
+    /// The nodes that are unfit for some groups, which are to be taken over.
     unfit: BTreeSet<NodeId>,
     /// When the last connection to each member was made.
     connections: BTreeMap<NodeId, Instant>,
@@ -69,16 +69,18 @@ impl Driver {
         if suspects != self.suspects || unfit != self.unfit || !doubted.is_empty() {
             self.doubts.restart();
         }
-        doubted.extend(suspects.keys().chain(unfit.iter().filter(|node| **node != groups.node())));
+        doubted.extend(suspects.keys());
         (self.suspects, self.unfit) = (suspects, unfit);
         let prompted = std::mem::take(&mut *groups.takeovers.prompted.lock());
-        if doubted.is_empty() && prompted.is_empty() {
+        if doubted.is_empty() && prompted.is_empty() && self.unfit.is_empty() {
             return;
         }
         let until = now + groups.heartbeat() * DOUBT_BEATS;
         for replica in groups.all().into_iter().map(LocalReplica::of) {
             let id = replica.group.id();
-            let is_doubted = prompted.contains(&id) || doubted.contains(&replica.voted_for());
+            let leader = replica.voted_for();
+            let is_doubted =
+                prompted.contains(&id) || doubted.contains(&leader) || self.is_overdue(id, leader);
             if is_doubted && self.takes_part(&replica) {
                 self.doubts.raise(id, replica.vote.leader_id, until);
             }
@@ -86,6 +88,11 @@ impl Driver {
         for id in prompted {
             self.doubts.prompt(id);
         }
+    }
+
+    /// Returns whether a group is to be taken over from another node, which is unfit for it.
+    fn is_overdue(&self, group: GroupId, node: NodeId) -> bool {
+        node != self.groups.node() && self.groups.fitness().assessment().is_overdue(group, node)
     }
 
     /// Returns the members to which the connection is new. They may have restarted before any
@@ -147,8 +154,8 @@ impl Driver {
                 (replica.state(&self.groups), answers.remove(&id).unwrap_or_default());
             // That an unfit node still leads is the reason for the poll.
             answers.retain(|from, state| {
-                !(self.unfit.contains(from)
-                    && state.is_some_and(|it| it.activity == Activity::Leads))
+                let leads = state.is_some_and(|state| state.activity == Activity::Leads);
+                !(leads && self.is_overdue(id, *from))
             });
             answers.insert(node, Some(own));
             let choice = if planted::active(Bug::TakeoverWithoutPoll) && own.suspects {

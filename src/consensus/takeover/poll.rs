@@ -98,13 +98,22 @@ impl LocalReplica {
         }
     }
 
-    /// Returns whether this replica wants another leader than this one. An unfit replica that could win does not judge
-    /// the fitness of others: unfit nodes would depose each other for ever.
+    /// Returns whether this replica wants another leader than this one.
     fn distrusts(&self, groups: &Groups, leader: NodeId) -> bool {
-        let (node, is_suspected) = (groups.node(), groups.transport().suspicion(leader).is_some());
+        if groups.transport().suspicion(leader).is_some() {
+            return true;
+        }
+        let (group, node) = (self.group.id(), groups.node());
         let assessment = groups.fitness().assessment();
-        let is_no_better = assessment.is_unfit(node) && self.group.campaign_gate().may_campaign();
-        is_suspected || (leader != node && assessment.overdue.contains(&leader) && !is_no_better)
+        let Some(of_leader) = assessment.unfitness(group, leader) else { return false };
+        let is_fit = assessment.unfitness(group, node).is_none();
+        // Unfit nodes that could win would depose each other for ever.
+        let could_win = self.group.campaign_gate().may_campaign();
+        // A slow leader goes on appending. Its next entry would reach a slow voter before the vote request does, and
+        // the candidate would lose.
+        let leader_appends = of_leader.symptom.is_slowness();
+        let may_judge = is_fit || (!could_win && !leader_appends);
+        leader != node && of_leader.is_overdue && may_judge
     }
 
     fn eligibility(&self, groups: &Groups) -> Eligibility {

@@ -10,7 +10,6 @@ use std::net::IpAddr;
 
 use super::ConnectionKind;
 use super::upgrade::Wanted;
-use crate::limits::PEER_CONNECT_TIMEOUT;
 use crate::{PeerAddresses, PeerOptions, PeerSecurity};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Lookups};
@@ -71,13 +70,15 @@ impl CandidateCheck {
             is_last_known: false,
             renews: None,
         };
-        match tokio::time::timeout(PEER_CONNECT_TIMEOUT, wanted.connect(env, &options)).await {
-            Ok(Ok(_closed_here)) => Ok(()),
-            Ok(Err(error)) if error.needs_operator() => {
+        match wanted.connect(env, &options).await {
+            Ok(_closed_here) => Ok(()),
+            Err(error) if error.needs_operator() => {
                 Err(CandidateError::Unproven(error.to_string()))
             }
-            Ok(Err(error)) => Err(CandidateError::Unreachable(error.to_string())),
-            Err(_elapsed) => Err(CandidateError::Unreachable(format!("{address} does not answer"))),
+            Err(error) if error.is_timeout() => {
+                Err(CandidateError::Unreachable(format!("{address} does not answer")))
+            }
+            Err(error) => Err(CandidateError::Unreachable(error.to_string())),
         }
     }
 }

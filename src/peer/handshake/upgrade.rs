@@ -21,7 +21,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{
     ConnectError, ConnectionKind, LAST_KNOWN, PEER_PATH, PURPOSE, RENEWS, UPGRADE,
-    UpgradedConnection,
+    UpgradedConnection, in_time,
 };
 use crate::PeerOptions;
 use crate::secret::{ClusterSecret, ProofSubject};
@@ -61,7 +61,7 @@ impl Wanted<'_> {
             return Ok((upgraded, is_proven, position));
         };
         let accepts_plain = options.security.accepts_plain && self.renews.is_none();
-        match self.encrypt(stream, tls, env).await {
+        match in_time(self.encrypt(stream, tls, env)).await? {
             Ok((_, end)) if self.renews.is_some_and(|old| end <= old) => {
                 Err(ConnectError::NotRenewed)
             }
@@ -71,7 +71,7 @@ impl Wanted<'_> {
                     headers.insert(RENEWS, HeaderValue::from_static("1"));
                 }
                 let mut sender = start(tasks, stream).await?;
-                let response = sender.send_request(self.request(&headers)).await?;
+                let response = in_time(sender.send_request(self.request(&headers))).await??;
                 let upgraded = self.upgraded(response).await?;
                 Ok((UpgradedConnection { end: Some(end), ..upgraded }, true, position))
             }
@@ -85,7 +85,7 @@ impl Wanted<'_> {
     }
 
     async fn dial(&self, options: &PeerOptions) -> Result<(TcpStream, usize), ConnectError> {
-        let dialed = options.dialer.dial(self.to, self.resolved, options.source).await;
+        let dialed = in_time(options.dialer.dial(self.to, self.resolved, options.source)).await?;
         dialed.map_err(|source| ConnectError::Tcp { address: self.address.to_owned(), source })
     }
 
@@ -128,7 +128,7 @@ impl Wanted<'_> {
     ) -> Result<(UpgradedConnection, bool), ConnectError> {
         let mut sender = start(tasks, stream).await?;
         let Some(secret) = &options.security.secret else {
-            let response = sender.send_request(self.request(&HeaderMap::new())).await?;
+            let response = in_time(sender.send_request(self.request(&HeaderMap::new()))).await??;
             return Ok((self.upgraded(response).await?, false));
         };
         let subject = ProofSubject::new(self.kind, self.from, self.to);
@@ -137,7 +137,7 @@ impl Wanted<'_> {
         headers.insert(FROM, HeaderValue::from(self.from.0));
         headers.insert(TO, HeaderValue::from(self.to.0));
         headers.insert(CHALLENGE, hex_value(&subject.challenge));
-        let response = sender.send_request(self.request(&headers)).await?;
+        let response = in_time(sender.send_request(self.request(&headers))).await??;
         let answer = (response.status() == StatusCode::UNAUTHORIZED)
             .then(|| answer(&subject, secret, response.headers()));
         let response = match answer {
@@ -153,8 +153,8 @@ impl Wanted<'_> {
                     None => return Err(ConnectError::NoProof(self.address.to_owned())),
                 }
                 drop(response);
-                sender.ready().await?;
-                sender.send_request(self.request(&headers)).await?
+                in_time(sender.ready()).await??;
+                in_time(sender.send_request(self.request(&headers))).await??
             }
         };
         let is_proven = headers.contains_key(PROOF);
@@ -191,7 +191,7 @@ impl Wanted<'_> {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(ConnectError::Status(self.address.to_owned(), response.status()));
         }
-        Ok(UpgradedConnection::of_upgraded(hyper::upgrade::on(response).await?))
+        Ok(UpgradedConnection::of_upgraded(in_time(hyper::upgrade::on(response)).await??))
     }
 }
 

@@ -115,6 +115,7 @@ impl MemoryNetwork {
         bytes: usize,
     ) {
         self.inner.lock().links.messages_sent += 1;
+        self.meet_black_hole(direction, bytes);
         let link = self.link(direction);
         if link.state.lock().bytes_per_s.is_none() {
             link.state.lock().send(bytes);

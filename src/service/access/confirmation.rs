@@ -2,10 +2,10 @@
 //!
 //! Why it exists: a node that was stopped has the catalog from before. Promises: such a node admits no
 //! client until the system group has confirmed its catalog, or has had its time to do so. A client's short
-//! timeout does not shorten that time.
+//! timeout does not shorten that time, and does not keep the node unconfirmed for ever.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ pub(crate) struct AccessConfirmation {
     is_done: AtomicBool,
     first_tried_at: OnceLock<Instant>,
     failed_at: Mutex<Option<Instant>>,
+    is_trying_in_background: AtomicBool,
 }
 
 impl Service {
@@ -105,8 +106,29 @@ impl Service {
         if newest.is_ok() || waited_full_time {
             *failed_at.lock() = newest.is_err().then(|| coordinator.env.clock.now());
         }
+        if newest.is_err() && !waited_full_time && !self.has_confirmed_access() {
+            self.confirm_in_background();
+        }
         newest?;
         is_done.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Makes one attempt that no client's timeout ends. On slow links, every request would otherwise spend half of
+    /// its time on an attempt that cannot succeed.
+    fn confirm_in_background(&self) {
+        let coordinator = Arc::clone(&self.coordinator);
+        if coordinator.access_confirmation.is_trying_in_background.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        // It may have to wait for the attempts of requests.
+        let deadline = coordinator.env.clock.now() + self.confirmation_limit() * 2;
+        self.coordinator.env.tasks.spawn("confirmation of the catalog", async move {
+            let confirmation = &coordinator.access_confirmation;
+            if coordinator.catalog_refresher.catalog(deadline).await.is_ok() {
+                confirmation.is_done.store(true, Ordering::Relaxed);
+            }
+            confirmation.is_trying_in_background.store(false, Ordering::Relaxed);
+        });
     }
 }

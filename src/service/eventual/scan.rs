@@ -16,7 +16,7 @@ use crate::limits::{
     BATCH_PORTION, MEMORY_EVENTUAL_PAGE_BYTES, PAGE_KEY_BYTES, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
 };
 use crate::memory::{Purpose, Reservation, view_bytes};
-use crate::overload::{ReadKind, ReadPermit, count_cost};
+use crate::overload::{ReadKind, ReadPath, ReadPermit, count_cost};
 use crate::request::Context;
 use crate::scan::KeyRange;
 use crate::scan::delete::{error_to_report, partial_failure};
@@ -288,7 +288,7 @@ impl EventualNamespace {
     ) -> Result<ReadPermit<'_, impl Fn() -> Option<NamespaceId>>, ServiceError> {
         self.coordinator
             .admission_control
-            .admit_read(kind, || Some(self.id), context.deadline)
+            .admit_read(kind, || Some(self.id), || ReadPath::Local, context.deadline)
             .await
     }
 

@@ -53,9 +53,17 @@ impl Service {
             GroupResponse::Read { row: Some(row), .. } => row.len(),
             _ => 0,
         };
+        let path = || {
+            let routes = self.coordinator.routing_table();
+            let needed = routes.and_then(|routes| {
+                let row_read = row_read_for(&routes).ok()?;
+                Some((routes.group(row_read.slot)?, row_read.min_index))
+            });
+            self.coordinator.read_path(needed, read)
+        };
         let permit = self
             .admission_control()
-            .admit_read(ReadKind::Key, || self.namespace_id(namespace), context.deadline)
+            .admit_read(ReadKind::Key, || self.namespace_id(namespace), path, context.deadline)
             .await?;
         let result = self.read_row(&row_read_for, &context).await;
         let result = permit.finish(result, bytes_of)?;

@@ -14,8 +14,17 @@ pub(super) const WINDOW_INITIAL_PER_MS: usize = 10_000;
 /// The round trips that a request may take without any queue.
 pub(super) const BASE_ROUND_TRIPS: u32 = 2;
 
-/// The round trip is read at this interval, and only if no request has waited meanwhile, since queues lengthen it.
-pub(super) const DISTANCE_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval at which the round trip is read.
+pub(super) const DISTANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time without a waiting request after which the latest pings have met no queue of this node.
+pub(super) const DISTANCE_QUIET: Duration = Duration::from_secs(3);
+
+/// By how much the round trip must grow under load to be tried. The windows allow for a shorter queue anyway.
+pub(super) const DISTANCE_TRIAL_MIN: Duration = Duration::from_millis(100);
+
+/// The pause after a trial that has found a queue.
+pub(super) const DISTANCE_TRIAL_PAUSE: Duration = Duration::from_secs(15);
 
 /// The smallest window. A request that is alone may exceed any window.
 pub(super) const WINDOW_MIN: usize = 16 * 1024;

@@ -14,6 +14,7 @@
 //! Promises: a refused attempt has had no effect. A request that finds room in its window is neither delayed nor
 //! refused. Relies on the limits of requests and batches to bound the number of waiters.
 
+mod distance;
 mod limits;
 mod queue;
 mod reads;
@@ -38,10 +39,11 @@ use tetrarch_runtime::{Env, Instant};
 
 use crate::routing::forward::describe;
 use crate::{Coordinator, ErrorKind, Service, ServiceError};
+use distance::DistanceEstimate;
 pub use limits::STREAM_WAIT_MAX;
-use limits::{DISTANCE_INTERVAL, READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
+use limits::{READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
 use queue::{Arrival, FairQueue, Ticket};
-pub use reads::{ReadKind, ReadPermit, count_cost};
+pub use reads::{ReadKind, ReadPath, ReadPermit, count_cost};
 pub use refusals::SustainedRefusals;
 pub(crate) use service_time::ServiceTime;
 use window::Flight;
@@ -63,8 +65,8 @@ pub(crate) enum Resource {
     Shards,
     /// Eventual writes that wait for so many nodes.
     Acks(usize),
-    /// Large reads at this node.
-    Reads,
+    /// Large reads at this node, by what else they wait for.
+    Reads(ReadPath),
 }
 
 impl Coordinator {
@@ -134,8 +136,7 @@ impl std::fmt::Debug for Shared {
 
 struct Shared {
     measure_distance: Box<dyn Fn() -> Duration + Send + Sync>,
-    /// Its last result, and when the next one is due.
-    distance: Mutex<(Duration, Instant)>,
+    distance: Mutex<DistanceEstimate>,
     env: Env,
     queues: Mutex<BTreeMap<Resource, FairQueue>>,
     result_sizes: reads::ResultSizes,
@@ -182,13 +183,12 @@ impl AdmissionControl {
             if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
         let admitted = self.with_queue(resource, |queue, at| {
             let arrival = Arrival { namespace, cost, at, deadline };
-            let (distance, due) = &mut *self.0.distance.lock();
-            if at >= *due {
-                (*distance, *due) = ((self.0.measure_distance)(), at + DISTANCE_INTERVAL);
+            let mut distance = self.0.distance.lock();
+            if resource != Resource::Reads(ReadPath::Local) {
+                queue.window.set_distance(distance.get(at, &self.0.measure_distance));
             }
-            queue.window.set_distance(*distance);
             queue.try_admit(arrival).ok_or_else(|| {
-                *due = at + DISTANCE_INTERVAL;
+                distance.record_wait(at);
                 queue.push(arrival)
             })
         });
@@ -243,8 +243,8 @@ impl AdmissionControl {
         change: impl FnOnce(&mut FairQueue, Instant) -> T,
     ) -> T {
         let new = || match resource {
-            // One worker thread is left for all other requests.
-            Resource::Reads => {
+            // The reads of one path leave a worker thread to all other requests.
+            Resource::Reads(_) => {
                 FairQueue::new(READ_DELAY_TARGET, Handle::current().metrics().num_workers() - 1)
             }
             _ => FairQueue::new(WRITE_DELAY_TARGET, 1),

@@ -2,21 +2,25 @@
 //!
 //! The size of a result is known only afterwards. So a read costs the average of the last results of its kind in its
 //! namespace, and is queued only if that is large.
+//!
+//! Promises: a read shares its window only with reads that wait for the same thing, so that a slow link or quorum
+//! delays no read that the local replica can serve.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use tetrarch_model::NamespaceId;
+use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::Instant;
+use tetrarch_runtime::planted::{self, Bug};
 
 use super::limits::{
     AVERAGE_READS, COUNTED_KEY_COST, FIRST_PAGE_BYTES, LARGE_READ_BYTES, NAMESPACES_KEPT_MAX,
 };
 use super::{AdmissionControl, Permit, Resource, Sample};
-use crate::ServiceError;
 use crate::limits::SCAN_PAGE_BYTES_MAX;
+use crate::{Coordinator, ReadMode, ServiceError};
 
 /// What a read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +29,47 @@ pub enum ReadKind {
     Key,
     /// A page of keys.
     Page,
+}
+
+/// What a read waits for besides the CPU of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReadPath {
+    /// Nothing: this node has all that it needs.
+    Local,
+    /// The leader of one group, or its quorum.
+    Leader(NodeId),
+    /// Several nodes, or one that is not known.
+    Network,
+}
+
+impl Coordinator {
+    /// Returns the path of a read of some groups, each with the index that its replica must have applied.
+    pub fn read_path(
+        &self,
+        groups: impl IntoIterator<Item = (GroupId, u64)>,
+        read: ReadMode,
+    ) -> ReadPath {
+        let remote =
+            groups.into_iter().filter(|(group, index)| !self.serves_locally(*group, *index, read));
+        let paths = remote.map(|(group, _)| {
+            self.leaders.known(group).map_or(ReadPath::Network, ReadPath::Leader)
+        });
+        let common = paths.reduce(|one, other| if one == other { one } else { ReadPath::Network });
+        common.unwrap_or(ReadPath::Local)
+    }
+
+    fn serves_locally(&self, group: GroupId, index: u64, read: ReadMode) -> bool {
+        let is_fresh_enough = match read {
+            ReadMode::Linearizable => false,
+            ReadMode::Stale | ReadMode::Session => true,
+            ReadMode::Bounded(bound) => {
+                self.groups.staleness(group).is_some_and(|age| age <= bound)
+            }
+        };
+        is_fresh_enough
+            && self.groups.hosts(group)
+            && *self.groups.applied_watch(group).borrow() >= index
+    }
 }
 
 /// Returns as how many bytes a count of keys is charged.
@@ -87,11 +132,12 @@ pub struct ReadPermit<'a, F> {
 }
 
 impl AdmissionControl {
-    /// Waits until a read may begin. Cancel-safe.
+    /// Waits until a read may begin. `path` is called only for a large one. Cancel-safe.
     pub async fn admit_read<F: Fn() -> Option<NamespaceId>>(
         &self,
         kind: ReadKind,
         namespace: F,
+        path: impl FnOnce() -> ReadPath,
         deadline: Instant,
     ) -> Result<ReadPermit<'_, F>, ServiceError> {
         let (sizes, mut permit) = (&self.0.result_sizes, None);
@@ -99,7 +145,9 @@ impl AdmissionControl {
             && let Some(id) = namespace()
             && let bytes @ LARGE_READ_BYTES.. = sizes.expected(kind, id)
         {
-            permit = Some(Box::new(self.admit(Resource::Reads, id, bytes, deadline).await?));
+            let path =
+                if planted::active(Bug::ReadsShareOneWindow) { ReadPath::Network } else { path() };
+            permit = Some(Box::new(self.admit(Resource::Reads(path), id, bytes, deadline).await?));
             // A read that never waits would hide its queue in the scheduler.
             tokio::task::yield_now().await;
         }

@@ -195,7 +195,10 @@ async fn only_large_reads_queue_and_a_blocked_one_makes_capacity() {
         let read = async |id, bytes: Option<usize>| {
             let began = env.clock.now();
             let id = || Some(NamespaceId(id));
-            let permit = node.admit_read(kind, id, began + ms(5_000)).await.unwrap();
+            let permit = node
+                .admit_read(kind, id, || super::ReadPath::Local, began + ms(5_000))
+                .await
+                .unwrap();
             let Some(bytes) = bytes else { return pending().await };
             permit.finish(Ok::<_, ()>(bytes), |bytes| *bytes).unwrap();
             env.clock.now().since(began)

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tetrarch_runtime::Instant;
 
 use super::ServiceTime;
+use super::distance::Distance;
 use super::limits::{
     BASE_ROUND_TRIPS, BLOCKED_AFTER_FACTOR, BLOCKED_AFTER_TARGETS, JITTER_MAX, SMALL_COST_MAX,
     SMALL_WINDOW, SMALL_WINDOW_DELAY_FACTOR, UNLOADED_COST_MAX, UNLOADED_ROUNDS, WINDOW_GROWTH_MAX,
@@ -101,8 +102,10 @@ impl Window {
             + usize::try_from(self.distance.as_millis()).unwrap_or(0) * WINDOW_INITIAL_PER_MS
     }
 
-    pub(super) fn set_distance(&mut self, distance: Duration) {
-        if std::mem::replace(&mut self.distance, distance) * 2 < distance {
+    /// Sets the distance. A window that is far too small for it jumps, unless the distance may be a queue.
+    pub(super) fn set_distance(&mut self, Distance { round_trip, is_on_trial }: Distance) {
+        let before = std::mem::replace(&mut self.distance, round_trip);
+        if before * 2 < round_trip && !is_on_trial {
             self.size = self.size.max(self.initial_size());
         }
     }

@@ -153,7 +153,7 @@ impl ReplicaReader for RoutedReplicaReader {
             ReplicaQuery::Changes(changes) => Duration::from_millis(changes.wait_ms),
             _ => Duration::ZERO,
         };
-        let (mut hint, mut limit) = (None, REPLICA_READ_ATTEMPT_MAX);
+        let (mut hint, mut limit) = (None, self.leaders.attempt_limit(REPLICA_READ_ATTEMPT_MAX));
         // The oldest first retained index - 1 in a response, and when the first such response came.
         let mut gone: Option<(u64, Instant)> = None;
         loop {

@@ -92,12 +92,16 @@ impl Attempt {
         routed: &RoutedRequest,
     ) -> Result<GroupResponse, ForwardError> {
         let Self { node, group, epoch, leader, remaining: mut timeout, timeout_factor, .. } = *self;
-        if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
+        let is_read =
+            !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_));
+        if is_read && node != coordinator.node {
             // A leader that hangs must not use up the time in which another node could serve the
             // read.
-            timeout = timeout.min(READ_ATTEMPT_MAX * timeout_factor);
+            timeout =
+                timeout.min(coordinator.leaders.attempt_limit(READ_ATTEMPT_MAX * timeout_factor));
         } else if routed.repeatable {
-            timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX * timeout_factor);
+            let near_limit = IDEMPOTENCY_ATTEMPT_MAX * timeout_factor;
+            timeout = timeout.min(coordinator.leaders.attempt_limit(near_limit));
         }
         // The local node detects its own failures; but the wait for a proposal that may be repeated is limited too.
         let deadline = match routed.repeatable {

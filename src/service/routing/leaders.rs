@@ -100,10 +100,18 @@ impl Leaders {
         voters.filter_map(|(node, _)| self.transport.distance(node)).max().unwrap_or_default()
     }
 
+    /// Returns the time limit of an attempt that has `near_limit` between near nodes. It may need the slowest link twice:
+    /// to reach the leader, and for the leader's quorum.
+    pub(crate) fn attempt_limit(&self, near_limit: Duration) -> Duration {
+        near_limit + self.assessment.borrow().longest_round_trip * 2
+    }
+
     /// Returns whether a node should get only the requests that no other can serve: it is unfit, or not reached
     /// directly.
     pub fn is_avoided(&self, node: NodeId) -> bool {
-        self.transport.suspicion(node).is_some() || self.assessment.borrow().is_unfit(node)
+        let is_suspected = self.transport.suspicion(node).is_some();
+        let assessment = self.assessment.borrow();
+        is_suspected || assessment.is_unfit(node) || assessment.relays.contains_key(&node)
     }
 
     /// Returns whether to ask a node to hold its writes: it is reached, and is fit or may still lead a group.
@@ -120,7 +128,10 @@ impl Leaders {
     /// Returns whether the replica on this node may lag, because a broken link separates it from its leader.
     pub(crate) fn is_cut_off(&self, here: NodeId, group: GroupId) -> bool {
         let leader = self.groups.leader(group).filter(|leader| *leader != here);
-        leader.is_some_and(|leader| self.assessment.borrow().is_cut_off(here, leader))
+        leader.is_some_and(|leader| {
+            let is_link_broken = self.transport.suspicion(leader).is_some();
+            self.assessment.borrow().is_cut_off(here, leader, is_link_broken)
+        })
     }
 
     /// Returns whether a node is tried after all others, for a group with this leader.
@@ -182,7 +193,7 @@ impl Leaders {
     ) -> Result<Encoded<R>, PeerError> {
         let RemoteAttempt { node, timeout, .. } = attempt;
         let suspicion = self.transport.suspicion(node);
-        let relay = suspicion.and_then(|_| self.detours.relay_to(node));
+        let relay = self.detours.relay_to(node);
         let transport: &dyn Transport = match (relay, suspicion) {
             (Some(_), _) => &self.detours,
             // A write to this node would only become uncertain. Its first reply ends the suspicion.
@@ -209,7 +220,7 @@ impl Leaders {
             return pending().await;
         }
         let may_leave_relay = next != attempt.node && attempt.is_repeatable;
-        let has_no_relay = |it: &Assessment| !it.relays.contains_key(&attempt.node);
+        let has_no_relay = |assessment: &Assessment| !assessment.relays.contains_key(&attempt.node);
         tokio::select! {
             biased;
             () = self.failed(RemoteAttempt { node: next, ..attempt }) => "the node has stopped answering",
@@ -269,7 +280,9 @@ impl Leaders {
 
     async fn ask(&self, group: GroupId, node: NodeId) {
         let request = Forwarded::read_index(group);
-        if let Ok(Ok(_)) = FORWARD.call(&self.detours, node, &request, READ_INDEX_WAIT_MAX).await {
+        if let Ok(Ok(_)) =
+            FORWARD.call_at_any_distance(&self.detours, node, &request, READ_INDEX_WAIT_MAX).await
+        {
             self.remember(group, node);
         }
     }

@@ -251,6 +251,9 @@ impl<'a> RetryLoop<'a> {
         };
         let took = remaining.saturating_sub(self.remaining());
         let is_unanswered = matches!(rejection, ForwardError::Unknown { .. });
+        if is_unanswered && self.writes && leaders.detours.relay_to(node).is_some() {
+            self.coordinator.metrics.fast_paths.detour_lost.inc();
+        }
         // Another attempt loses its place in the queue for a lock, so it waits longer.
         if (is_unanswered && took >= READ_ATTEMPT_MAX * timeout_factor)
             || rejection == ForwardError::Locked

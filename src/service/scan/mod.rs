@@ -32,7 +32,7 @@ use super::cursor::{ScanCursor, SnapshotPosition, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
 use super::history::deadlines::{Deadlines, Expiry};
 use super::memory::{Purpose, Reservation};
-use super::overload::{ReadKind, count_cost};
+use super::overload::{ReadKind, ReadPath, count_cost};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::replica_read::{PrefixGrouping, RowFields, scan_error};
@@ -142,12 +142,24 @@ impl Service {
     ) -> Result<ScanPage, ServiceError> {
         let limit = limit.clamp(1, SCAN_LIMIT_MAX);
         let attempt = || self.scan_page(name, &request, limit, cursor, &context);
+        // A later page needs no quorum: its cursor has the view.
+        let read = if cursor.is_some() { ReadMode::Stale } else { request.read };
+        let path = || self.scan_path(name, read, &context);
         let permit = self
             .admission_control()
-            .admit_read(ReadKind::Page, || self.namespace_id(name), context.deadline)
+            .admit_read(ReadKind::Page, || self.namespace_id(name), path, context.deadline)
             .await?;
         let page = self.read_view(cursor.is_none(), &context, attempt).await;
         permit.finish(page, |page| page.items.iter().map(Item::bytes).sum())
+    }
+
+    /// Returns what a scan of a namespace waits for.
+    fn scan_path(&self, name: &str, read: ReadMode, context: &Context) -> ReadPath {
+        let Some(catalog) = self.catalog() else { return ReadPath::Network };
+        let Some(entry) = catalog.namespaces.get(name) else { return ReadPath::Network };
+        let groups = NamespaceGroups::of_entry(&catalog, name, entry).groups;
+        let needed = groups.into_iter().map(|group| (group, context.session.of(group)));
+        self.coordinator.read_path(needed, read)
     }
 
     async fn scan_page(
@@ -199,9 +211,10 @@ impl Service {
         context: Context,
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
+        let path = || self.scan_path(name, request.read, &context);
         let permit = self
             .admission_control()
-            .admit_read(ReadKind::Page, || self.namespace_id(name), context.deadline)
+            .admit_read(ReadKind::Page, || self.namespace_id(name), path, context.deadline)
             .await?;
         let counted = self.read_view(true, &context, || self.count_once(name, &request, &context));
         permit.finish(counted.await, |it| count_cost(it.count))

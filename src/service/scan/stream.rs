@@ -11,10 +11,11 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::history::deadlines::Deadlines;
 use crate::limits::{MEMORY_SMALL_BYTES, RESHARDED_PAUSE, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
-use crate::overload::{AdmissionControl, ReadKind, STREAM_WAIT_MAX};
+use crate::overload::{AdmissionControl, ReadKind, ReadPath, STREAM_WAIT_MAX};
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
+use crate::request::ReadMode;
 use crate::session::Session;
 use crate::{Context, Service};
 use tetrarch_runtime::{CollectBTree, Instant, boxed};
@@ -40,7 +41,8 @@ impl Service {
         context: Context,
     ) -> Result<ScanStream, ServiceError> {
         let (control, id) = (self.admission_control(), || self.namespace_id(name));
-        let permit = control.admit_read(ReadKind::Page, id, context.deadline).await?;
+        let path = || self.scan_path(name, request.read, &context);
+        let permit = control.admit_read(ReadKind::Page, id, path, context.deadline).await?;
         let stream = self.read_view(true, &context, || self.begin_stream(name, &request, &context));
         permit.finish(stream.await, |it| it.ready.as_ref().map_or(0, |(_, memory)| memory.bytes()))
     }
@@ -67,6 +69,7 @@ impl Service {
                 ready: None,
                 budget,
                 admission_control: self.admission_control().clone(),
+                path: self.scan_path(name, ReadMode::Stale, context),
                 memory,
             };
             let first = stream.take_items(context.deadline).await?;
@@ -90,6 +93,8 @@ pub struct ScanStream {
     ready: Option<Portion>,
     budget: MemoryBudget,
     admission_control: AdmissionControl,
+    /// What the portions after the first one wait for.
+    path: ReadPath,
     /// The memory of the rows that were read ahead.
     memory: Reservation,
 }
@@ -107,7 +112,8 @@ impl ScanStream {
         }
         let (control, id) = (self.admission_control.clone(), Some(self.namespace.id));
         let deadline = self.query_context.env.clock.now() + STREAM_WAIT_MAX;
-        let permit = control.admit_read(ReadKind::Page, || id, deadline).await?;
+        let path = self.path;
+        let permit = control.admit_read(ReadKind::Page, || id, || path, deadline).await?;
         permit.finish(self.read_portion().await, |(_, memory)| memory.bytes())
     }
 

@@ -60,7 +60,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
             "verify_",
         ],
     ),
-    ("Connections between nodes", &["peer_"]),
+    ("Connections between nodes", &["peer_", "degraded_links"]),
     ("Storage", &["log_", "state_"]),
     ("Eventual namespaces", &["eventual_"]),
     ("Replication of eventual namespaces", &["convergence_"]),

@@ -175,6 +175,17 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="TetrarchNodesDisconnected", instance="n1", peer="2"}', value: 1}]
 
+  - name: one link stays degraded, and another was so for a moment
+    interval: 1m
+    input_series:
+      - *monitored
+      - {series: 'tetrarch_degraded_links{job="tetrarch-a", instance="n1"}', values: "0 1x20"}
+      - {series: 'tetrarch_degraded_links{job="tetrarch-a", instance="n2"}', values: "0x8 1x3 0x9"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="TetrarchLinkDegraded", instance="n1"}', value: 1}]
+
   - name: two nodes hold a third one sick, and another was so for a moment
     interval: 1m
     input_series:

@@ -108,11 +108,12 @@ async fn only_the_key_of_a_campaign_proclaims_and_resigns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_only_the_linearizable_check_fails() {
+async fn without_a_quorum_only_the_checks_that_need_one_fail() {
     let mut cluster = start(Shape::default(), &["--layout", "etcd"]).await;
     let etcd = Etcd::at(&cluster, 1, "one").await;
     assert_eq!(probe(&cluster, "/readyz/linearizable_read").await, (200, "ok\n".into()));
     assert_eq!(probe(&cluster, "/readyz").await, (200, r#"{"health":"true","reason":""}"#.into()));
+    assert_eq!(probe(&cluster, "/readyz/node_ready").await.0, 200);
     assert_eq!(probe(&cluster, "/livez/linearizable_read").await.0, 404);
     cluster.kill(2);
     cluster.kill(3);
@@ -124,6 +125,11 @@ async fn without_a_quorum_only_the_linearizable_check_fails() {
         probe(&cluster, "/livez?verbose").await,
         (200, "[+]serializable_read ok\nok\n".into())
     );
+    wait_until("the node is not ready", async || {
+        let (status, text) = probe(&cluster, "/readyz/node_ready").await;
+        (status == 503).then_some(()).ok_or(text)
+    })
+    .await;
     for path in ["/readyz?exclude=other&exclude=linearizable_read", "/health?serializable=true"] {
         assert_eq!(probe(&cluster, path).await.0, 200, "{path}");
     }

@@ -25,7 +25,7 @@ pub fn near() -> Plan {
     Plan { heartbeat: Duration::from_millis(300), quiesce: Some(seconds(2)), ..plan() }
 }
 
-fn five() -> Plan {
+pub fn five() -> Plan {
     Plan { nodes: 5, groups: 5, ..near() }
 }
 
@@ -54,13 +54,16 @@ async fn sicken(cluster: &Cluster, sickness: Sickness) {
     let (title, symptom) = match sickness {
         Sickness::Unreachable => ("is unreachable", "unreachable"),
         Sickness::CannotConnect => ("cannot connect", "unreachable"),
-        Sickness::SlowLink | Sickness::Starved => ("has a slow link", "slow_link"),
+        Sickness::SlowLink | Sickness::Starved | Sickness::Distant => {
+            ("has a slow link", "slow_link")
+        }
         Sickness::BrokenLink => ("do not reach each other", ""),
+        Sickness::LossyLink | Sickness::BlackHole => ("is degraded", ""),
     };
     let operator = async {
         let found = problems(cluster, other).await;
         assert!(found.iter().any(|it| it.contains(title)), "{found:?}");
-        if sickness != Sickness::BrokenLink {
+        if !sickness.is_of_one_link() {
             let name = format!("tetrarch_node_sick{{node=\"{sick}\",symptom=\"{symptom}\"}}");
             assert_eq!(cluster.metric(other, &name).await, Some(1));
             assert!(!is_ready(cluster, sick, "").await, "the sick node is ready");
@@ -95,22 +98,22 @@ fn starved_node_loses_its_groups() {
     run_with(near(), async |cluster| sicken(cluster, Sickness::Starved).await);
 }
 
-async fn sicken_in_each_way(cluster: &Cluster) {
-    for sickness in Sickness::ALL {
-        sicken(cluster, sickness).await;
-    }
+/// Draws one of the gray failures, of which each seed has another.
+async fn sicken_in_a_random_way(cluster: &Cluster) {
+    let number = cluster.world.plan.seed % Sickness::ALL.len() as u64;
+    sicken(cluster, Sickness::ALL[usize::try_from(number).unwrap()]).await;
 }
 
 #[test]
-#[ignore = "long: each gray failure at one of five nodes"]
-fn each_sickness_among_five_nodes() {
-    run_with(five(), sicken_in_each_way);
+#[ignore = "long: the gray failure of the seed at one of five nodes"]
+fn sickness_among_five_nodes() {
+    run_with(five(), sicken_in_a_random_way);
 }
 
 #[test]
-#[ignore = "long: each gray failure at one of three distant sites"]
-fn each_sickness_among_distant_sites() {
-    run_with(distant(), sicken_in_each_way);
+#[ignore = "long: the gray failure of the seed at one of three distant sites"]
+fn sickness_among_distant_sites() {
+    run_with(distant(), sicken_in_a_random_way);
 }
 
 #[test]
@@ -271,8 +274,7 @@ fn lock_passes_to_a_waiter_behind_a_broken_link() {
 fn nobody_is_sick_if_all_are_slow_or_one_was_always_far() {
     let mut delays = [0, 75, 0, 75, 75, 75].into_iter().map(Duration::from_millis);
     let sites = Sites::apart(|| delays.next().unwrap());
-    // The heartbeat must exceed the longest round trip.
-    run_with(Plan { heartbeat: seconds(1), ..near().at(sites) }, async |cluster| {
+    run_with(near().at(sites), async |cluster| {
         let before = terms(cluster);
         sleep(seconds(15)).await;
         assert_eq!(problems(cluster, 1).await, ["Node 2 is far from the other nodes"]);

@@ -37,6 +37,7 @@ mod full_disks;
 mod gray_failures;
 mod history_times;
 mod increments;
+mod lasting_faults;
 mod leases;
 mod locks;
 mod namespaces;
@@ -48,6 +49,7 @@ mod restores;
 mod rollback;
 mod round_trip_table;
 mod round_trips;
+mod slow_quorums;
 mod snapshots;
 mod timeline;
 mod transactions;
@@ -64,6 +66,7 @@ use tetrarch_testkit::{SEED_VARIABLE, prerequisite, seed};
 use tokio::time::timeout;
 
 use self::cluster::Cluster;
+use crate::simulation::availability::Sickness;
 use crate::simulation::observer::Observer;
 use crate::simulation::plan::Plan;
 use crate::simulation::run::virtual_time;
@@ -221,6 +224,26 @@ fn reshardings_pass_with_many_seeds() {
         "scenarios::resharding::a_node_that_the_seed_chooses_may_fail",
         "TETRARCH_RESHARD_SEEDS",
     );
+}
+
+#[test]
+#[ignore = "long: two lasting faults at once, with `TETRARCH_QUORUM_SEEDS` seeds"]
+fn groups_with_a_quorum_work_with_many_seeds() {
+    check_seeds(
+        "scenarios::slow_quorums::every_quorum_works_under_two_random_faults",
+        "TETRARCH_QUORUM_SEEDS",
+    );
+}
+
+#[test]
+#[ignore = "long: each gray failure among five nodes, and among distant sites"]
+fn each_sickness_passes_in_larger_clusters() {
+    let tests = [
+        "scenarios::gray_failures::sickness_among_five_nodes",
+        "scenarios::gray_failures::sickness_among_distant_sites",
+    ];
+    let seeds = (0..Sickness::ALL.len() as u64).map(|offset| seed().wrapping_add(offset));
+    check_runs(seeds.flat_map(|seed| tests.map(|test| (test, seed))));
 }
 
 /// Runs a scenario with as many seeds as a variable says.

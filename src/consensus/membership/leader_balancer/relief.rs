@@ -1,4 +1,4 @@
-//! Transfers all groups away from a node that is unfit or drained, and keeps an unfit node from campaigning.
+//! Transfers groups away from a node that is unfit for them or drained, and keeps an unfit node from campaigning.
 //!
 //! Why it exists: openraft's leader goes on while its disk hangs or is full, or while it is far slower than its
 //! followers, because its heartbeats still arrive. Its requests then fail or are slow, although other nodes could
@@ -51,13 +51,15 @@ pub(super) async fn run(groups: Arc<Groups>) {
                 None => tracing::info!("the disk has recovered: this node may lead again"),
             }
         }
-        let (node, assessment) =
-            (relief.groups.node(), relief.groups.fitness().assessment().clone());
-        let sick = assessment.nodes.get(&node).filter(|it| it.symptom.is_unfit());
-        let since = since.or(sick.map(|it| it.since));
-        relief.update_campaigning(now, since);
-        if since.is_some() || relief.groups.is_drained(node) {
-            relief.transfer(now).await;
+        let node = relief.groups.node();
+        let is_drained = relief.groups.is_drained(node);
+        let may_be_unfit =
+            since.is_some() || relief.groups.fitness().assessment().may_be_unfit(node);
+        if may_be_unfit || !relief.not_campaigning.is_empty() {
+            relief.update_campaigning(now);
+        }
+        if may_be_unfit || is_drained {
+            relief.transfer(now, is_drained).await;
         }
     }
 }
@@ -71,12 +73,19 @@ struct Relief {
 }
 
 impl Relief {
-    /// Allows this node to campaign in its groups, or forbids it while it is unfit.
-    fn update_campaigning(&mut self, now: Instant, unfit_since: Option<Instant>) {
-        if unfit_since.is_none() && self.not_campaigning.is_empty() {
-            return;
-        }
+    /// Returns since when this node is unfit to lead a group.
+    fn unfit_since(&self, group: GroupId) -> Option<Instant> {
+        let assessment = self.groups.fitness().assessment();
+        let diagnosed = assessment.unfitness(group, self.groups.node()).map(|found| found.since);
+        drop(assessment);
+        self.groups.disk_in_trouble_since().or(diagnosed)
+    }
+
+    /// Allows this node to campaign in each of its groups, or forbids it while it is unfit.
+    fn update_campaigning(&mut self, now: Instant) {
+        self.not_campaigning.retain(|id| self.groups.group(*id).is_some());
         for group in self.groups.all() {
+            let unfit_since = self.unfit_since(group.id());
             let may_campaign =
                 unfit_since.is_none_or(|since| self.must_campaign(&group, now, since));
             let is_new = if may_campaign {
@@ -87,9 +96,6 @@ impl Relief {
             if is_new {
                 group.campaign_gate().set_fit(group.raft(), may_campaign);
             }
-        }
-        if unfit_since.is_none() {
-            self.not_campaigning.clear();
         }
     }
 
@@ -104,12 +110,12 @@ impl Relief {
     /// Returns the other voters that are fit to lead.
     fn candidates(&self, group: &Group) -> Vec<NodeId> {
         let (node, mut voters) = (self.groups.node(), group.status().voters);
-        voters.retain(|voter| *voter != node && self.groups.may_lead(*voter));
+        voters.retain(|voter| *voter != node && self.groups.may_lead_group(group.id(), *voter));
         voters.into_iter().collect()
     }
 
-    /// Transfers the groups that this node leads and another node can take now.
-    async fn transfer(&mut self, now: Instant) {
+    /// Transfers the groups that this node leads but should not, and that another node can take now.
+    async fn transfer(&mut self, now: Instant, is_drained: bool) {
         self.postponed.retain(|_, until| now < *until);
         let (led, others): (Vec<_>, Vec<_>) =
             self.groups.all().into_iter().partition(|group| group.is_leader());
@@ -118,7 +124,9 @@ impl Relief {
             self.postponed
                 .extend(others.iter().map(|it| (it.id(), now + LEADER_BALANCE_STABLE_MIN)));
         }
-        let waiting = led.into_iter().filter(|group| !self.postponed.contains_key(&group.id()));
+        let unwanted =
+            led.into_iter().filter(|group| is_drained || self.unfit_since(group.id()).is_some());
+        let waiting = unwanted.filter(|group| !self.postponed.contains_key(&group.id()));
         let moves: Vec<(Arc<Group>, NodeId)> = waiting
             .filter_map(|group| Some((Arc::clone(&group), self.successor(&group)?)))
             .collect();
@@ -152,7 +160,7 @@ impl Relief {
         // A disk in trouble fails requests, so a drained node is better. Otherwise the rules of the balancer hold.
         if groups.disk_in_trouble_since().is_none() {
             let (now, catalog) = (groups.env().clock.now(), groups.catalog().borrow().clone()?);
-            let is_unfit = groups.fitness().assessment().is_unfit(groups.node());
+            let is_unfit = self.unfit_since(group.id()).is_some();
             fit.retain(|voter| {
                 let is_stable = groups.fitness().stable_from(*voter).is_none_or(|from| from <= now);
                 (is_stable || is_unfit) && !super::leaves(&catalog, group.id(), *voter)
@@ -166,6 +174,11 @@ impl Relief {
                     && groups.fitness().is_fit(now, *it)
             });
         }
+        // A voter that has become slow together with this node may not be diagnosed yet.
+        let bad_links = |voter: &NodeId| groups.fitness().bad_links(*voter);
+        let fewest =
+            fit.iter().filter(|voter| group.is_nearly_caught_up(**voter)).map(bad_links).min();
+        fit.retain(|voter| Some(bad_links(voter)) == fewest);
         let max = fit.iter().filter_map(|voter| group.match_index(*voter)).max();
         fit.retain(|voter| group.is_nearly_caught_up(*voter) && group.match_index(*voter) == max);
         let turn = group.id().0.checked_rem(fit.len() as u64)?;

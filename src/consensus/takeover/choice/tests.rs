@@ -124,6 +124,8 @@ fn running_election_is_not_disturbed() {
 #[test]
 fn candidate_that_fails_or_dies_is_replaced() {
     assert_eq!(choice(THREE, &[(2, lost(8)), (3, voted(3, Activity::Overdue))]), candidate(2));
+    let has_refused = ReplicaState { last_log: lost(8).last_log, ..voted(3, Activity::Follows) };
+    assert_eq!(choice(THREE, &[(2, has_refused), (3, voted(3, Activity::Overdue))]), candidate(2));
     let orphan = ReplicaState { suspects: true, ..voted(5, Activity::Follows) };
     assert_eq!(choice(FIVE, &[(2, lost(7)), (3, lost(7)), (4, orphan)]), candidate(4));
 }

@@ -10,8 +10,9 @@ use tetrarch_model::etcd::{Answer, KeyValue, KeysQuery, Partition, Wanted};
 use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
 use tetrarch_model::{NamespaceId, Slot};
 use tetrarch_service::Context;
+use tetrarch_service::ReadMode;
 use tetrarch_service::memory::{MemoryBudget, Purpose, Reservation};
-use tetrarch_service::overload::{ReadKind, count_cost};
+use tetrarch_service::overload::{ReadKind, ReadPath, count_cost};
 
 /// The bytes of the longest page.
 const PAGE_BYTES_MAX: usize = ETCD_PAGE_BYTES + ETCD_REQUEST_BYTES_MAX;
@@ -75,6 +76,21 @@ impl Pages {
         (!self.context.skips_queue).then_some(self.namespace.id)
     }
 
+    /// Returns what a query waits for.
+    fn read_path(&self, slot: Slot, freshness: Freshness) -> ReadPath {
+        let coordinator = &self.namespace.service.coordinator;
+        let group = coordinator.routing_table().and_then(|routes| routes.group(slot));
+        match freshness {
+            Freshness::Linearizable => {
+                coordinator.read_path(group.map(|group| (group, 0)), ReadMode::Linearizable)
+            }
+            Freshness::AtLeast(group, index) => {
+                coordinator.read_path([(group, index)], ReadMode::Stale)
+            }
+            Freshness::Any => coordinator.read_path(group.map(|group| (group, 0)), ReadMode::Stale),
+        }
+    }
+
     fn known(&self, slot: Slot) -> Option<Snapshot> {
         self.snapshots.iter().find(|it| it.slot == slot).copied()
     }
@@ -101,7 +117,8 @@ impl Pages {
         }
         let id = || self.queued_for().filter(|_| matches!(wanted, Wanted::Keys(_)));
         let control = namespace.service.admission_control();
-        let permit = control.admit_read(ReadKind::Key, id, context.deadline).await?;
+        let path = || self.read_path(slot, freshness);
+        let permit = control.admit_read(ReadKind::Key, id, path, context.deadline).await?;
         let (answer, freshness) =
             permit.finish(namespace.read(slot, wanted, freshness, &context).await, bytes_of)?;
         let snapshot = Snapshot { slot, state: answer.state, freshness };
@@ -136,7 +153,8 @@ impl Pages {
         let (service, id) = (&self.namespace.service, || self.queued_for());
         let deadline = service.env().clock.now() + ETCD_READ_QUEUE_WAIT_MAX;
         let kind = if query.span.is_single() { ReadKind::Key } else { ReadKind::Page };
-        let permit = service.admission_control().admit_read(kind, id, deadline).await?;
+        let path = || self.read_path(snapshot.slot, snapshot.freshness);
+        let permit = service.admission_control().admit_read(kind, id, path, deadline).await?;
         let memory = match query.span.is_single() {
             true => None,
             false => Some(self.reserve(Purpose::Scan, PAGE_BYTES_MAX).await?),

@@ -157,6 +157,18 @@ groups:
             network between the two. A node logs why it rejects a peer.
           runbook: docs/guides/troubleshooting.md#tetrarchnodesdisconnected
 
+      - alert: TetrarchLinkDegraded
+        expr: tetrarch_degraded_links > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has a degraded link to another node"
+          description: >-
+            The link connects, but loses packets, has little bandwidth or breaks repeatedly, so requests take a longer
+            route. `tetrarch cluster health` names its other end.
+          runbook: docs/guides/troubleshooting.md#tetrarchlinkdegraded
+
       - alert: TetrarchLeadersChange
         expr: >-
           sum by (job, instance) (increase(tetrarch_leader_changes_total[30m]))

@@ -1,0 +1,101 @@
+//! Tests the link to another node with probes that are large enough to meet an MTU black hole, packet loss or a lack
+//! of bandwidth.
+//!
+//! Each probe goes over the link and, at the same time, through a relay. The link fails if it is much slower than that.
+//! A fixed limit would fail every link of a slow network, and any link while one of its nodes is busy.
+//!
+//! Promises: a test sends at most [`LINK_PROBES_MAX`] probes on each way, one at a time. Older releases do not
+//! know probes, so every link passes until the upgrade is finalized.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::avoided_links::LinkTest;
+use super::limits::{
+    LINK_PROBE_ALONE_MAX, LINK_PROBE_BYTES, LINK_PROBE_ROUND_TRIPS, LINK_PROBE_SLACK,
+    LINK_PROBE_WAIT_MAX, LINK_PROBES_MAX, LINK_TEST_MAX,
+};
+use crate::raft::groups::Groups;
+use crate::rpc_channels::LINK_PROBE;
+use tetrarch_peer::{PeerError, Priority};
+use tetrarch_placement::Feature;
+
+static PAYLOAD: [u8; LINK_PROBE_BYTES] = [0; LINK_PROBE_BYTES];
+
+/// What has become of a probe.
+#[derive(Clone, Copy, Debug)]
+enum Probe {
+    /// It has returned after this time.
+    Answered(Duration),
+    TimedOut,
+    Failed,
+}
+
+impl Probe {
+    async fn of(call: impl Future<Output = Result<Bytes, PeerError>>) -> Self {
+        let began = Instant::now();
+        match call.await {
+            Ok(_) => Self::Answered(began.elapsed()),
+            Err(_) if began.elapsed() >= LINK_PROBE_WAIT_MAX => Self::TimedOut,
+            Err(_) => Self::Failed,
+        }
+    }
+
+    const fn time(self) -> Option<Duration> {
+        match self {
+            Self::Answered(time) => Some(time),
+            Self::TimedOut => Some(LINK_PROBE_WAIT_MAX),
+            Self::Failed => None,
+        }
+    }
+}
+
+/// Returns whether the link is good enough to be used.
+pub(super) async fn passes(groups: &Groups, test: LinkTest) -> bool {
+    let catalog = groups.catalog().borrow().clone();
+    if !catalog.is_some_and(|catalog| catalog.allows(Feature::GroupFitness)) {
+        return true;
+    }
+    let began = Instant::now();
+    let usual_round_trip = groups.fitness().meter.lock().usual_round_trip(test.node);
+    let slack = LINK_PROBE_SLACK + usual_round_trip * LINK_PROBE_ROUND_TRIPS;
+    let mut slowest_relayed = None;
+    for _ in 0..LINK_PROBES_MAX {
+        let (direct, relayed) = probe_both_ways(groups, test).await;
+        slowest_relayed = slowest_relayed.max(relayed.time());
+        let limit = slack + slowest_relayed.map_or(LINK_PROBE_ALONE_MAX, |time| time * 2);
+        if direct.time().is_none_or(|time| time > limit) {
+            tracing::info!(node = %test.node, ?direct, ?relayed, "the link to a node has failed a test");
+            return false;
+        }
+        if began.elapsed() >= LINK_TEST_MAX {
+            break;
+        }
+    }
+    true
+}
+
+/// Sends one probe over the link and one through the relay. They overtake queued data, which is load and no fault.
+async fn probe_both_ways(groups: &Groups, LinkTest { node, relay }: LinkTest) -> (Probe, Probe) {
+    let payload = || Bytes::from_static(&PAYLOAD);
+    let transport = groups.transport();
+    let direct =
+        transport.call(node, LINK_PROBE, Priority::Control, payload(), LINK_PROBE_WAIT_MAX);
+    let relayed = async {
+        let relay = relay.ok_or_else(|| PeerError::not_sent("there is no relay"))?;
+        let detours = groups.detours();
+        detours
+            .call_through(
+                relay,
+                node,
+                LINK_PROBE,
+                Priority::Control,
+                &payload(),
+                LINK_PROBE_WAIT_MAX,
+            )
+            .await
+    };
+    tokio::join!(Probe::of(direct), Probe::of(relayed))
+}
