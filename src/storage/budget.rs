@@ -90,7 +90,7 @@ pub struct DiskBudget {
 }
 
 impl DiskBudget {
-    fn reserved_base(&self) -> u64 {
+    pub(crate) fn reserved_base(&self) -> u64 {
         self.largest_base.min(self.base_max)
     }
 

@@ -63,7 +63,7 @@ pub(crate) use linked_file::{Extent, LinkedSegment};
 pub(crate) use manifest::HistoryFloors;
 pub use receive::CheckpointReceiver;
 pub use row_stream::{RowPart, RowReader, RowStream, RowStreamError, decode_rows, encode_row};
-pub(crate) use rows_file::{RowsFile, write_base};
+pub(crate) use rows_file::{NextRow, RowsFile, write_base};
 pub use salvage::{SalvagedCheckpoint, manifest_of, salvage};
 pub(crate) use store::CheckpointStore;
 pub(crate) use table::Table;

@@ -14,9 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::empty_ranges::EmptyRanges;
 use super::group::Group;
 use super::{Inner, State};
-use crate::StorageError;
 use crate::budget::DiskPressure;
-use crate::checkpoint::{Checkpoint, Cursor, Parts, RowsFile};
+use crate::checkpoint::{Applied, Checkpoint, Cursor, NextRow, Parts, RowsFile};
 use crate::limits::{
     GARBAGE_BYTES_MIN, GARBAGE_CHECK_EVERY, GARBAGE_CHECK_PER_GROUP, GARBAGE_PERCENT,
     GARBAGE_SHORT_PERCENT, INDEX_EMPTY_BYTES_MAX, MERGE_FILES, MERGE_SHORT_BYTES,
@@ -24,6 +23,7 @@ use crate::limits::{
     SKIPPED_ROW_BYTES,
 };
 use crate::window::Window;
+use crate::{GroupId, StorageError};
 use tetrarch_runtime::Instant;
 
 /// What is known of a group's files, and what is being done with them.
@@ -55,14 +55,28 @@ impl Compaction {
         self.refused_base.filter(|_| self.merging.is_empty())
     }
 
+    /// Records that the group has a new base.
+    pub(super) const fn forget_garbage(&mut self) {
+        (self.garbage, self.base_due, self.refused_base) = (0, None, None);
+    }
+
     /// Makes the refused base due at once, since space was made for it.
     pub(super) fn retry_base(&mut self) {
         (self.base_due, self.paused_until) = (self.refused_base.take().or(self.base_due), None);
     }
 }
 
+/// The file that a merge writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MergeOutput<'a> {
+    pub(super) group: GroupId,
+    pub(super) applied: &'a Applied,
+    pub(super) rows_max: u64,
+    pub(super) is_base: bool,
+}
+
 /// Counts the output of a merge for the disk budget, until the merge ends.
-struct MergedBytes<'a> {
+pub(super) struct MergedBytes<'a> {
     all: &'a AtomicU64,
     own: u64,
 }
@@ -166,11 +180,10 @@ impl Inner {
 
     /// Makes a refused base due if it fits now, before writes take the space. One that has failed keeps its pause.
     fn retry_base_with_space(&self, group: &Group) {
+        let plan = self.plan_checkpoint(group);
         let mut compaction = group.compaction.lock();
         let Some(bytes) = compaction.base_without_space() else { return };
-        if !compaction.has_base_failed
-            && self.check_space(bytes + self.checkpoint_bytes(group)).is_ok()
-        {
+        if !compaction.has_base_failed && self.check_space(plan.bytes_with_base(bytes)).is_ok() {
             compaction.retry_base();
             self.wake_mergers();
         }
@@ -266,7 +279,9 @@ impl Inner {
             // The removals that are still in memory must be in the files.
             let _moving = group.moving.lock();
             self.check()?;
-            if self.checkpoint(group)?.parts().is_whole {
+            let old = self.checkpoints.current(group.id).map(|old| old.base().clone());
+            let new = self.checkpoint(group)?;
+            if old.is_none_or(|old| !old.is(new.base())) {
                 return Ok(true);
             }
         }
@@ -288,9 +303,8 @@ impl Inner {
     /// Returns whether a new base of about this size fits. If not, the garbage is estimated again later, and
     /// smaller merges go on.
     fn has_space_for_base(&self, group: &Group, bytes: u64) -> bool {
-        // A whole checkpoint is the new base.
-        let merged = if self.checkpoints.is_incremental(group.id) { bytes } else { 0 };
-        let Err(error) = self.check_space(merged + self.checkpoint_bytes(group)) else {
+        let Err(error) = self.check_space(self.plan_checkpoint(group).bytes_with_base(bytes))
+        else {
             group.compaction.lock().refused_base = None;
             return true;
         };
@@ -312,29 +326,9 @@ impl Inner {
         let started = self.env.clock.now();
         let mut rows = Cursor::new(inputs, &Window::all())?;
         let rows_max = inputs.iter().map(|file| file.table.totals().rows).sum();
-        let (mut unchecked, mut written) = (0, MergedBytes { all: &self.space.merged, own: 0 });
-        let mut next = || {
-            if self.stopping.load(Ordering::Relaxed) {
-                return Err(StorageError::NoGroup);
-            }
-            // Other files grow meanwhile, and the log must keep some space.
-            if unchecked >= MERGE_SPACE_CHECK_BYTES {
-                self.check_space(MERGE_SPACE_CHECK_BYTES)?;
-                written.add(std::mem::take(&mut unchecked));
-            }
-            let row = rows.next()?;
-            if let Some((key, value)) = &row {
-                unchecked += (key.len() + value.as_ref().map_or(0, bytes::Bytes::len)) as u64;
-            }
-            Ok(row)
-        };
-        let output = self.checkpoints.write_rows(
-            (group.id, last.table.applied()),
-            rows_max,
-            is_base,
-            &mut next,
-        )?;
-        self.metrics.merge_written_bytes.inc_by(output.table.bytes());
+        let output =
+            MergeOutput { group: group.id, applied: last.table.applied(), rows_max, is_base };
+        let (output, _counted) = self.write_merged(output, &mut || rows.next())?;
         let _moving = group.moving.lock();
         self.check()?;
         let Some(old) = group.layers.read().base.clone() else { return Ok(()) };
@@ -350,15 +344,45 @@ impl Inner {
         let mut compaction = group.compaction.lock();
         let mut layers = group.layers.write();
         let freed = old.rows_files_bytes().saturating_sub(checkpoint.rows_files_bytes());
-        compaction.garbage = if is_base { 0 } else { compaction.garbage.saturating_sub(freed) };
+        compaction.garbage = compaction.garbage.saturating_sub(freed);
         layers.base = Some(checkpoint);
         if is_base {
-            (*layers.skipped_rows.get_mut(), compaction.base_due) = (0, None);
+            *layers.skipped_rows.get_mut() = 0;
             *layers.empty_ranges.get_mut() = EmptyRanges::default();
-            compaction.refused_base = None;
+            compaction.forget_garbage();
         }
         self.metrics.merge_seconds.observe(self.env.clock.now().since(started).as_secs_f64());
         Ok(())
+    }
+
+    /// Writes the output of a merge. It gives up when the disk has no space left, or the state is closed.
+    pub(super) fn write_merged(
+        &self,
+        output: MergeOutput<'_>,
+        rows: &mut NextRow<'_>,
+    ) -> Result<(RowsFile, MergedBytes<'_>), StorageError> {
+        let MergeOutput { group, applied, rows_max, is_base } = output;
+        let (mut unchecked, mut written) = (0, MergedBytes { all: &self.space.merged, own: 0 });
+        let mut next = || {
+            if self.stopping.load(Ordering::Relaxed) {
+                return Err(StorageError::NoGroup);
+            }
+            // Other files grow meanwhile, and the log must keep some space.
+            if unchecked >= MERGE_SPACE_CHECK_BYTES {
+                self.check_space(MERGE_SPACE_CHECK_BYTES)?;
+                written.add(std::mem::take(&mut unchecked));
+            }
+            let row = rows()?;
+            unchecked += match &row {
+                Some((key, Some(value))) => (key.len() + value.len()) as u64,
+                Some((key, None)) if !is_base => key.len() as u64,
+                _ => 0,
+            };
+            Ok(row)
+        };
+        let file = self.checkpoints.write_rows((group, applied), rows_max, is_base, &mut next)?;
+        self.metrics.merge_written_bytes.inc_by(file.table.bytes());
+        Ok((file, written))
     }
 
     pub(super) fn all_groups(&self) -> Vec<Arc<Group>> {

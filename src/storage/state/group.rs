@@ -103,6 +103,12 @@ impl Layers {
         self.active.row_bytes() + self.frozen.iter().map(|table| table.row_bytes()).sum::<usize>()
     }
 
+    /// Returns the bytes of the keys that the memtables remove.
+    pub(super) fn tombstone_bytes(&self) -> u64 {
+        let frozen: usize = self.frozen.iter().map(|table| table.tombstone_bytes()).sum();
+        (self.active.tombstone_bytes() + frozen) as u64
+    }
+
     pub(super) fn base_row_bytes(&self) -> u64 {
         self.base.as_ref().map_or(0, Checkpoint::row_bytes)
     }

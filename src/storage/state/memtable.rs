@@ -81,6 +81,8 @@ pub(super) struct Memtable {
     sections: BTreeMap<Option<u8>, Section>,
     expected_rows: usize,
     bytes: usize,
+    /// The bytes of the keys of removed rows.
+    tombstone_bytes: usize,
     /// The free part of the block that [`pack`] fills.
     block: BytesMut,
 }
@@ -109,6 +111,11 @@ impl Memtable {
         self.bytes - self.len() * MEMTABLE_ROW_OVERHEAD
     }
 
+    /// Returns the bytes of the keys of removed rows.
+    pub(super) const fn tombstone_bytes(&self) -> usize {
+        self.tombstone_bytes
+    }
+
     /// Returns the changed row of a key; `Some(None)` if the row was removed.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         self.rows.get(key)
@@ -122,9 +129,15 @@ impl Memtable {
     /// Changes a row; `None` removes it.
     pub(super) fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let value_len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
+        let tombstone_len = |value: &Option<Bytes>| if value.is_none() { key.len() } else { 0 };
         self.bytes += value_len(&value);
+        self.tombstone_bytes += tombstone_len(&value);
         match self.rows.raw_entry_mut_v1().from_key(&key) {
-            RawEntryMut::Occupied(mut row) => self.bytes -= value_len(&row.insert(value)),
+            RawEntryMut::Occupied(mut row) => {
+                let replaced = row.insert(value);
+                self.bytes -= value_len(&replaced);
+                self.tombstone_bytes -= tombstone_len(&replaced);
+            }
             RawEntryMut::Vacant(row) => {
                 self.bytes += key.len() + MEMTABLE_ROW_OVERHEAD;
                 let key = pack(&mut self.block, key);

@@ -19,6 +19,7 @@
 
 mod applying;
 mod changes;
+mod checkpoint_plan;
 mod checkpoint_policy;
 mod chunk;
 mod compaction;

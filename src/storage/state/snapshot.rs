@@ -9,15 +9,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::checkpoint_plan::CheckpointForm;
+use super::compaction::MergeOutput;
 use super::group::{Group, Layers};
 use super::history::History;
 use super::history_format::{self, FrozenHistory};
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
-use super::space::file_bytes;
 use super::{Inner, State};
 use crate::checkpoint::{
-    Applied, Checkpoint, CheckpointRows, HistoryFloors, Parts, RowTotals, write_base,
+    Applied, Checkpoint, CheckpointRows, HistoryFloors, Parts, RowTotals, RowsFile, write_base,
 };
 use crate::limits::{INCREMENTS_LONG_MAX, INCREMENTS_MAX, MERGE_SHORT_BYTES};
 use crate::window::Window;
@@ -56,6 +57,24 @@ impl FrozenView {
             sources.push(Source::index(&*inner.engine, group, &all));
         }
         sources
+    }
+
+    /// Returns at most how many rows have changed since the checkpoint.
+    fn changed_rows(&self) -> u64 {
+        self.delta.rows + self.frozen.iter().map(|table| table.len() as u64).sum::<u64>()
+    }
+
+    fn stored_files(&self) -> &[RowsFile] {
+        self.base.as_ref().map_or(&[], |base| &base.parts().rows)
+    }
+
+    /// Starts a pass over the rows of all layers.
+    fn all_rows<'a>(&'a self, inner: &'a Inner, group: GroupId) -> Result<Merge<'a>, StorageError> {
+        let mut sources = self.changes(inner, group);
+        if let Some(base) = &self.base {
+            sources.push(Source::checkpoint(base, &Window::all())?);
+        }
+        Merge::new(sources, Window::all())
     }
 }
 
@@ -211,14 +230,6 @@ impl State {
 }
 
 impl Inner {
-    /// Returns about how many bytes a new checkpoint of a group writes.
-    pub(super) fn checkpoint_bytes(&self, group: &Group) -> u64 {
-        let layers = group.layers.read();
-        let copied =
-            if self.checkpoints.is_incremental(group.id) { 0 } else { layers.base_row_bytes() };
-        file_bytes(copied + layers.increment_bytes())
-    }
-
     /// Makes a merge if a group has too many increments. A long one holds up the writes of all groups, and
     /// is the last resort. The caller does not hold `moving`.
     pub(super) fn limit_increments(&self, group: &Group) -> Result<(), StorageError> {
@@ -236,9 +247,14 @@ impl Inner {
             let later = group.layers.read().applied.clone();
             view.applied = later.expect("an entry was applied to the group");
         }
-        let written = match self.checkpoints.is_incremental(group.id) {
-            true => self.write_increment(group, &view),
-            false => self.write_whole(group.id, &view),
+        let written = match self.plan_checkpoint(group).form {
+            CheckpointForm::Whole => self.write_whole(group.id, &view),
+            CheckpointForm::Increment => self
+                .files_with_increment(group.id, &view)
+                .and_then(|rows| self.commit_rows(group, &view, rows)),
+            CheckpointForm::Base => self
+                .files_with_new_base(group.id, &view)
+                .and_then(|rows| self.commit_rows(group, &view, rows)),
         };
         if written.as_ref().is_err_and(StorageError::is_refused_write) {
             let (needed, free) = (self.checkpoint_bytes(group), self.free_bytes());
@@ -249,17 +265,16 @@ impl Inner {
         let replaced = written
             .and_then(|new| self.continue_from(group, &new, view.frozen.len()).map(|()| new));
         let checkpoint = replaced.inspect_err(|error| self.fail(error))?;
+        if view.base.as_ref().is_some_and(|old| !old.base().is(checkpoint.base())) {
+            group.compaction.lock().forget_garbage();
+        }
         self.metrics.checkpoint_seconds.observe(self.env.clock.now().since(started).as_secs_f64());
         self.wake_mergers();
         Ok(checkpoint)
     }
 
     fn write_whole(&self, group: GroupId, view: &FrozenView) -> Result<Checkpoint, StorageError> {
-        let mut sources = view.changes(self, group);
-        if let Some(base) = &view.base {
-            sources.push(Source::checkpoint(base, &Window::all())?);
-        }
-        let mut rows = Merge::new(sources, Window::all())?;
+        let mut rows = view.all_rows(self, group)?;
         // The copy of an incremental checkpoint does without its history files.
         let stored = view.base.as_ref().map_or(0, Checkpoint::history_stored_up_to);
         let history = FrozenHistory {
@@ -275,35 +290,66 @@ impl Inner {
         Ok(checkpoint)
     }
 
-    /// Adds the changed rows and the history in memory to the files of the last checkpoint.
-    fn write_increment(
+    /// Writes the changed rows. Returns the files of the last checkpoint, and the new one.
+    fn files_with_increment(
         &self,
-        group: &Group,
+        group: GroupId,
         view: &FrozenView,
-    ) -> Result<Checkpoint, StorageError> {
-        let old = view.base.as_ref().map(Checkpoint::parts);
-        let (mut rows, mut history, floors) = old.map_or_else(Default::default, |old| {
-            (old.rows.clone(), old.history.clone(), old.floors.clone())
-        });
-        let changed =
-            view.delta.rows + view.frozen.iter().map(|table| table.len() as u64).sum::<u64>();
-        let mut written = 0;
-        if changed > 0 || rows.is_empty() {
-            let mut changes = Merge::new(view.changes(self, group.id), Window::all())?;
+    ) -> Result<Vec<RowsFile>, StorageError> {
+        let mut rows = view.stored_files().to_vec();
+        if view.changed_rows() > 0 || rows.is_empty() {
+            let mut changes = Merge::new(view.changes(self, group), Window::all())?;
             let file = self.checkpoints.write_rows(
-                (group.id, &view.applied),
-                changed,
+                (group, &view.applied),
+                view.changed_rows(),
                 rows.is_empty(),
                 &mut || changes.visit(),
             )?;
-            written += file.table.bytes();
+            self.metrics.checkpoint_written_bytes.inc_by(file.table.bytes());
             rows.push(file);
         }
+        Ok(rows)
+    }
+
+    /// Writes all rows into one file. Writes an increment instead if they turn out not to fit, or the state is closed.
+    fn files_with_new_base(
+        &self,
+        group: GroupId,
+        view: &FrozenView,
+    ) -> Result<Vec<RowsFile>, StorageError> {
+        let mut rows = view.all_rows(self, group)?;
+        let stored: u64 = view.stored_files().iter().map(|file| file.table.totals().rows).sum();
+        let output = MergeOutput {
+            group,
+            applied: &view.applied,
+            rows_max: stored + view.changed_rows(),
+            is_base: true,
+        };
+        match self.write_merged(output, &mut || rows.visit()) {
+            Ok((file, _counted)) => Ok(vec![file]),
+            Err(StorageError::NoSpace { .. } | StorageError::NoGroup) => {
+                self.files_with_increment(group, view)
+            }
+            Err(error) if error.is_refused_write() => self.files_with_increment(group, view),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a checkpoint of these files, the history files of the last one, and the history in memory.
+    fn commit_rows(
+        &self,
+        group: &Group,
+        view: &FrozenView,
+        rows: Vec<RowsFile>,
+    ) -> Result<Checkpoint, StorageError> {
+        let old = view.base.as_ref().map(Checkpoint::parts);
+        let (mut history, floors) =
+            old.map_or_else(Default::default, |old| (old.history.clone(), old.floors.clone()));
         let (floor, now_ms) = (view.history.floor, self.env.cluster_time().ms);
         let changes = view.history.chunks.iter().flat_map(|chunk| chunk.since(floor));
         let expiry = self.expiry(group, floor);
         let added = self.store_history(group.id, changes, &expiry, view.applied.index, now_ms)?;
-        written += added.iter().map(|file| file.written_bytes()).sum::<u64>();
+        let written = added.iter().map(|file| file.written_bytes()).sum::<u64>();
         history.extend(added);
         self.metrics.checkpoint_written_bytes.inc_by(written);
         let mut floors = HistoryFloors { all: floor, is_in_base: false, ..floors };
@@ -330,7 +376,8 @@ impl Inner {
         let mut stored = Vec::new();
         self.replace_layers(group, |old| {
             stored = old.history.release(checkpoint.history_stored_up_to());
-            let skipped = if checkpoint.parts().is_whole { 0 } else { *old.skipped_rows.get_mut() };
+            let keeps_base = old.base.as_ref().is_some_and(|old| old.base().is(checkpoint.base()));
+            let skipped = if keeps_base { *old.skipped_rows.get_mut() } else { 0 };
             Layers {
                 applied: old.applied.clone(),
                 active: std::mem::take(&mut old.active),

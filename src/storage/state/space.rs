@@ -27,6 +27,8 @@ pub(super) struct Space {
     pub(super) applied: AtomicU64,
     /// The number of these bytes at which the next one is due.
     due_at: AtomicU64,
+    /// The part of the reserve that is for a compaction.
+    reserved_base: AtomicU64,
     /// The bytes that running merges have written.
     pub(super) merged: AtomicU64,
     /// Held while a base is written: the reserve has space for one at a time.
@@ -153,6 +155,7 @@ impl Inner {
         }
         let due_at = budget.available().max(self.negligible_bytes()) / MEASURE_AFTER_PART;
         self.space.due_at.store(due_at, Ordering::Relaxed);
+        self.space.reserved_base.store(budget.reserved_base(), Ordering::Relaxed);
         *self.space.pressure.lock() = budget.pressure();
         budget
     }
@@ -186,6 +189,11 @@ impl Inner {
             true => DiskPressure::Full,
             false => DiskPressure::Exhausted,
         }
+    }
+
+    /// Returns the bytes that the last measurement has reserved for a compaction.
+    pub(super) fn reserved_base(&self) -> u64 {
+        self.space.reserved_base.load(Ordering::Relaxed)
     }
 
     pub(super) fn negligible_bytes(&self) -> u64 {
