@@ -56,7 +56,7 @@ pub use error_chain::causes;
 pub use lookups::Lookups;
 pub use progress::Progress;
 pub use rng::Rng;
-pub use secret::{SecretFile, SecretFileError, random_token, read_secret};
+pub use secret::{SecretFile, SecretFileError, random_token, read_secret, token_candidates};
 pub use task::Tasks;
 pub use when_woken::WhenWoken;
 

@@ -10,6 +10,9 @@ use crate::text;
 /// How many random bytes a token has. Its text has 49 characters, which a hash takes in one block.
 const TOKEN_BYTES: usize = 20;
 
+/// The beginning of a random token. It lets people, and programs that search for secrets, recognize it.
+const TOKEN_PREFIX: &str = "tetrarch_";
+
 /// Returns a new random token from the operating system.
 ///
 /// # Errors
@@ -19,10 +22,15 @@ const TOKEN_BYTES: usize = 20;
 pub fn random_token() -> Result<String, getrandom::Error> {
     let mut bytes = [0; TOKEN_BYTES];
     getrandom::fill(&mut bytes)?;
-    // The beginning lets people, and programs that search for secrets, recognize it.
-    let mut token = "tetrarch_".to_owned();
+    let mut token = TOKEN_PREFIX.to_owned();
     token.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
     Ok(token)
+}
+
+/// Returns the parts of a text that may be tokens from [`random_token`].
+pub fn token_candidates(text: &str) -> impl Iterator<Item = &str> {
+    let starts = text.match_indices(TOKEN_PREFIX).map(|(start, _)| start);
+    starts.filter_map(|start| text.get(start..start + TOKEN_PREFIX.len() + 2 * TOKEN_BYTES))
 }
 
 /// Why the file of a secret is not used.

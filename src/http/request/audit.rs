@@ -255,9 +255,8 @@ impl AuditLog {
 
 impl AuditRecord {
     fn line(&self) -> Vec<u8> {
-        let mut text = serde_json::to_vec(self).expect("a record holds only JSON values");
-        text.push(b'\n');
-        text
+        let json = serde_json::to_string(self).expect("a record holds only JSON values");
+        format!("{}\n", tetrarch_runtime::text::escaped(&json, &[])).into_bytes()
     }
 }
 

@@ -269,6 +269,25 @@ async fn a_token_file_without_an_effect_leaves_no_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_generated_token_inside_a_key_is_not_recorded() {
+    let node = Audited::new(false);
+    let token = format!("tetrarch_{}", "5a".repeat(20));
+    let body = json!({"user": "other", "token": token}).to_string();
+    node.record("admin", ("POST", "/v1/auth/tokens"), &body).await;
+    node.api.ask("other", ("PUT", &format!("/v1/ns/default/keys/x-{token}.txt")), "").await;
+    let text = json!(node.records()).to_string();
+    assert!(text.contains("/keys/x-(token ") && !text.contains(&token), "{text}");
+}
+
+#[test]
+fn a_line_has_no_character_that_a_terminal_executes() {
+    let target = "a\u{9b}b\u{202e}c".to_owned();
+    let line = AuditRecord { target: target.clone(), ..AuditRecord::default() }.line();
+    assert!(line.is_ascii());
+    assert_eq!(serde_json::from_slice::<Value>(&line).unwrap()["target"], target);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_token_in_the_wrong_place_is_not_recorded() {
     let node = Audited::new(false);
     let body = json!({"user": "other", "token": SECRET}).to_string();

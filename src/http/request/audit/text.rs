@@ -14,6 +14,7 @@ use crate::request::parameters::query::{
     END, END64, KEY, KEY64, LEASE, NAME64, NAMESPACE, PREFIX, PREFIX64, START, START64, TOKEN,
 };
 use tetrarch_placement::{AccessState, TokenHash};
+use tetrarch_runtime::token_candidates;
 use tetrarch_service::token_hash;
 
 /// The fields of administrative bodies that are recorded: all but `token`.
@@ -127,6 +128,11 @@ pub(super) fn without_tokens(text: &str, access: &AccessState) -> String {
         match id_of(&decoded) {
             Some(id) => clean.push_str(&part.replacen(word, &id, 1)),
             None => clean.push_str(part),
+        }
+    }
+    for candidate in token_candidates(text) {
+        if let Some(id) = id_of(candidate.as_bytes()) {
+            clean = clean.replace(candidate, &id);
         }
     }
     cut(clean)
