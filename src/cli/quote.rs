@@ -1,4 +1,4 @@
-//! Quoting of keys and values for the terminal, on one line that can be pasted into a shell.
+//! Quoting of keys and values for the terminal, on one line.
 //!
 //! Promises: text without control characters is unchanged. Anything else is quoted as `$'…'`, in
 //! which bash, zsh and ksh accept any byte but NUL. A key with NUL, which no argument can hold, is
