@@ -170,8 +170,8 @@ pub(crate) struct RequestInProgress<'a> {
     cors: Option<Box<HeaderValue>>,
     /// Whether the request names a cluster; the response then names that of this node.
     names_cluster: bool,
-    /// Whether its token was the password of Basic authentication.
-    has_password: bool,
+    /// Whether it has a credential that browsers add by themselves: a password or a client certificate.
+    has_ambient_credential: bool,
     permit: Option<RequestPermit<'a>>,
     /// Its namespace, while it is beyond the limit of requests and has no confirmed permit.
     at_limit: Option<NamespaceId>,
@@ -219,7 +219,9 @@ impl<'a> RequestInProgress<'a> {
         let (permit, at_limit) = request_permit(state, entry, request);
         let (permit, full) = permit.map_or_else(|full| (None, Some(full)), |permit| (permit, None));
         let cors = state.cors.find(request.headers()).cloned().map(Box::new);
-        if cors.is_some() {
+        let has_certificate = request.extensions().get::<ClientCertificate>().is_some();
+        let is_foreign = || origin::foreign_page(request.uri(), request.headers()).is_some();
+        if cors.is_some() || (has_certificate && is_foreign()) {
             // The page uses the browser of a user, but must not use the user's certificate.
             request.extensions_mut().remove::<ClientCertificate>();
             request.extensions_mut().remove::<CertificateOwner>();
@@ -235,7 +237,7 @@ impl<'a> RequestInProgress<'a> {
             audited,
             cors,
             names_cluster,
-            has_password: basic::to_bearer(request),
+            has_ambient_credential: basic::to_bearer(request) || has_certificate,
             permit,
             at_limit,
             _running: running,
@@ -304,8 +306,8 @@ impl<'a> RequestInProgress<'a> {
         if self.names_cluster {
             name_cluster(self.state, &mut response);
         }
-        if self.has_password {
-            basic::forbid_embedding(&mut response);
+        if self.has_ambient_credential {
+            origin::forbid_embedding(&mut response);
         }
         let id = std::mem::replace(&mut self.id, HeaderValue::from_static(""));
         response.headers_mut().insert(REQUEST_ID, id);

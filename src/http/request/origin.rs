@@ -15,6 +15,7 @@
 use std::net::IpAddr;
 
 use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
+use axum::response::Response;
 
 use crate::request::error::HttpError;
 use tetrarch_service::ErrorCode;
@@ -56,6 +57,13 @@ pub(crate) fn foreign_page<'a>(
         origin.zip(requested_host(uri, headers)).is_some_and(|(origin, host)| is_same(origin, host))
     };
     Some(("origin", headers.get_all(header::ORIGIN).iter().find(|origin| !is_here(origin))?))
+}
+
+/// Keeps the response from another origin's `<script>` or `<img>`, whose requests over plain HTTP name no page.
+pub(crate) fn forbid_embedding(response: &mut Response) {
+    response
+        .headers_mut()
+        .insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
 }
 
 /// Refuses a name that may have been pointed at this node by somebody else.

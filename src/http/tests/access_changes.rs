@@ -244,6 +244,35 @@ async fn admitted_requests_end_with_the_certificate() {
     assert_ne!(ask("/v1/ns/default/watch?prefix=other/", None, 1).await, 200);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_foreign_page_cannot_use_the_certificate_of_the_browser() {
+    let api = TestApi::new(8);
+    secure(&api.world);
+    for (site, status) in
+        [("same-origin", 404), ("none", 404), ("same-site", 401), ("cross-site", 401)]
+    {
+        let mut request = get("/v1/ns/default/keys/other/k", None);
+        request.headers_mut().insert("sec-fetch-site", site.parse().unwrap());
+        request.extensions_mut().insert(ClientCertificate("other".into()));
+        let response = api.answer(request).await;
+        assert_eq!(response.status(), status, "{site}");
+        assert_eq!(response.headers()["cross-origin-resource-policy"], "same-origin");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bound_that_is_longer_than_any_key_is_refused() {
+    let api = TestApi::new(8);
+    let status = async |uri: String| api.answer(get(&uri, None)).await.status();
+    for name in ["prefix", "start", "end", "prefix64", "start64", "end64", "key", "key64"] {
+        let uri = format!("/v1/ns/default/watch?{name}={}", "A".repeat(6_000));
+        assert_eq!(status(uri).await, 400, "{name}");
+    }
+    let after_longest = format!("/v1/ns/default/keys?start={}%00", "k".repeat(4_096));
+    assert_eq!(status(after_longest).await, 200);
+    assert_eq!(status(format!("/v1/ns/default/key?key64={}", "A".repeat(6_000))).await, 414);
+}
+
 impl TestApi {
     /// Creates the API of a cluster that requires tokens.
     pub(crate) fn secured(options: HttpOptions) -> Self {

@@ -5,7 +5,6 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
-use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -36,11 +35,4 @@ pub(crate) fn to_bearer(request: &mut Request) -> bool {
     bearer.set_sensitive(true);
     request.headers_mut().insert(header::AUTHORIZATION, bearer);
     true
-}
-
-/// Keeps the response from another origin's `<script>` or `<img>`, whose requests over plain HTTP name no page.
-pub(crate) fn forbid_embedding(response: &mut Response) {
-    response
-        .headers_mut()
-        .insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
 }

@@ -156,7 +156,7 @@ pub(crate) const SALT: QueryParameter<String> = text("salt")
     .max(64)
     .pattern("^[A-Za-z0-9]+$");
 pub(crate) const TTL_LENGTHS: QueryParameter<bool> = flag("ttl_lengths").describe(
-    "`1`: values have the length of their TTL beside their deadline. Releases up to 0.5.0 cannot import that.",
+    "`1`: values have the length of their TTL beside their deadline. Older releases cannot import that.",
 );
 pub(crate) const KNOWN_TIME: QueryParameter<bool> = flag("known_time")
     .describe("`1`: a node that does not know the cluster time responds with 503.");
@@ -177,14 +177,14 @@ pub(crate) const RANGE: QueryParameter<TimeRange> = custom("range", parse_range)
     .pattern("^(5m|1h|6h|24h)$");
 
 /// The key of `/v1/ns/{ns}/key`, whose operations are otherwise those of a key in the path.
-pub(crate) const TARGET_KEY64: QueryParameter<Bytes> = KEY64
+pub(crate) const TARGET_KEY64: QueryParameter<Bytes> = target64("key64")
     .describe("The key in base64url, with or without padding.")
     .min(2)
     .pattern("^[A-Za-z0-9_-]+=*$")
     .required();
 
 /// The name of a lock that is not in the path.
-pub(crate) const NAME64: QueryParameter<Bytes> = key64("name64")
+pub(crate) const NAME64: QueryParameter<Bytes> = target64("name64")
     .describe("The lock's name in base64url, with or without padding.")
     .min(2)
     .pattern("^[A-Za-z0-9_-]+=*$")
@@ -212,14 +212,21 @@ const fn text(name: &'static str) -> QueryParameter<String> {
 
 /// Declares a parameter whose value is a key, percent-encoded.
 const fn key(name: &'static str) -> QueryParameter<Bytes> {
-    custom(name, |_, raw| form_decoded(raw)).max(KEY_BYTES_MAX as u64)
+    custom(name, |name, raw| checked_bound(name, form_decoded(raw)?)).max(KEY_BYTES_MAX as u64)
 }
 
 /// Declares a parameter whose value is a key in base64url.
 const fn key64(name: &'static str) -> QueryParameter<Bytes> {
-    custom(name, |name, raw| base64url(name, &form_text(raw)?))
-        .max(KEY_BYTES_MAX.div_ceil(3) as u64 * 4)
-        .pattern("^[A-Za-z0-9_-]*$")
+    in_base64(name, |name, raw| checked_bound(name, base64url(name, &form_text(raw)?)?))
+}
+
+/// Declares the key or lock of a request in base64url. Its handler checks the length, as for one in the path.
+const fn target64(name: &'static str) -> QueryParameter<Bytes> {
+    in_base64(name, |name, raw| base64url(name, &form_text(raw)?))
+}
+
+const fn in_base64(name: &'static str, parser: Parser<Bytes>) -> QueryParameter<Bytes> {
+    custom(name, parser).max(KEY_BYTES_MAX.div_ceil(3) as u64 * 4).pattern("^[A-Za-z0-9_-]*$")
 }
 
 /// Declares a parameter whose value is `1` or `0`.
@@ -240,6 +247,18 @@ const fn duration(name: &'static str) -> QueryParameter<Duration> {
 /// Declares a parameter whose value is a `KV-Vector`.
 const fn vector(name: &'static str) -> QueryParameter<Vector> {
     custom(name, parse_vector).max(65_536)
+}
+
+/// Refuses a bound that is longer than any key: streams keep copies of it. One more byte names the next key.
+fn checked_bound(name: &str, bound: Bytes) -> Result<Bytes, HttpError> {
+    if bound.len() > KEY_BYTES_MAX + 1 {
+        let length = bound.len();
+        let detail = format!(
+            "{name} has {length} bytes, and no key has more than {KEY_BYTES_MAX}: shorten it"
+        );
+        return Err(HttpError::invalid(detail));
+    }
+    Ok(bound)
 }
 
 fn parse_flag(name: &str, raw: &str) -> Result<bool, HttpError> {
