@@ -105,7 +105,7 @@ pub const GARBAGE_SHORT_PERCENT: u64 = 12;
 /// The part of a group's files by which the reserve allows for a wrong estimate of their garbage.
 pub const GARBAGE_ERROR_PART: u64 = 16;
 
-/// The part of a group's files up to which its tombstones are written as an increment, even on a full disk.
+/// The part of a small group's files up to which its tombstones are negligible on a full disk.
 pub const TOMBSTONES_NEGLIGIBLE_PART: u64 = 64;
 
 /// Bytes of a group's files below which their garbage stays.

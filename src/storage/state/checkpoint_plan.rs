@@ -5,7 +5,8 @@
 //! before any group is compacted. So a checkpoint that would take the reserve for its tombstones is a compaction itself:
 //! it merges the changes in memory with all files into a new *base*, which has neither the tombstones nor their rows.
 //!
-//! Promises: tombstones take the reserve only if the group's remaining rows do not fit into it, or they are negligible.
+//! Promises: the tombstones of memtables take the reserve only if they are negligible, or the group's remaining rows do
+//! not fit into it.
 
 use super::Inner;
 use super::group::Group;
@@ -20,6 +21,8 @@ pub(super) enum CheckpointForm {
     Whole,
     /// A further file with the changed rows.
     Increment,
+    /// An increment with many tombstones on a full disk. It must leave space for the log.
+    CheckedIncrement,
     /// A file with all rows, in place of the base and the increments.
     Base,
 }
@@ -36,7 +39,7 @@ impl CheckpointPlan {
     /// Returns the space that a compaction to a base of this size needs, with the checkpoint before it.
     pub(super) const fn bytes_with_base(self, base_bytes: u64) -> u64 {
         match self.form {
-            CheckpointForm::Increment => self.bytes + base_bytes,
+            CheckpointForm::Increment | CheckpointForm::CheckedIncrement => self.bytes + base_bytes,
             CheckpointForm::Whole | CheckpointForm::Base => self.bytes,
         }
     }
@@ -63,7 +66,7 @@ impl Inner {
         if tombstones <= negligible || self.pressure() < DiskPressure::Full {
             return increment;
         }
-        // The periodic estimate lags behind a deletion. A file that cannot be read stops the node there.
+        // The periodic estimate lags behind a deletion. It also reports a file that cannot be read.
         let garbage = self.garbage_bytes(group, &stored).unwrap_or(0).min(files);
         let kept = files - garbage + garbage / GARBAGE_ERROR_PART;
         let bytes = kept + file_bytes(changed.saturating_sub(tombstones));
@@ -72,7 +75,7 @@ impl Inner {
         if takes_reserve && self.check_space(bytes).is_ok() {
             return CheckpointPlan { form: CheckpointForm::Base, bytes };
         }
-        increment
+        CheckpointPlan { form: CheckpointForm::CheckedIncrement, ..increment }
     }
 
     /// Returns about how many bytes a new checkpoint of a group writes.

@@ -57,7 +57,10 @@ impl Compaction {
 
     /// Records that the group has a new base.
     pub(super) const fn forget_garbage(&mut self) {
-        (self.garbage, self.base_due, self.refused_base) = (0, None, None);
+        self.garbage = 0;
+        self.base_due = None;
+        self.refused_base = None;
+        self.has_base_failed = false;
     }
 
     /// Makes the refused base due at once, since space was made for it.
@@ -180,11 +183,13 @@ impl Inner {
 
     /// Makes a refused base due if it fits now, before writes take the space. One that has failed keeps its pause.
     fn retry_base_with_space(&self, group: &Group) {
-        let plan = self.plan_checkpoint(group);
-        let mut compaction = group.compaction.lock();
-        let Some(bytes) = compaction.base_without_space() else { return };
-        if !compaction.has_base_failed && self.check_space(plan.bytes_with_base(bytes)).is_ok() {
-            compaction.retry_base();
+        let waiting = {
+            let compaction = group.compaction.lock();
+            compaction.base_without_space().filter(|_| !compaction.has_base_failed)
+        };
+        let Some(bytes) = waiting else { return };
+        if self.check_space(self.plan_checkpoint(group).bytes_with_base(bytes)).is_ok() {
+            group.compaction.lock().retry_base();
             self.wake_mergers();
         }
     }

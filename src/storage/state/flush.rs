@@ -27,6 +27,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::checkpoint_plan::{CheckpointForm, CheckpointPlan};
 use super::group::Group;
 use super::{Handle, Inner};
 use crate::StorageError;
@@ -188,10 +189,8 @@ impl Inner {
     /// Frees the memtables or the history of a group; returns false if its rows wait for free disk space. The caller
     /// holds `moving`.
     pub(super) fn flush(&self, group: &Group, is_for_history: bool) -> Result<bool, StorageError> {
-        let (bytes, least) = (
-            self.checkpoint_bytes(group),
-            INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2),
-        );
+        let CheckpointPlan { form, bytes } = self.plan_checkpoint(group);
+        let least = INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2);
         // The working index takes several times the disk space of a checkpoint.
         let is_due =
             is_for_history || bytes >= least as u64 || self.pressure() > DiskPressure::None;
@@ -200,7 +199,8 @@ impl Inner {
                 Ok(_) => return Ok(true),
                 // The index would take the disk space that deletions are freeing for the checkpoint.
                 Err(StorageError::NoSpace { .. })
-                    if self.has_waiting_rows() && self.can_keep_rows() =>
+                    if (self.has_waiting_rows() || form == CheckpointForm::Base)
+                        && self.can_keep_rows() =>
                 {
                     return Ok(false);
                 }

@@ -16,6 +16,7 @@ use super::history::History;
 use super::history_format::{self, FrozenHistory};
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
+use super::space::file_bytes;
 use super::{Inner, State};
 use crate::checkpoint::{
     Applied, Checkpoint, CheckpointRows, HistoryFloors, Parts, RowTotals, RowsFile, write_base,
@@ -141,7 +142,7 @@ impl State {
 
     /// Writes a checkpoint at the current applied index, while writes continue. It is durable and
     /// current when this returns. Blocks for as long as it takes to write the changes, or all rows if
-    /// the checkpoint is whole.
+    /// the checkpoint is whole or a new base.
     ///
     /// # Errors
     ///
@@ -249,13 +250,13 @@ impl Inner {
         }
         let written = match self.plan_checkpoint(group).form {
             CheckpointForm::Whole => self.write_whole(group.id, &view),
-            CheckpointForm::Increment => self
-                .files_with_increment(group.id, &view)
-                .and_then(|rows| self.commit_rows(group, &view, rows)),
-            CheckpointForm::Base => self
-                .files_with_new_base(group.id, &view)
-                .and_then(|rows| self.commit_rows(group, &view, rows)),
+            CheckpointForm::Increment => self.write_increment(group, &view),
+            CheckpointForm::CheckedIncrement => self.write_increment_if_space(group, &view),
+            CheckpointForm::Base => self.write_new_base(group, &view),
         };
+        if let Err(error @ StorageError::NoSpace { .. }) = written {
+            return Err(error);
+        }
         if written.as_ref().is_err_and(StorageError::is_refused_write) {
             let (needed, free) = (self.checkpoint_bytes(group), self.free_bytes());
             return Err(StorageError::NoSpace { needed, free });
@@ -290,17 +291,17 @@ impl Inner {
         Ok(checkpoint)
     }
 
-    /// Writes the changed rows. Returns the files of the last checkpoint, and the new one.
-    fn files_with_increment(
+    /// Adds a file with the changed rows to those of the last checkpoint.
+    fn write_increment(
         &self,
-        group: GroupId,
+        group: &Group,
         view: &FrozenView,
-    ) -> Result<Vec<RowsFile>, StorageError> {
+    ) -> Result<Checkpoint, StorageError> {
         let mut rows = view.stored_files().to_vec();
         if view.changed_rows() > 0 || rows.is_empty() {
-            let mut changes = Merge::new(view.changes(self, group), Window::all())?;
+            let mut changes = Merge::new(view.changes(self, group.id), Window::all())?;
             let file = self.checkpoints.write_rows(
-                (group, &view.applied),
+                (group.id, &view.applied),
                 view.changed_rows(),
                 rows.is_empty(),
                 &mut || changes.visit(),
@@ -308,29 +309,40 @@ impl Inner {
             self.metrics.checkpoint_written_bytes.inc_by(file.table.bytes());
             rows.push(file);
         }
-        Ok(rows)
+        self.commit_rows(group, view, rows)
+    }
+
+    fn write_increment_if_space(
+        &self,
+        group: &Group,
+        view: &FrozenView,
+    ) -> Result<Checkpoint, StorageError> {
+        let changed = group.layers.read().increment_bytes();
+        self.check_space(file_bytes(changed))?;
+        self.write_increment(group, view)
     }
 
     /// Writes all rows into one file. Writes an increment instead if they turn out not to fit, or the state is closed.
-    fn files_with_new_base(
-        &self,
-        group: GroupId,
-        view: &FrozenView,
-    ) -> Result<Vec<RowsFile>, StorageError> {
-        let mut rows = view.all_rows(self, group)?;
+    fn write_new_base(&self, group: &Group, view: &FrozenView) -> Result<Checkpoint, StorageError> {
+        // The holder of the turn may be waiting for `moving`.
+        let Some(_turn) = self.space.base_turn.try_lock() else {
+            let (needed, free) = (self.reserved_base(), self.free_bytes());
+            return Err(StorageError::NoSpace { needed, free });
+        };
+        let mut rows = view.all_rows(self, group.id)?;
         let stored: u64 = view.stored_files().iter().map(|file| file.table.totals().rows).sum();
         let output = MergeOutput {
-            group,
+            group: group.id,
             applied: &view.applied,
             rows_max: stored + view.changed_rows(),
             is_base: true,
         };
         match self.write_merged(output, &mut || rows.visit()) {
-            Ok((file, _counted)) => Ok(vec![file]),
+            Ok((file, _counted)) => self.commit_rows(group, view, vec![file]),
             Err(StorageError::NoSpace { .. } | StorageError::NoGroup) => {
-                self.files_with_increment(group, view)
+                self.write_increment_if_space(group, view)
             }
-            Err(error) if error.is_refused_write() => self.files_with_increment(group, view),
+            Err(error) if error.is_refused_write() => self.write_increment_if_space(group, view),
             Err(error) => Err(error),
         }
     }

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex};
 
 use super::group::Group;
 use super::{Inner, State};
@@ -31,8 +31,9 @@ pub(super) struct Space {
     reserved_base: AtomicU64,
     /// The bytes that running merges have written.
     pub(super) merged: AtomicU64,
-    /// Held while a base is written: the reserve has space for one at a time.
-    pub(super) base_turn: Mutex<()>,
+    /// Held while a base is written: the reserve has space for one at a time. Reentrant, because a compaction
+    /// begins with a checkpoint, which may write the base.
+    pub(super) base_turn: ReentrantMutex<()>,
 }
 
 /// Returns about how many bytes rows take in a file: small ones take more than in memory.
