@@ -10,7 +10,7 @@ use std::fmt::Write;
 pub fn is_unseen(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{feff}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}')
-        || matches!(c, '\u{2060}'..='\u{2069}')
+        || matches!(c, '\u{61c}' | '\u{2060}'..='\u{2069}')
 }
 
 /// Returns a text in which a terminal shows every character, except those that are `kept`. The escapes

@@ -219,13 +219,7 @@ impl<'a> RequestInProgress<'a> {
         let (permit, at_limit) = request_permit(state, entry, request);
         let (permit, full) = permit.map_or_else(|full| (None, Some(full)), |permit| (permit, None));
         let cors = state.cors.find(request.headers()).cloned().map(Box::new);
-        let has_certificate = request.extensions().get::<ClientCertificate>().is_some();
-        let is_foreign = || origin::foreign_page(request.uri(), request.headers()).is_some();
-        if cors.is_some() || (has_certificate && is_foreign()) {
-            // The page uses the browser of a user, but must not use the user's certificate.
-            request.extensions_mut().remove::<ClientCertificate>();
-            request.extensions_mut().remove::<CertificateOwner>();
-        }
+        let has_certificate = restrict_certificate(request, cors.is_some());
         let mut handling = Self {
             state,
             entry,
@@ -345,6 +339,22 @@ impl<'a> RequestInProgress<'a> {
             traced.answered(response, outcome, (began, ended));
         }
     }
+}
+
+/// Returns whether a request has a client certificate. Removes it if a page of another origin makes the request: that
+/// page uses the browser of a user, but must not use the user's certificate.
+fn restrict_certificate(request: &mut Request, has_chosen_origin: bool) -> bool {
+    let extensions = request.extensions();
+    if extensions.get::<ClientCertificate>().is_none()
+        && extensions.get::<CertificateOwner>().is_none()
+    {
+        return false;
+    }
+    if has_chosen_origin || origin::foreign_page(request.uri(), request.headers()).is_some() {
+        request.extensions_mut().remove::<ClientCertificate>();
+        request.extensions_mut().remove::<CertificateOwner>();
+    }
+    true
 }
 
 /// Returns where a request is counted by namespace, if it reads or writes keys.

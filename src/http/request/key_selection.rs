@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::request::error::HttpError;
 use crate::request::parameters::Names;
 use crate::request::parameters::query::{
-    END, END64, KEY, KEY64, PREFIX, PREFIX64, START, START64, TARGET_KEY64,
+    END, END64, KEY, KEY64, PREFIX, PREFIX64, START, START64, TARGET_KEY64, checked_bound,
 };
 use crate::request::parse::{Query, key_path, names_key, namespace_text};
 use tetrarch_service::KeyRange;
@@ -66,7 +66,7 @@ pub(crate) fn watched(query: &Query<'_>) -> Result<KeyRange, HttpError> {
     if key.is_empty() {
         return Err(HttpError::invalid("the key is empty: leave key= out to watch all keys"));
     }
-    Ok(KeyRange::of_key(&key))
+    Ok(KeyRange::of_key(&checked_bound(KEY.name(), key)?))
 }
 
 /// Returns bytes as text, or in base64url if they are not UTF-8; the other element is `None`.

@@ -26,16 +26,16 @@ pub(crate) const KEY: QueryParameter<Bytes> =
     key("key").describe("The key, percent-encoded.").min(1);
 pub(crate) const KEY64: QueryParameter<Bytes> = key64("key64").describe("The key in base64url.");
 pub(crate) const PREFIX: QueryParameter<Bytes> =
-    key("prefix").describe("Only keys with this prefix.");
+    bound("prefix").describe("Only keys with this prefix.");
 pub(crate) const PREFIX64: QueryParameter<Bytes> =
-    key64("prefix64").describe("The prefix in base64url, instead of `prefix`.");
+    bound64("prefix64").describe("The prefix in base64url, instead of `prefix`.");
 pub(crate) const START: QueryParameter<Bytes> =
-    key("start").describe("Only this key and later ones.");
+    bound("start").describe("Only this key and later ones.");
 pub(crate) const START64: QueryParameter<Bytes> =
-    key64("start64").describe("The first key in base64url, instead of `start`.");
-pub(crate) const END: QueryParameter<Bytes> = key("end").describe("Only keys before this one.");
+    bound64("start64").describe("The first key in base64url, instead of `start`.");
+pub(crate) const END: QueryParameter<Bytes> = bound("end").describe("Only keys before this one.");
 pub(crate) const END64: QueryParameter<Bytes> =
-    key64("end64").describe("The end in base64url, instead of `end`.");
+    bound64("end64").describe("The end in base64url, instead of `end`.");
 pub(crate) const NAMESPACE: QueryParameter<String> =
     text("ns").describe("The namespace; `default` when left out.").pattern(NAMESPACE_PATTERN);
 
@@ -177,14 +177,14 @@ pub(crate) const RANGE: QueryParameter<TimeRange> = custom("range", parse_range)
     .pattern("^(5m|1h|6h|24h)$");
 
 /// The key of `/v1/ns/{ns}/key`, whose operations are otherwise those of a key in the path.
-pub(crate) const TARGET_KEY64: QueryParameter<Bytes> = target64("key64")
+pub(crate) const TARGET_KEY64: QueryParameter<Bytes> = KEY64
     .describe("The key in base64url, with or without padding.")
     .min(2)
     .pattern("^[A-Za-z0-9_-]+=*$")
     .required();
 
 /// The name of a lock that is not in the path.
-pub(crate) const NAME64: QueryParameter<Bytes> = target64("name64")
+pub(crate) const NAME64: QueryParameter<Bytes> = key64("name64")
     .describe("The lock's name in base64url, with or without padding.")
     .min(2)
     .pattern("^[A-Za-z0-9_-]+=*$")
@@ -212,21 +212,26 @@ const fn text(name: &'static str) -> QueryParameter<String> {
 
 /// Declares a parameter whose value is a key, percent-encoded.
 const fn key(name: &'static str) -> QueryParameter<Bytes> {
-    custom(name, |name, raw| checked_bound(name, form_decoded(raw)?)).max(KEY_BYTES_MAX as u64)
+    custom(name, |_, raw| form_decoded(raw)).max(KEY_BYTES_MAX as u64)
 }
 
 /// Declares a parameter whose value is a key in base64url.
 const fn key64(name: &'static str) -> QueryParameter<Bytes> {
-    in_base64(name, |name, raw| checked_bound(name, base64url(name, &form_text(raw)?)?))
+    custom(name, |name, raw| base64url(name, &form_text(raw)?))
+        .max(KEY_BYTES_MAX.div_ceil(3) as u64 * 4)
+        .pattern("^[A-Za-z0-9_-]*$")
 }
 
-/// Declares the key or lock of a request in base64url. Its handler checks the length, as for one in the path.
-const fn target64(name: &'static str) -> QueryParameter<Bytes> {
-    in_base64(name, |name, raw| base64url(name, &form_text(raw)?))
+/// Declares a bound of a range of keys, percent-encoded.
+const fn bound(name: &'static str) -> QueryParameter<Bytes> {
+    let parser: Parser<Bytes> = |name, raw| checked_bound(name, form_decoded(raw)?);
+    Parameter { parser, ..key(name) }
 }
 
-const fn in_base64(name: &'static str, parser: Parser<Bytes>) -> QueryParameter<Bytes> {
-    custom(name, parser).max(KEY_BYTES_MAX.div_ceil(3) as u64 * 4).pattern("^[A-Za-z0-9_-]*$")
+/// Declares a bound of a range of keys in base64url.
+const fn bound64(name: &'static str) -> QueryParameter<Bytes> {
+    let parser: Parser<Bytes> = |name, raw| checked_bound(name, base64url(name, &form_text(raw)?)?);
+    Parameter { parser, ..key64(name) }
 }
 
 /// Declares a parameter whose value is `1` or `0`.
@@ -250,7 +255,7 @@ const fn vector(name: &'static str) -> QueryParameter<Vector> {
 }
 
 /// Refuses a bound that is longer than any key: streams keep copies of it. One more byte names the next key.
-fn checked_bound(name: &str, bound: Bytes) -> Result<Bytes, HttpError> {
+pub(crate) fn checked_bound(name: &str, bound: Bytes) -> Result<Bytes, HttpError> {
     if bound.len() > KEY_BYTES_MAX + 1 {
         let length = bound.len();
         let detail = format!(
