@@ -108,6 +108,13 @@ fn open_result(reply: &Bytes) -> Result<Bytes, PeerError> {
     }
 }
 
+/// The way to a node through a third one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Detour {
+    pub(crate) relay: NodeId,
+    pub(crate) to: NodeId,
+}
+
 /// A transport that uses a relay for each node to which the direct link is broken or avoided.
 #[derive(Clone, Debug)]
 pub struct Detours {
@@ -164,8 +171,7 @@ impl Detours {
     /// Makes a call through a certain relay.
     pub(crate) async fn call_through(
         &self,
-        relay: NodeId,
-        to: NodeId,
+        Detour { relay, to }: Detour,
         channel: Channel,
         priority: Priority,
         body: &[u8],
@@ -189,7 +195,7 @@ impl Transport for Detours {
         let Some(relay) = self.relay_to(to) else {
             return self.direct.call(to, channel, priority, body, timeout).await;
         };
-        self.call_through(relay, to, channel, priority, &body, timeout).await
+        self.call_through(Detour { relay, to }, channel, priority, &body, timeout).await
     }
 
     async fn open_stream(

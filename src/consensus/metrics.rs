@@ -130,11 +130,7 @@ impl ConsensusMetrics {
                 "read_barrier_rounds",
                 "Quorum rounds made for linearizable reads",
             ),
-            barrier_reads: counter(
-                r,
-                "read_barrier_reads",
-                "Linearizable reads that passed a barrier",
-            ),
+            barrier_reads: counter(r, "read_barrier_reads", "Linearizable reads past a barrier"),
             leader_changes: counter(r, "leader_changes", "Changes of leader seen by this node"),
             hand_overs: counter(r, "hand_overs", "Leaderships transferred to the preferred node"),
             detours: counter(r, "detours", "Calls that this node relayed around a broken link"),
@@ -157,7 +153,7 @@ impl ConsensusMetrics {
             degraded_links: gauge(
                 r,
                 "degraded_links",
-                "Links of this node that connect, but lose packets, have little bandwidth or break repeatedly",
+                "Degraded links to other nodes",
             ),
             sick_nodes: r.add(
                 "node_sick",

@@ -120,11 +120,11 @@ impl Sickness {
                     }
                     Self::Starved | Self::Distant => world.reset_delay(from.0, to.0),
                     Self::LossyLink if is_sick && number == 0 => {
-                        network.set_packet_loss(from, to, 25)
+                        network.set_packet_loss(from, to, 25);
                     }
                     Self::LossyLink if !is_sick => network.set_packet_loss(from, to, 0),
                     Self::BlackHole if number == 0 || !is_sick => {
-                        network.set_black_hole(from, to, is_sick)
+                        network.set_black_hole(from, to, is_sick);
                     }
                     _ => {}
                 }

@@ -17,6 +17,7 @@ use super::limits::{
     LINK_PROBE_ALONE_MAX, LINK_PROBE_BYTES, LINK_PROBE_ROUND_TRIPS, LINK_PROBE_SLACK,
     LINK_PROBE_WAIT_MAX, LINK_PROBES_MAX, LINK_TEST_MAX,
 };
+use crate::detour::Detour;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::LINK_PROBE;
 use tetrarch_peer::{PeerError, Priority};
@@ -88,8 +89,7 @@ async fn probe_both_ways(groups: &Groups, LinkTest { node, relay }: LinkTest) ->
         let detours = groups.detours();
         detours
             .call_through(
-                relay,
-                node,
+                Detour { relay, to: node },
                 LINK_PROBE,
                 Priority::Control,
                 &payload(),

@@ -108,7 +108,7 @@ mod tests {
         for round_trip_ms in 1..=1_000 {
             let answered = answered(round_trip_ms, || Ok(None)).await;
             assert!(
-                answered >= 10 - round_trip_ms as usize / 300 - 1,
+                answered >= 9 - usize::try_from(round_trip_ms / 300).unwrap(),
                 "{round_trip_ms} ms: {answered}"
             );
         }

@@ -74,7 +74,7 @@ impl LinkFault {
         {
             match self {
                 Self::Slow(round_trip) => {
-                    network.set_slow(from, to, Some((round_trip / 2, round_trip / 2)))
+                    network.set_slow(from, to, Some((round_trip / 2, round_trip / 2)));
                 }
                 Self::Loss(percent) => network.set_packet_loss(from, to, percent),
                 Self::BlackHole => network.set_black_hole(from, to, true),
@@ -124,14 +124,14 @@ impl LastingFault {
         for (one, other) in pairs.filter(|(one, other)| one != other) {
             match self {
                 Self::SlowNode(node, time) if *node == one => {
-                    LinkFault::Slow(*time).begin(cluster, one, other)
+                    LinkFault::Slow(*time).begin(cluster, one, other);
                 }
                 Self::AllSlow(time) => LinkFault::Slow(*time).begin(cluster, one, other),
                 Self::Partition(side) if side.contains(&one) != side.contains(&other) => {
                     cluster.world.network.cut(NodeId(one), NodeId(other));
                 }
                 Self::Link(from, to, fault) if (*from, *to) == (one, other) => {
-                    fault.begin(cluster, one, other)
+                    fault.begin(cluster, one, other);
                 }
                 _ => {}
             }
