@@ -34,7 +34,7 @@ use tetrarch_peer::{Admission, HandshakeRejection, Hello, Transport};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_storage::Disk;
-use tetrarch_storage::log::{Log, OfflineLog};
+use tetrarch_storage::log::{GroupState, Log, OfflineLog};
 
 #[derive(Clone, Debug, Default)]
 struct PeerLogState {
@@ -87,6 +87,11 @@ pub fn has_noted_a_fork(log: &OfflineLog, node: NodeId, disk: &dyn Disk, found_l
         Some(writer_of(&theirs, shared)? != writer_of(&own, shared)?)
     };
     differs() == Some(true)
+}
+
+/// Returns the vote and the ends of each group's log. Their sizes would not show an entry that is purged at once.
+fn group_states(log: &Log) -> Vec<GroupState> {
+    log.groups().into_iter().map(|group| log.state(group)).collect()
 }
 
 /// Detects rolled-back logs of other nodes.
@@ -151,8 +156,8 @@ impl RollbackDetector {
     #[boxed]
     pub async fn poll(self: Arc<Self>, transport: Arc<dyn Transport>) {
         let (mut polled_at, no_claims) = (None, Vec::new());
-        // The sizes of the entries in the log at the last two polls. Notes do not change them.
-        let mut sizes = [None, None];
+        // What the log had of each group at the last two polls. Notes do not change that.
+        let mut earlier_states = [None, None];
         loop {
             self.outdate_copies(&*transport).await;
             let own = self.log.as_ref().map(Log::flushed_lsn);
@@ -170,10 +175,10 @@ impl RollbackDetector {
                 }))
                 .await;
             }
-            let size = self.log.as_ref().map(|log| log.stats().live_bytes);
-            let has_entries = sizes.iter().any(|earlier| *earlier != size);
-            sizes.swap(0, 1);
-            sizes[1] = size;
+            let states = self.log.as_ref().map(group_states);
+            let has_entries = earlier_states.iter().any(|earlier| *earlier != states);
+            earlier_states.swap(0, 1);
+            earlier_states[1] = states;
             let is_due =
                 |peer: &PeerLogState| peer.needs_note() || (has_entries && peer.lsn > peer.noted);
             if self.seen.lock().proven.values().any(is_due) {

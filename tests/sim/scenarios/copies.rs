@@ -107,6 +107,26 @@ fn copy_of_a_stopped_node_does_not_join_two_clusters() {
 }
 
 #[test]
+fn a_write_outdates_copies_although_the_log_is_purged_at_once() {
+    run_with(Plan { checkpoint_after_bytes: 1, keep_entries: 0, ..plan() }, async |cluster| {
+        let world = &cluster.world;
+        sleep(seconds(8)).await;
+        let snapshots = Snapshots::take(world);
+        cluster.expect(201, &Call::post("/v1/namespaces", &json!({"name": "newer"}))).await;
+        sleep(seconds(3)).await;
+        cluster.nodes().for_each(|node| world.crash(node, CrashKind::Kill));
+        world.start_node(1);
+        world.start_node(2);
+        let copy =
+            snapshots.start_copy(world, &Moved { nodes: [3].into(), know_each_other: false });
+        copy.network.bridge(&world.network);
+        use_copy(world, &copy, 4).await;
+        kill_all(&copy);
+        world.start_node(3);
+    });
+}
+
+#[test]
 fn member_that_has_joined_the_copies_ends_no_original() {
     // The log of node 3 then contradicts those of the others.
     super::run_checking(plan(), None, async |cluster| {
