@@ -37,8 +37,8 @@ impl Settings<'_> {
             |variant| self.faults.iter().any(|it| it.strip_prefix("packet:") == Some(variant));
         let (has_spare_node, has_groups) = (self.nodes > VOTERS, self.groups != 1);
         let has_broken_link = self.faults.iter().any(|fault| fault == "gray:link");
-        // Writes to distant nodes are not batched. Beside a broken link, a run may lose no batch on the other ones.
-        let loses_batches = has(LOST_REPLIES) && !self.is_distant && !has_broken_link;
+        // Writes to distant nodes are not batched.
+        let loses_batches = has(LOST_REPLIES) && !self.is_distant;
         match path {
             FastPath::FollowerReply => self.is_distant && self.has_three_voters,
             FastPath::FollowerCommitRead => has(LATE_REPLIES) && self.has_three_voters,
@@ -180,7 +180,10 @@ mod tests {
         assert_eq!(reached(5, 10, false, "packet"), []);
         assert_eq!(reached(3, 1, false, "packet:lost-replies"), [ForwardBatchLost]);
         assert_eq!(reached(3, 1, false, "gray:link"), []);
-        assert_eq!(reached(3, 1, false, "gray:link,packet:lost-replies"), [DetourLost]);
+        assert_eq!(
+            reached(3, 1, false, "gray:link,packet:lost-replies"),
+            [ForwardBatchLost, DetourLost]
+        );
         assert_eq!(reached(4, 6, false, "zones"), []);
         assert_eq!(reached(5, 6, false, "zones"), [NearRead]);
         assert_eq!(reached(3, 6, false, "packet:lost-relays"), []);
