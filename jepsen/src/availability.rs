@@ -1,6 +1,6 @@
 //! Checks that the healthy nodes go on serving during gray failures: `--availability`.
 //!
-//! Why it exists: a leader that half works and keeps its groups breaks no guarantee of consistency,
+//! Why it exists: a leader that is degraded and keeps its groups breaks no guarantee of consistency,
 //! so the other checkers accept it. Random faults are too short and overlap, so this schedule takes
 //! their place: each variant of `gray` comes alone, while the workload runs. A dead node follows for
 //! comparison.

@@ -16,6 +16,10 @@ use crate::fitness::{Assessment, Symptom};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
+const BARRIER_READS_HELP: &str = "Linearizable reads that passed a barrier";
+const DEGRADED_LINKS_HELP: &str =
+    "Links of this node that connect, but lose packets, have little bandwidth or break repeatedly";
+
 /// The outcome of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ProposalLabels {
@@ -130,7 +134,7 @@ impl ConsensusMetrics {
                 "read_barrier_rounds",
                 "Quorum rounds made for linearizable reads",
             ),
-            barrier_reads: counter(r, "read_barrier_reads", "Linearizable reads past a barrier"),
+            barrier_reads: counter(r, "read_barrier_reads", BARRIER_READS_HELP),
             leader_changes: counter(r, "leader_changes", "Changes of leader seen by this node"),
             hand_overs: counter(r, "hand_overs", "Leaderships transferred to the preferred node"),
             detours: counter(r, "detours", "Calls that this node relayed around a broken link"),
@@ -150,11 +154,7 @@ impl ConsensusMetrics {
                 "disk_in_trouble",
                 "1 while other nodes lead this node's groups because its disk hangs or is full",
             ),
-            degraded_links: gauge(
-                r,
-                "degraded_links",
-                "Degraded links to other nodes",
-            ),
+            degraded_links: gauge(r, "degraded_links", DEGRADED_LINKS_HELP),
             sick_nodes: r.add(
                 "node_sick",
                 "1 for each node that is `unreachable` or `cpu_starved`, or has a `slow_link` or a `slow_disk`",

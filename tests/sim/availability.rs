@@ -43,7 +43,7 @@ const LEADER_CHANGES_MAX: usize = 3;
 /// The time after the fault within which the preferred leaders lead again.
 const RETURN_MAX: Duration = Duration::from_secs(120);
 
-/// How a node half works.
+/// How a node is degraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sickness {
     /// No node can connect to it.

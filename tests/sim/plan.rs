@@ -164,7 +164,7 @@ pub enum FaultKind {
     Mute(Target),
     /// Messages from the first node to the second take this long.
     Slow(u64, u64, Duration),
-    /// The node half works.
+    /// The node is degraded.
     Gray(Sickness, Target),
     /// So many of a million messages are lost.
     Loss(u64),

@@ -1,4 +1,4 @@
-//! Problems of the link between two nodes that both run: it is broken, or it half works.
+//! Problems of the link between two nodes that both run: it is broken, or it is degraded.
 
 use std::collections::BTreeMap;
 

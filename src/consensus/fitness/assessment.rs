@@ -46,7 +46,7 @@ pub struct Assessment {
 }
 
 impl Assessment {
-    /// Returns whether a node half works or is absent, for another reason than a stalled or full disk.
+    /// Returns whether a node is degraded or is absent, for another reason than a stalled or full disk.
     pub fn is_unfit(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|diagnosis| diagnosis.symptom.is_unfit())
     }

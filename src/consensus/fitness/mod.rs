@@ -1,4 +1,4 @@
-//! Decides which nodes are fit to lead. It finds gray failures: nodes that run, but only half work.
+//! Decides which nodes are fit to lead. It finds gray failures: nodes that run, but are degraded.
 //!
 //! Why it exists: a leader keeps its groups as long as its heartbeats arrive. They also arrive from a node to which
 //! nobody can connect, whose link is saturated, or that gets 5 % of a CPU. Its keys are then down or slow, although
@@ -84,12 +84,6 @@ impl Fitness {
         !is_unfit && self.disks.is_well(now, node) && !self.assessor.lock().declines(now, node)
     }
 
-    /// Returns whether another node may be given the leadership of a group: it is fit, also among the group's voters.
-    pub(crate) fn is_fit_for(&self, now: Instant, group: GroupId, node: NodeId) -> bool {
-        let is_unfit = self.assessment().unfitness(group, node).is_some();
-        !is_unfit && self.is_fit(now, node)
-    }
-
     /// Returns from when on a node that was silent or unfit may lead again, which may be in the future.
     pub(crate) fn stable_from(&self, node: NodeId) -> Option<Instant> {
         self.assessor.lock().stable_from(node)
@@ -133,10 +127,15 @@ impl Groups {
             && !self.is_drained(node)
     }
 
-    /// Returns whether another node may lead, and is also fit among the voters of a group.
-    pub(crate) fn may_lead_group(&self, group: GroupId, node: NodeId) -> bool {
+    /// Returns whether another node is available and fit, also among the voters of a group. It may be drained.
+    pub(crate) fn is_fit_for(&self, group: GroupId, node: NodeId) -> bool {
         let is_unfit = self.fitness().assessment().unfitness(group, node).is_some();
-        !is_unfit && self.may_lead(node)
+        !is_unfit && self.is_available(node) && self.fitness().is_fit(self.env().clock.now(), node)
+    }
+
+    /// Returns whether another node is fit for a group, and not drained.
+    pub(crate) fn may_lead_group(&self, group: GroupId, node: NodeId) -> bool {
+        self.is_fit_for(group, node) && !self.is_drained(node)
     }
 
     /// Returns the first of these nodes that may lead, or else the first that is available; a relayed one comes last.

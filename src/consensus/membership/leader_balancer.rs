@@ -110,8 +110,7 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
         }
         let is_checked = !planted::active(Bug::LeadershipReturnsUnchecked);
         // The planner prefers a drained node where all voters are drained.
-        let is_worse = !groups.is_available(preferred)
-            || !groups.fitness().is_fit_for(now, group.id(), preferred)
+        let is_worse = !groups.is_fit_for(group.id(), preferred)
             || (catalog.is_drained(preferred) && !catalog.is_drained(node));
         if is_worse && is_checked {
             return None;

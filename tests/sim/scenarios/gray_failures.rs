@@ -1,4 +1,4 @@
-//! A node that half works costs the clients of the others no more than a dead one, and a healthy node keeps its groups.
+//! A node that is degraded costs the clients of the others no more than a dead one, and a healthy node keeps its groups.
 
 use std::time::Duration;
 

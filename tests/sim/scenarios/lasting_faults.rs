@@ -49,11 +49,11 @@ pub enum LastingFault {
     AllSlow(Duration),
     /// These nodes reach only each other.
     Partition(BTreeSet<u64>),
-    /// The link between two nodes half works.
+    /// The link between two nodes is degraded.
     Link(u64, u64, LinkFault),
 }
 
-/// How a link half works.
+/// How a link is degraded.
 #[derive(Clone, Copy, Debug)]
 pub enum LinkFault {
     /// It has this round trip.

@@ -1,4 +1,4 @@
-//! A group works whenever a quorum answers, however late. Its voters decide who leads it, and a link that half works is
+//! A group works whenever a quorum answers, however late. Its voters decide who leads it, and a link that is degraded is
 //! gone around and named.
 
 use std::time::Duration;

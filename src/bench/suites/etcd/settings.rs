@@ -49,7 +49,7 @@ pub enum ComparisonPhase {
     NoReplica,
     /// Both faults, for quiesced groups; only Tetrarch.
     Quiesced,
-    /// A node that leads half works.
+    /// A node that leads is degraded.
     Sick,
     /// Clients offer three times the capacity.
     Overload,

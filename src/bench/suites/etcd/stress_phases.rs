@@ -1,4 +1,4 @@
-//! The phases of the comparison with etcd in which a node half works, or clients offer three times the capacity.
+//! The phases of the comparison with etcd in which a node is degraded, or clients offer three times the capacity.
 //!
 //! Promises: both stores get new nodes behind the same proxies, and the same open-loop load. Clients wait for the
 //! response and never retry. The sick node leads all written keys, and no client uses it. Afterwards every acknowledged

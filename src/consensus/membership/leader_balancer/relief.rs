@@ -155,7 +155,9 @@ impl Relief {
     fn successor(&self, group: &Group) -> Option<NodeId> {
         let (groups, mut fit) = (&*self.groups, self.candidates(group));
         // A transfer needs the direct link, on which alone a node reports its fitness.
-        let is_direct = |voter: &NodeId| groups.transport().suspicion(*voter).is_none();
+        let is_direct = |voter: &NodeId| {
+            groups.transport().suspicion(*voter).is_none() && !groups.is_relayed(*voter)
+        };
         fit.retain(is_direct);
         // A disk in trouble fails requests, so a drained node is better. Otherwise the rules of the balancer hold.
         if groups.disk_in_trouble_since().is_none() {

@@ -128,7 +128,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of {{ $labels.job }} is sick: {{ $labels.symptom }}"
           description: >-
-            It runs, but only half works, and groups depend on it if one more node fails. Check its firewall, its link, its
+            It runs, but is degraded, and groups depend on it if one more node fails. Check its firewall, its link, its
             CPU or its disk, as the symptom says.
           runbook: docs/guides/troubleshooting.md#tetrarchnodesick
 
