@@ -12,6 +12,7 @@
 
 mod access_changes;
 mod backup_records;
+mod ceilings;
 pub mod cluster;
 mod departures;
 mod digest;
@@ -39,6 +40,7 @@ use tetrarch_service::{Coordinator, Service};
 
 pub use access_changes::TOKEN_FILE_LABEL;
 pub use backup_records::{BackupRecords, BackupTimes};
+pub use ceilings::{Ceiling, Ceilings};
 pub use cluster::ClusterView;
 pub use placement::{ClusterSettings, PlacementInfo, SettingsChange};
 pub use readiness::Readiness;

@@ -164,6 +164,9 @@ impl Admin {
                 reports,
                 clock_offsets,
                 namespaces: catalog.as_ref().map_or_else(Vec::new, |c| admin.sizes(c)),
+                ceilings: catalog
+                    .as_ref()
+                    .map_or_else(Vec::new, |c| crate::Ceilings(&admin.service).of(c)),
                 progress: admin.coordinator.env.tasks.progress().text(),
                 last_backup: BackupRecords(&admin.service).last_backup(),
                 backups_forked_ms: BackupRecords(&admin.service)
@@ -263,6 +266,7 @@ impl Admin {
         let namespaces = catalog.namespaces.iter();
         let facts = namespaces.map(|(name, entry)| {
             let (keys, bytes) = self.service.size_of(entry);
+            let charge = self.coordinator.usage.charge(entry.id).unwrap_or_default();
             NamespaceFacts {
                 id: entry.id,
                 name: name.clone(),
@@ -270,7 +274,8 @@ impl Admin {
                 layout: entry.layout,
                 keys,
                 bytes,
-                history_bytes: self.coordinator.usage.history_bytes(entry.id).unwrap_or(0),
+                history_bytes: charge.counted_history().unwrap_or(0),
+                overhead_bytes: charge.overhead,
                 quota: entry.quota,
                 links: crate::health::listed_links(catalog, entry),
                 restored_from: catalog.restore_of(name).map(|one| one.target.source.backup.clone()),

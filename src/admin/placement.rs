@@ -47,6 +47,22 @@ pub struct PlacementInfo {
     pub resharding: ReshardingInfo,
 }
 
+impl PlacementInfo {
+    /// Returns the same without the details of the waits, which name namespaces; `None` if they have no details.
+    pub fn without_namespace_names(&self) -> Option<Self> {
+        let mut hidden = self.clone();
+        for wait in &mut hidden.waits {
+            let cause = wait.cause.to_string();
+            let steps = hidden.changes.iter_mut().map(|(_, _, step)| step);
+            for text in steps.chain(&mut hidden.waits_for) {
+                *text = text.replace(&wait.text, &cause);
+            }
+            wait.text = cause;
+        }
+        (hidden != *self).then_some(hidden)
+    }
+}
+
 /// The settings of the cluster that decide about replicas and leaders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {

@@ -253,7 +253,14 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
         catalog_stored: Box::new(move |epoch| shards.set_stored_epoch(epoch)),
     };
     background::spawn_all(groups, options);
-    tasks.spawn("usage", usage::run(Arc::clone(groups) as Arc<_>, node.usage()));
+    tasks.spawn(
+        "usage",
+        usage::run(
+            Arc::clone(groups) as Arc<_>,
+            Arc::clone(&node.service.coordinator.shards),
+            node.usage(),
+        ),
+    );
     tasks.spawn("mode switches", mode_switch::driver::run(node.jobs.clone()));
     tasks
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));

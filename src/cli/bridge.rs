@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::connection::ConnectionArgs;
 use super::key::NameArgs;
+use super::namespace_export::begin_export;
 use super::namespaces::ClusterArgs;
 use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, duration, print};
@@ -218,8 +219,12 @@ impl Bridge {
             [(&self.here, BridgeError::Here), (&self.there, BridgeError::There)];
         sides.rotate_left(to as usize);
         let [(source, source_error), (target, target_error)] = sides;
-        let copy = source.client().export_copy(&source.ns, since).await.map_err(source_error)?;
-        let imported = target.client().import_copy(&target.ns, copy.into_stream()).await;
+        let (from, into) = (source.client(), target.client());
+        let has_ttl_lengths = from.has_ttl_lengths().await.map_err(source_error)?
+            && into.has_ttl_lengths().await.map_err(target_error)?;
+        let copy = begin_export(from, &source.ns, since, has_ttl_lengths).await;
+        let copy = copy.map_err(source_error)?;
+        let imported = into.import_copy(&target.ns, copy.into_stream()).await;
         self.report(to as usize, &imported.map_err(target_error)?);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! `tetrarch cluster`: the state of nodes and groups, and what operators do with them.
 
+mod ceilings;
 mod departures;
 mod disks;
 mod drain;
@@ -102,6 +103,9 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Lists, sets or removes ceilings: quotas on the sum of all namespaces whose names match a pattern, which the
+    /// administrators of these namespaces cannot lift.
+    Ceiling(ceilings::CeilingArgs),
     /// Moves leadership off a node, and keeps it off until `undrain`, also across restarts. The node keeps its
     /// replicas and votes. Exit codes: 0 it leads no group; 5 it is drained, but some groups have not moved.
     Drain {
@@ -204,6 +208,7 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
         ClusterCommand::Drain { cluster, node, wait } => {
             drain::drain(&cluster.connection.client(env)?, node, wait, cluster.json).await
         }
+        ClusterCommand::Ceiling(args) => ceilings::run(args, env).await,
         ClusterCommand::Undrain { cluster, node } => {
             drain::undrain(&cluster.connection.client(env)?, node, cluster.json).await
         }

@@ -176,6 +176,8 @@ tetrarch cluster cancel-removal 4
 tetrarch cluster drain 2
 # Let node 2 lead again
 tetrarch cluster undrain 2
+# Limit all namespaces of a team together, also those that it creates later
+tetrarch cluster ceiling 'team-*' 10GiB
 # Check that the StatefulSet tetrarch may shrink to three pods
 tetrarch cluster check-scale tetrarch 3
 # Move a replica of group 2 from node 1 to node 4

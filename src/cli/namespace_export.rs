@@ -1,13 +1,15 @@
 //! `tetrarch ns export|import|bridge`: transfers eventual namespaces between clusters, by file or
 //! directly.
 //!
-//! Promises: a file with the requested name exists only when it contains the complete export.
+//! Promises: a file with the requested name exists only when it contains the complete export. A file has the
+//! lengths of TTLs unless its receiver cannot decode them.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt};
 use serde_json::json;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -18,6 +20,7 @@ use super::namespaces::ClusterArgs;
 use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, bridge, print};
 use tetrarch_client::{Client, ClientError, Copy};
+use tetrarch_eventual::export::{ExportDowngrade, ExportFormatError};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_wire::ImportView;
@@ -63,6 +66,10 @@ pub(super) struct ExportArgs {
     /// same name.
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
+    /// Writes a file that `ns import` of release 0.5.0 or older can read. A TTL that `ttl=keep` has kept is then
+    /// shorter in the copy.
+    #[arg(long)]
+    omit_ttl_lengths: bool,
     #[command(flatten)]
     other: OtherClusterArgs,
     #[command(flatten)]
@@ -76,6 +83,14 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
             let (ns, file) = operands.get();
             let client = cluster.connection.client(env)?;
             let chunks = chunks(&file).await?;
+            let has_ttl_lengths = client.has_ttl_lengths().await;
+            let has_ttl_lengths = has_ttl_lengths.map_err(|error| CommandError::write(&error))?;
+            let damage = Arc::new(OnceLock::new());
+            let chunks = if has_ttl_lengths {
+                chunks.left_stream()
+            } else {
+                without_ttl_lengths(chunks, Arc::clone(&damage)).right_stream()
+            };
             let imported = match as_new {
                 true => client.import_copy_as_new(&ns, chunks).await,
                 false if same_source || different_source => {
@@ -86,6 +101,11 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
             let imported = imported.map_err(|error| {
                 with_alternative(CommandError::write(&error), &error, "import", &ns)
             });
+            if let Some(damage) = damage.get() {
+                let text = format!("{} cannot be imported: {damage}", file.display());
+                let code = imported.err().map_or(CommandError::FAILED, |error| error.code);
+                return Err(CommandError { code, text });
+            }
             show(&imported?, cluster.json);
             Ok(())
         }
@@ -96,17 +116,22 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
 async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.cluster.connection;
     let (ns, target) = args.operands.get();
+    let mut receiver_has_ttl_lengths = !args.omit_ttl_lengths;
     let since = match (args.since, &args.since_of) {
         (None, Some(endpoint)) => {
             let clients = args.other.clients(connection, std::slice::from_ref(endpoint), env)?;
             let other = clients.first().expect("each endpoint has a client");
             let failed = |error| CommandError::failed(other_cluster::error_text(endpoint, &error));
-            Some(other.vector(&ns).await.map_err(failed)?.vector)
+            let vector = other.vector(&ns).await.map_err(failed)?.vector;
+            receiver_has_ttl_lengths &= other.has_ttl_lengths().await.map_err(failed)?;
+            Some(vector)
         }
         (since, _) => since,
     };
     let client: Client = connection.client(env)?;
-    let copy = client.export_copy(&ns, since.as_deref()).await;
+    let has_ttl_lengths = receiver_has_ttl_lengths
+        && client.has_ttl_lengths().await.map_err(|error| CommandError::read(&error))?;
+    let copy = begin_export(&client, &ns, since.as_deref(), has_ttl_lengths).await;
     let copy =
         copy.map_err(|error| with_alternative(CommandError::read(&error), &error, "export", &ns))?;
     let bytes = if target == Path::new("-") {
@@ -129,6 +154,39 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         print::note(format!("{bytes} bytes"));
     }
     Ok(())
+}
+
+/// Begins an export, with or without the lengths of TTLs.
+pub(super) async fn begin_export(
+    client: &Client,
+    ns: &str,
+    since: Option<&str>,
+    has_ttl_lengths: bool,
+) -> Result<Copy, ClientError> {
+    if has_ttl_lengths {
+        client.export_copy_with_ttl_lengths(ns, since).await
+    } else {
+        client.export_copy(ns, since).await
+    }
+}
+
+/// Converts a file for a cluster that cannot decode the lengths of TTLs. A damaged file ends at the damage, which is
+/// stored in `damage`. The node then refuses it as cut off, and says whether it has applied a part.
+fn without_ttl_lengths(
+    chunks: impl Stream<Item = std::io::Result<Bytes>>,
+    damage: Arc<OnceLock<ExportFormatError>>,
+) -> impl Stream<Item = std::io::Result<Bytes>> {
+    chunks.scan(ExportDowngrade::default(), move |downgrade, chunk| {
+        let converted = match chunk.map(|chunk| downgrade.push(&chunk)) {
+            Ok(Ok(converted)) => Some(Ok(converted)),
+            Ok(Err(error)) => {
+                damage.get_or_init(|| error);
+                None
+            }
+            Err(unreadable) => Some(Err(unreadable)),
+        };
+        std::future::ready(converted)
+    })
 }
 
 /// Returns the name that an export has until it is complete.

@@ -11,7 +11,11 @@
 //! /// Copies into `to` the writes that only `from` has.
 //! # async fn tour(from: Client, to: Client) -> Result<(), ClientError> {
 //! let since = to.vector("carts").await?.vector;
-//! let copy = from.export_copy("carts", Some(&since)).await?;
+//! let copy = if from.has_ttl_lengths().await? && to.has_ttl_lengths().await? {
+//!     from.export_copy_with_ttl_lengths("carts", Some(&since)).await?
+//! } else {
+//!     from.export_copy("carts", Some(&since)).await?
+//! };
 //! let came = to.import_copy("carts", copy.into_stream()).await?;
 //! println!("{} writes were new", came.applied);
 //! # Ok(()) }
@@ -99,7 +103,20 @@ impl Client {
         self.call(Call::read(query.path())).await?.json()
     }
 
-    /// Exports a node's writes, without those that the vector `since` covers.
+    /// Returns whether the cluster exports and imports the lengths of TTLs. It does once its upgrade from release
+    /// 0.5.0 is finalized.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::vector`].
+    pub async fn has_ttl_lengths(&self) -> Result<bool, ClientError> {
+        let time = self.cluster_time().await?;
+        Ok(time.is_some_and(|time| time.has_ttl_lengths()))
+    }
+
+    /// Exports a node's writes, without those that the vector `since` covers, in the format that every release
+    /// imports. It has the deadlines of values, but not the lengths of their TTLs: for a receiver that
+    /// [has them](Client::has_ttl_lengths), use [`Client::export_copy_with_ttl_lengths`].
     ///
     /// # Errors
     ///

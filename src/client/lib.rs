@@ -65,6 +65,7 @@ mod auth;
 mod backups;
 mod batch;
 mod call;
+mod ceilings;
 mod cluster;
 mod compat;
 mod encoding;

@@ -467,3 +467,24 @@ pub const RENEWAL_SILENCE_MIN: Duration = Duration::from_millis(2);
 
 /// After so many batches of one renewal each, renewals no longer wait.
 pub const RENEWAL_ALONE_BATCHES: u32 = 3;
+
+/// How many commands the average of their measured work covers, about.
+pub const WORK_AVERAGE_COMMANDS: usize = 4;
+
+/// How long that average counts after its last command.
+pub const WORK_SAMPLE_KEPT: Duration = Duration::from_secs(10);
+
+/// The work of a patch or range without such an average: two fit into the smallest window of admission control.
+pub const WORK_UNKNOWN_BYTES: usize = 7 * 1024;
+
+/// The bytes that a command may read besides its own length without being charged for them.
+pub const WORK_FREE_BYTES: usize = 2 * 1024;
+
+/// The work of a row in a scan, besides its bytes.
+pub const WORK_ROW_BYTES: usize = 32;
+
+/// The work from which on a command is applied off the worker threads: it takes a millisecond or more.
+pub const WORK_OFF_WORKER_BYTES: usize = 256 * 1024;
+
+/// Most such averages of a node: one for each of the three kinds in each namespace.
+pub const WORK_KINDS_MAX: usize = 3 * tetrarch_placement::limits::NAMESPACES_MAX;

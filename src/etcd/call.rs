@@ -85,7 +85,7 @@ pub(crate) fn allows(access: &Access, right: Right, namespace: &str, span: &Span
 }
 
 /// Returns the time that the header `grpc-timeout` gives a request.
-fn timeout(request: &Request) -> Option<Duration> {
+pub(crate) fn timeout(request: &Request) -> Option<Duration> {
     let text = request.headers().get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let units = [
@@ -120,9 +120,9 @@ impl<'a> Call<'a> {
         listener: &'a Listener,
         protocol: Protocol,
         mut request: Request,
+        timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
         move_token(&mut request);
-        let timeout = timeout(&request);
         let begun = listener.api.begin(&mut request, timeout.unwrap_or(CALL_MAX).min(CALL_MAX))?;
         let deadline = timeout.map(|timeout| listener.api.service().env().clock.now() + timeout);
         begun.audit().detail("namespace", &listener.options.namespace);

@@ -26,6 +26,8 @@ pub(crate) enum FailureKind {
     NoLeader,
     /// The client has presented no credentials, or a wrong password.
     Anonymous,
+    /// The node refuses the call for overload.
+    Overloaded,
     Other,
 }
 
@@ -46,6 +48,10 @@ impl Failure {
 
     /// Returns the failure for a native error code.
     fn of(code: ErrorCode, outcome: Outcome, detail: String) -> Self {
+        let kind = match (code, outcome) {
+            (ErrorCode::Overloaded, Outcome::NotApplied) => FailureKind::Overloaded,
+            _ => FailureKind::Other,
+        };
         let (code, text) = match code {
             ErrorCode::Internal => (Code::INTERNAL, "internal error: see the log of the node"),
             _ if outcome != Outcome::NotApplied => (Code::UNAVAILABLE, "request timed out"),
@@ -69,7 +75,7 @@ impl Failure {
             tracing::error!(detail, "a call of etcd's API has failed");
             return Self { outcome, ..Self::new(code, text) };
         }
-        Self { outcome, detail: Some(detail), ..Self::new(code, text) }
+        Self { kind, outcome, detail: Some(detail), ..Self::new(code, text) }
     }
 
     /// Returns why the client lacks the permission, if that is the failure.

@@ -13,6 +13,7 @@ use tetrarch_service::Outcome;
 use crate::call::Call;
 use crate::failure::{Failure, FailureKind};
 use crate::health::Probe;
+use crate::limits::CALL_MAX;
 use crate::limits::ETCD_VERSION;
 use crate::protocol::Protocol;
 use crate::{Listener, cluster, elections, health, kv, leases, watch};
@@ -119,28 +120,37 @@ pub(crate) async fn handle(listener: Arc<Listener>, mut request: Request) -> Res
         let namespace = listener.options.namespace.clone();
         request.extensions_mut().insert(tetrarch_http::OtherCall { namespace, is_urgent });
     }
-    let mut call = match Call::begin(&listener, protocol, request) {
-        Ok(call) => call,
-        Err(failure) => return protocol.refuse(&failure),
+    let timeout = crate::call::timeout(&request);
+    let deadline = listener.api.service().env().clock.now() + timeout.unwrap_or(CALL_MAX);
+    let answered = match Call::begin(&listener, protocol, request, timeout) {
+        Ok(mut call) => {
+            let result = execute(&mut call, method.unwrap_or_default(), uri.path()).await;
+            record(call, result.as_ref().err());
+            result
+        }
+        Err(failure) => Err(failure),
     };
-    match execute(&mut call, method.unwrap_or_default(), uri.path()).await {
-        Ok(response) => {
-            call.request.finish(200, Outcome::Applied);
-            response
-        }
-        Err(failure) => {
-            let is_anonymous = failure.kind == FailureKind::Anonymous;
-            if let Some(reason) = failure.denial() {
-                call.request.audit().refused(reason);
-            }
-            // The audit log knows a refusal by its status.
-            call.request.finish(
-                if is_anonymous { 401 } else { failure.status.code.http_status() },
-                failure.outcome,
-            );
-            protocol.refuse(&failure)
-        }
+    let failure = match answered {
+        Ok(response) => return response,
+        Err(failure) => failure,
+    };
+    if failure.kind == FailureKind::Overloaded {
+        let backpressure = listener.api.service().admission_control().backpressure();
+        Box::pin(backpressure.delay_refusal(deadline)).await;
     }
+    protocol.refuse(&failure)
+}
+
+/// Counts a call that has ended, and records it in the audit log.
+fn record(call: Call<'_>, failure: Option<&Failure>) {
+    let Some(failure) = failure else { return call.request.finish(200, Outcome::Applied) };
+    if let Some(reason) = failure.denial() {
+        call.request.audit().refused(reason);
+    }
+    // The audit log knows a refusal by its status.
+    let is_anonymous = failure.kind == FailureKind::Anonymous;
+    let status = if is_anonymous { 401 } else { failure.status.code.http_status() };
+    call.request.finish(status, failure.outcome);
 }
 
 #[allow(clippy::cognitive_complexity, reason = "a table of methods")]

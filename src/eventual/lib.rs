@@ -38,6 +38,7 @@ pub use shard::changed_keys::{
 pub use shard::digests::ShardStats;
 pub use shard::duplicates::DuplicatePage;
 pub use shard::offline::{OfflineShard, begin_log};
+pub use shard::quota::ShardUsage;
 pub use shard::replica_state::ReplicaState;
 pub use shard::rows::Duplicate;
 pub use shard::types::{

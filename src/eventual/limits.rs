@@ -227,3 +227,12 @@ pub const REMOVED_RANGES_MAX: usize = 64;
 
 /// The factor by which the steps of a scan grow, up to [`SHARD_SCAN_ROWS`].
 pub const SHARD_SCAN_GROWTH: usize = 8;
+
+/// Most memory for the lists of a decoded section of an export, and for its small maps. A page of rows needs up to 17 MiB.
+pub const SECTION_CONTAINER_BYTES_MAX: usize = 24 * 1024 * 1024;
+
+/// The same with its large maps: one cell may have the versions of all writes that were lost in a long partition.
+pub const SECTION_DECODED_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// The memory for that which an import reserves at first. It doubles until a section fits.
+pub const SECTION_DECODED_BYTES_FIRST: usize = 1024 * 1024;

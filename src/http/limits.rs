@@ -84,6 +84,12 @@ pub const LOCK_WAITS_MAX: usize = HTTP_REQUESTS_MAX / 4;
 /// Slow uploads must not use up the permits of all other requests.
 pub const HTTP_SLOW_BODIES_MAX: usize = HTTP_REQUESTS_MAX / 4;
 
+/// The length above which an unfinished head is long: the buffer that every connection has.
+pub const HTTP_LONG_HEAD_BYTES: usize = 8 * 1024;
+
+/// Connections with such a head at the same time; beyond that the oldest is closed.
+pub const HTTP_LONG_HEADS_MAX: usize = 1024;
+
 /// How long a client may pause within a body before the request is refused.
 pub const HTTP_BODY_STALL_MAX: Duration = Duration::from_secs(5);
 

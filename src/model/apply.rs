@@ -35,6 +35,7 @@ mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;
 mod prefetch;
+mod quota;
 pub mod records;
 pub mod reshard;
 pub mod transaction;

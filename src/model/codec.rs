@@ -11,12 +11,16 @@
 //!
 //! Header enums grow at the end only: postcard writes a variant as its number.
 
+mod budget;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tetrarch_runtime::{buffers, transient};
 
 /// The version that this release writes.
 pub const VERSION: u8 = 1;
+
+pub use budget::{DecodeBudget, Shortage};
 
 /// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,6 +124,21 @@ pub fn decode_as<H: DeserializeOwned>(
     let (header, tail) = postcard::take_from_bytes::<H>(rest)
         .map_err(|error| CodecError::Malformed { what, reason: error.to_string() })?;
     Ok((header, bytes.slice_ref(tail)))
+}
+
+/// Does what [`decode`] does for a record from a client, and fails before its lists and maps exceed a budget.
+pub fn decode_within<H: DeserializeOwned>(
+    what: &'static str,
+    bytes: &Bytes,
+    budget: &DecodeBudget,
+) -> Result<(H, Bytes), CodecError> {
+    let ((), body) = decode(what, bytes)?;
+    let malformed =
+        |error: postcard::Error| CodecError::Malformed { what, reason: error.to_string() };
+    let mut input = postcard::Deserializer::from_bytes(&body);
+    let header = H::deserialize(budget::Charged::new(&mut input, budget)).map_err(malformed)?;
+    let tail = input.finalize().map_err(malformed)?;
+    Ok((header, body.slice_ref(tail)))
 }
 
 /// Writes the version and a record that contains its large byte strings. `bytes` is their total

@@ -42,6 +42,7 @@ pub mod ttl_control_record;
 pub mod ttl_index;
 pub mod txn_outcome;
 pub mod usage;
+pub mod work;
 pub mod zone;
 
 pub use apply::{

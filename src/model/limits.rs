@@ -94,6 +94,12 @@ pub const LOCK_QUEUE_MAX: usize = 256;
 /// Longest name of a lock's owner, in bytes.
 pub const LOCK_OWNER_BYTES_MAX: usize = 256;
 
+/// The overhead of a key or lock besides its name and content type: about the rest of its stored row.
+pub const ROW_OVERHEAD_BYTES: u64 = 64;
+
+/// The overhead that every quota allows, however small it is.
+pub const OVERHEAD_LIMIT_MIN: u64 = 4 * 1024 * 1024;
+
 /// Most rows of a deleted namespace that one log entry removes.
 pub const PURGE_ROWS_MAX: u32 = 8192;
 

@@ -97,7 +97,7 @@ impl Reshard {
         let of_row = |row: &MovedRow| match row {
             MovedRow::Named { .. } | MovedRow::Lease(..) | MovedRow::Record(..) => 3,
             MovedRow::RecordV3(..) | MovedRow::TimedLease(..) | MovedRow::CopyTime(_) => 4,
-            MovedRow::FullTtl(..) => 6,
+            MovedRow::FullTtl(..) | MovedRow::CountsOverhead => 6,
         };
         match self {
             Self::Probe | Self::Drain { .. } | Self::Seal { .. } | Self::Unseal { .. } => 3,

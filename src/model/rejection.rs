@@ -100,6 +100,12 @@ pub enum WriteRejection {
         /// The limit in bytes.
         limit: u64,
     },
+    /// The namespace has all the [overhead](super::usage) that its quota allows. Needs catalog format 6.
+    #[error(
+        "the locks of the namespace and the metadata of its keys have used up its quota or ceiling: release locks, \
+         delete keys, shorten the history, or raise the limit that `tetrarch cluster health` names"
+    )]
+    Overhead,
 }
 
 /// What is wrong with a patch.
@@ -139,7 +145,7 @@ impl WriteRejection {
     /// Returns the code, which never changes.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Quota { .. } => "quota_exceeded",
+            Self::Quota { .. } | Self::Overhead => "quota_exceeded",
             Self::TooLarge { .. } => "value_too_large",
             Self::Patch { fault: PatchError::Invalid, .. } => "patch_invalid",
             Self::Patch { fault: PatchError::Conflict, .. } => "patch_conflict",

@@ -344,11 +344,13 @@ impl Reply {
     /// result is not stored under the idempotency key, like a node's own rejections for lack of
     /// space.
     pub const fn is_over_quota(&self) -> bool {
-        match self {
-            Self::Key(KeyReply::Rejected(WriteRejection::Quota { .. })) => true,
-            Self::Txn(reply) => matches!(reply.failed, Some((_, WriteRejection::Quota { .. }))),
-            _ => false,
-        }
+        let (Self::Key(KeyReply::Rejected(rejection))
+        | Self::Lock(LockReply::Rejected(rejection))
+        | Self::Txn(TxnReply { failed: Some((_, rejection)), .. })) = self
+        else {
+            return false;
+        };
+        matches!(rejection, WriteRejection::Quota { .. } | WriteRejection::Overhead)
     }
 
     fn of(wire: Wire<&[u8]>, bytes: &Bytes) -> Result<Self, CodecError> {

@@ -90,6 +90,8 @@ pub enum MovedRow {
     CopyTime(u64),
     /// After a lease that is [resumed](super::LeaseRow::resumed): its full TTL. Needs catalog format 6.
     FullTtl(LeaseId, u64),
+    /// The first row of an import whose keys and locks count as [overhead](super::usage). Needs catalog format 6.
+    CountsOverhead,
 }
 
 /// A lease, without the indexes and the clock of its parent.
@@ -196,6 +198,7 @@ impl MovedRow {
         match self {
             Self::Named { key, row, .. } => key.len() + row.as_ref().map_or(0, Bytes::len) + 12,
             Self::Lease(..) | Self::TimedLease(..) | Self::CopyTime(_) | Self::FullTtl(..) => 56,
+            Self::CountsOverhead => 1,
             Self::Record(key, row) | Self::RecordV3(key, row) => key.len() + row.len() + 8,
         }
     }

@@ -47,6 +47,7 @@
 //! | `0x30` | entry of the TTL index | deadline 8, lease 8 |
 //! | `0x31` | reserve of leases | none, id 8, or tenant 16 |
 //! | `0x32` | idempotency records that a user has taken from their reserve | hash of the user 8 |
+//! | `0x33` | overhead of a namespace | namespace 8 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -149,6 +150,8 @@ pub const TTL_INDEX: u8 = 0x30;
 pub const LEASE_RESERVE: u8 = 0x31;
 /// Kind byte of the rows that count the idempotency records which users have taken from the reserve.
 pub const RECORD_RESERVE: u8 = 0x32;
+/// Kind byte of the [overhead](super::usage) of namespaces.
+pub const OVERHEAD: u8 = 0x33;
 
 pub(crate) fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());
@@ -213,6 +216,16 @@ pub fn usage_key(namespace: NamespaceId) -> Bytes {
 /// Returns the namespace of a usage row; `None` for a row of another kind.
 pub fn split_usage_key(row_key: &[u8]) -> Option<NamespaceId> {
     split_numbered(FIGURES, row_key).map(|(number, _)| NamespaceId(number))
+}
+
+/// Returns the row key of a namespace's overhead.
+pub fn overhead_key(namespace: NamespaceId) -> Bytes {
+    numbered(OVERHEAD, namespace.0, &[])
+}
+
+/// Returns the namespace of an overhead row; `None` for a row of another kind.
+pub fn split_overhead_key(row_key: &[u8]) -> Option<NamespaceId> {
+    split_numbered(OVERHEAD, row_key).map(|(number, _)| NamespaceId(number))
 }
 
 /// Returns the row key of a lock.

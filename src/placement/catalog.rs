@@ -81,6 +81,9 @@ pub struct Catalog {
     /// The namespaces that succeed earlier ones. Empty before format 6.
     #[serde(skip)]
     pub generations: Generations,
+    /// The most bytes of all namespaces whose names match a pattern, by pattern. Empty before format 6.
+    #[serde(skip)]
+    pub ceilings: BTreeMap<String, u64>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -250,6 +253,7 @@ impl Catalog {
             history_times: HistoryTimes::default(),
             drained: BTreeSet::new(),
             generations: Generations::default(),
+            ceilings: BTreeMap::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }

@@ -68,6 +68,7 @@ struct Format5 {
 struct Format6 {
     format_5: Format5,
     generations: Generations,
+    ceilings: BTreeMap<String, u64>,
 }
 
 impl Format2 {
@@ -145,12 +146,14 @@ impl Format6 {
     fn of(mut catalog: Catalog) -> Self {
         Self {
             generations: std::mem::take(&mut catalog.generations),
+            ceilings: std::mem::take(&mut catalog.ceilings),
             format_5: Format5::of(catalog),
         }
     }
 
     fn into_catalog(self) -> Catalog {
-        Catalog { generations: self.generations, ..self.format_5.into_catalog() }
+        let Self { format_5, generations, ceilings } = self;
+        Catalog { generations, ceilings, ..format_5.into_catalog() }
     }
 }
 

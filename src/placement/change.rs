@@ -94,6 +94,7 @@ impl Catalog {
             CatalogCommand::Reshard(command) => self.apply_to_resharding(command),
             CatalogCommand::SetEtcdUrls { node, urls } => self.set_etcd_urls(*node, urls),
             CatalogCommand::SetName(name) => self.set_name(name),
+            CatalogCommand::SetCeiling { pattern, bytes } => self.set_ceiling(pattern, *bytes),
             CatalogCommand::NoteTime { epoch, at_ms, except, indexes } => {
                 Ok(self.note_time_and_indexes(*epoch, *at_ms, except, indexes))
             }
@@ -197,6 +198,7 @@ impl Catalog {
             | CatalogCommand::Reshard(_)
             | CatalogCommand::SetEtcdUrls { .. }
             | CatalogCommand::SetName(_)
+            | CatalogCommand::SetCeiling { .. }
             | CatalogCommand::NoteTime { .. }
             | CatalogCommand::RepairTimes { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),

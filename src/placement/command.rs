@@ -231,6 +231,13 @@ pub enum CatalogCommand {
         /// The cluster time, read after that catalog, in milliseconds since 1970.
         now_ms: u64,
     },
+    /// Limits the sum of all namespaces whose names match a pattern. Needs format 6.
+    SetCeiling {
+        /// A name in which `*` matches any characters.
+        pattern: String,
+        /// The limit; `None` removes it.
+        bytes: Option<u64>,
+    },
 }
 
 /// A change that moves replicas. The catalog must have format 2.

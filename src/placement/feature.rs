@@ -8,7 +8,7 @@
 use tetrarch_model::Command;
 
 use super::access_changes::AccessCommand;
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Mode};
 use super::command::{CatalogCommand, PlacementCommand};
 use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
 use super::topology::Topology;
@@ -126,6 +126,8 @@ pub enum Feature {
     TtlLengths,
     /// Leaders that are unfit for single groups, and tests of links.
     GroupFitness,
+    /// Ceilings, quotas of eventual namespaces, and the overhead of keys and locks.
+    SharedQuotas,
 }
 
 impl Feature {
@@ -180,7 +182,11 @@ impl Feature {
             | Self::AdminEvents
             | Self::VersionDetails
             | Self::NearReplicas => 5,
-            Self::LeaseLog | Self::HistoryGenerations | Self::TtlLengths | Self::GroupFitness => 6,
+            Self::LeaseLog
+            | Self::HistoryGenerations
+            | Self::TtlLengths
+            | Self::GroupFitness
+            | Self::SharedQuotas => 6,
         }
     }
 }
@@ -225,6 +231,10 @@ impl CatalogCommand {
     /// Returns the format of the command without one that it wraps.
     fn own_format(&self) -> u64 {
         match self {
+            Self::SetCeiling { .. }
+            | Self::CreateNamespace { mode: Mode::Eventual, quota: Some(_), .. } => {
+                Feature::SharedQuotas.min_format()
+            }
             Self::CreateNamespace { topology: Topology::Zones, .. }
             | Self::ChangeNamespace { topology: Some(Topology::Zones), .. }
             | Self::SwitchNamespace {

@@ -18,7 +18,8 @@ pub mod assign;
 mod authorized;
 pub mod catalog;
 mod catalog_codec;
-pub mod change;
+pub mod ceilings;
+mod change;
 mod cluster_name;
 pub mod command;
 mod departures;
@@ -56,6 +57,7 @@ pub use authorized::Proof;
 pub use catalog::{
     Catalog, GroupEntry, Layout, Mode, NamespaceEntry, NamespaceLimits, NodeEntry, NodeState,
 };
+pub use ceilings::check_ceiling_pattern;
 pub use cluster_name::check_cluster_name;
 pub use command::{CatalogCommand, CatalogReply, PlacementCommand, RejectionCode};
 pub use departures::Departure;

@@ -163,3 +163,6 @@ pub const DELETED_FLOORS_MAX: usize = 64;
 /// How long the lease log is kept at most. It has the renewals of all namespaces, whatever their `history`. A continuous
 /// backup that has paused for longer makes a new full backup.
 pub const LEASE_LOG_KEPT_MS_MAX: u64 = 60 * 60 * 1_000;
+
+/// Most ceilings of a cluster: as many as it can have roles. Each node matches all names against them once a second.
+pub const CEILINGS_MAX: usize = 256;

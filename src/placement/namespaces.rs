@@ -280,9 +280,14 @@ impl Catalog {
             (Mode::Eventual, Some(_)) if settings.layout != Layout::Spread => {
                 wrong("an eventual namespace has no order that all see: it takes no layout")
             }
-            (Mode::Eventual, Some(_)) if settings.quota.is_some() => wrong(
-                "no node of an eventual namespace knows what the others hold: it takes no quota",
-            ),
+            // The words are those of release 0.5.0, since all replicas must store the same reply.
+            (Mode::Eventual, Some(_))
+                if settings.quota.is_some() && !self.allows(Feature::SharedQuotas) =>
+            {
+                wrong(
+                    "no node of an eventual namespace knows what the others hold: it takes no quota",
+                )
+            }
             (Mode::Eventual, Some(_)) if settings.history_ms > 0 => {
                 wrong("an eventual namespace keeps no history to watch: its history is 0s")
             }

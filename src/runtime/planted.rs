@@ -122,6 +122,8 @@ pub enum Bug {
     ReadsShareOneWindow,
     /// Admission control takes every request for tiny.
     AdmissionIgnoresCost,
+    /// Admission control charges a patch or a comparison only for its own bytes.
+    AdmissionIgnoresWork,
     /// Any new process of a node is its successor, if its batch number is high enough.
     CopyReplacesOriginal,
     /// Continuous backup goes on whenever no log index has fallen.

@@ -38,6 +38,7 @@ pub mod metrics;
 mod namespaces;
 pub mod overload;
 mod query_context;
+pub mod quota;
 pub mod replica_read;
 pub mod request;
 pub mod request_counts;

@@ -21,6 +21,7 @@ use tetrarch_consensus::{
     CommandBytes, FollowerVote, GroupStatus, Groups, LocalReply, PendingUpgrade, PlacementReport,
     ProposeError, ReadError,
 };
+use tetrarch_model::work::WorkKind;
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Instant;
@@ -42,6 +43,9 @@ pub struct LocalRow {
 pub trait LocalGroups: LocalReader {
     /// Returns the id of this process, or of the one that last connected as another node.
     fn process_of(&self, node: NodeId) -> Option<u64>;
+
+    /// Returns as how many further bytes a command is charged, by what the last ones of its kind have read here.
+    fn expected_work(&self, namespace: NamespaceId, kind: WorkKind) -> usize;
 
     /// Proposes a command to the group. The command is submitted once the future was polled:
     /// dropping it neither cancels the command nor tells its outcome.
@@ -178,6 +182,10 @@ pub trait LocalGroups: LocalReader {
 
 #[async_trait]
 impl LocalGroups for Groups {
+    fn expected_work(&self, namespace: NamespaceId, kind: WorkKind) -> usize {
+        self.work_meter.estimate(namespace, kind)
+    }
+
     fn process_of(&self, node: NodeId) -> Option<u64> {
         self.peer_verifier().process_of(node)
     }

@@ -221,6 +221,9 @@ impl Namespaces<'_> {
                 routes.catalog.groups.values().filter(|g| !g.ranges.is_empty()).count()
             }
         };
+        let is_limited =
+            self.0.with_catalog(|catalog| catalog.is_limited(name, entry)) == Some(true);
+        let charge = self.0.usage().charge(entry.id).filter(|_| is_limited);
         NamespaceView {
             name: name.to_owned(),
             id: entry.id.0,
@@ -232,6 +235,7 @@ impl Namespaces<'_> {
             keys,
             bytes,
             history_bytes: self.0.coordinator.usage.history_bytes(entry.id),
+            overhead_bytes: charge.map(|charge| charge.overhead),
             // Backups with this number get short floors. One that may have got a long floor before must not.
             revision_floor: (entry.layout == Layout::Etcd
                 && routes.catalog.allows(Feature::ShortFloors))

@@ -129,6 +129,8 @@ pub struct NamespaceView {
     pub bytes: Option<u64>,
     /// The bytes of its history that count for its quota; `None` if none do.
     pub history_bytes: Option<u64>,
+    /// The bytes of its overhead, if it has a quota or a ceiling.
+    pub overhead_bytes: Option<u64>,
     /// The floor of its revisions, if it has the layout `etcd`.
     pub revision_floor: Option<u64>,
     /// The number of groups that hold its keys.

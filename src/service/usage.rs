@@ -4,10 +4,10 @@
 //! node that admits a write must know the sum without a request to another node. The usage of local
 //! replicas costs nothing, so a node that hosts every group sends no requests. Any other node
 //! requests the usage of the remaining groups about once a second, and only for namespaces that
-//! have a quota or whose usage was requested in the last minute.
+//! have a quota or a ceiling, or whose usage was requested in the last minute.
 //!
-//! Promises: a sum is published only when every group has reported, so that no quota is enforced by
-//! a partial sum; it is about a second old. A namespace that grows faster than that can exceed its
+//! Promises: the size of a namespace is published only when every group has reported; it is about a
+//! second old. Limits are enforced by the groups that have reported. A namespace that grows faster than that can exceed its
 //! quota by what arrives in a second. A caller that needs a namespace without a sum can wait for
 //! the first one, which is then computed at once. Relies on [`UsageSource`].
 
@@ -22,15 +22,16 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use crate::Service;
-use crate::limits::{
-    HISTORY_FREE_BYTES, USAGE_FIRST_MAX, USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK,
-};
+use crate::error::ErrorKind;
+use crate::eventual::LocalShards;
+use crate::limits::{USAGE_FIRST_MAX, USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK};
+use crate::quota::{Allowance, Charge, Charges};
 use crate::request::Context;
 use tetrarch_consensus::Groups;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
-use tetrarch_runtime::{CollectBTree, boxed};
+use tetrarch_runtime::boxed;
 
 /// The source of usage reports.
 #[async_trait]
@@ -75,20 +76,12 @@ impl UsageSource for Groups {
 /// The usage of a namespace: bytes, keys.
 pub type NamespaceSize = (u64, u64);
 
-/// What the history of a namespace adds to its usage.
-#[derive(Clone, Copy, Debug)]
-struct CountedHistory {
-    bytes: u64,
-    /// The bytes of keys and history together, if they reach the quota.
-    full: Option<u64>,
-}
-
 /// The usage of the namespaces, as far as this node knows it. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
     known: Arc<watch::Sender<BTreeMap<NamespaceId, NamespaceSize>>>,
-    /// The namespaces whose history counts for their quota.
-    histories: Arc<RwLock<BTreeMap<NamespaceId, CountedHistory>>>,
+    /// What counts for quotas and ceilings. It lacks the groups that have not reported.
+    charges: Arc<RwLock<Charges>>,
     /// The namespaces whose usage was requested, and the number of ticks for which it is still
     /// summed up.
     requested: Arc<Mutex<BTreeMap<NamespaceId, u32>>>,
@@ -105,27 +98,49 @@ impl Usage {
         self.known.borrow().get(&namespace).copied()
     }
 
-    /// Returns the bytes of a namespace's keys and history if the history makes them reach its quota.
-    pub fn full_with_history(&self, namespace: NamespaceId) -> Option<u64> {
-        self.histories.read().get(&namespace)?.full
+    /// Returns what the quota and the ceilings of a namespace allow.
+    pub fn allowance(&self, catalog: &Catalog, entry: &NamespaceEntry) -> Allowance {
+        let mut allowance = self.allowance_by_id(catalog, entry.id);
+        // A quota applies before the first sum, too.
+        if let Some(quota) = entry.quota {
+            allowance.limit = Some(allowance.limit.map_or(quota, |limit| limit.min(quota)));
+            allowance.is_reached |= self.of(entry.id).map_or(0, |(used, _keys)| used) >= quota;
+        }
+        allowance
+    }
+
+    /// The same by the sums alone.
+    pub(crate) fn allowance_by_id(&self, catalog: &Catalog, namespace: NamespaceId) -> Allowance {
+        self.charges.read().allowance(catalog, namespace)
+    }
+
+    /// Returns the error of a write that a group or shard, which stores `known`, has refused for the quota.
+    pub(crate) fn quota_error(
+        &self,
+        catalog: &Catalog,
+        namespace: NamespaceId,
+        known: Charge,
+    ) -> Option<ErrorKind> {
+        self.charges.read().error(catalog, namespace, known)
+    }
+
+    /// Returns what a namespace stores, at least; `None` if it is not summed up.
+    pub fn charge(&self, namespace: NamespaceId) -> Option<Charge> {
+        self.charges.read().of_namespace(namespace)
+    }
+
+    /// Returns what the namespaces under a ceiling store, at least.
+    pub fn ceiling_charge(&self, pattern: &str) -> Charge {
+        self.charges.read().of_ceiling(pattern)
     }
 
     /// Returns the bytes of a namespace's history that count for its quota; `None` if none do.
     pub fn history_bytes(&self, namespace: NamespaceId) -> Option<u64> {
-        Some(self.histories.read().get(&namespace)?.bytes)
+        self.charge(namespace)?.counted_history()
     }
 
-    /// Replaces all sums, without any history.
+    /// Replaces all sums of keys and values.
     pub fn set(&self, known: BTreeMap<NamespaceId, NamespaceSize>) {
-        self.set_with_history(known, BTreeMap::new());
-    }
-
-    fn set_with_history(
-        &self,
-        known: BTreeMap<NamespaceId, NamespaceSize>,
-        histories: BTreeMap<NamespaceId, CountedHistory>,
-    ) {
-        *self.histories.write() = histories;
         self.known.send_replace(known);
     }
 
@@ -153,57 +168,51 @@ impl Usage {
         });
     }
 
-    /// Returns the namespaces to sum up: those with a quota, and those whose usage was requested
-    /// lately.
-    fn requested_namespaces(&self, catalog: &Catalog) -> Vec<NamespaceId> {
-        let requested = self.requested.lock();
-        let entries = catalog.namespaces.values();
-        let namespaces =
-            entries.filter(|entry| entry.quota.is_some() || requested.contains_key(&entry.id));
-        namespaces.map(|entry| entry.id).collect()
+    /// Returns the namespaces to sum up: those with a quota or a ceiling, and those whose usage was requested lately.
+    fn requested_namespaces<'a>(&self, catalog: &'a Catalog) -> Vec<&'a NamespaceEntry> {
+        let requested = self.requested.lock().clone();
+        let mut entries = Vec::new();
+        for (name, entry) in &catalog.namespaces {
+            if requested.contains_key(&entry.id) || catalog.is_limited(name, entry) {
+                entries.push(entry);
+            }
+        }
+        entries
     }
 }
 
 /// Sums up the requested namespaces once. Takes as long as the slowest node may.
-async fn refresh(source: &dyn UsageSource, usage: &Usage) {
+async fn refresh(source: &dyn UsageSource, shards: &dyn LocalShards, usage: &Usage) {
     let Some(catalog) = source.catalog().borrow().clone() else { return };
-    let namespaces = usage.requested_namespaces(&catalog);
-    if namespaces.is_empty() {
-        usage.set(BTreeMap::new());
-        return;
-    }
-    let mut reports = GroupReports::default();
-    reports.record_reports(source.local_usage(&namespaces));
-    if reports.is_incomplete(&catalog) {
-        let nodes = source.other_nodes();
-        let requests = nodes.iter().map(|node| source.remote_usage(*node, &namespaces));
-        for response in join_all(requests).await.into_iter().flatten() {
-            reports.record_reports(response);
+    let entries = usage.requested_namespaces(&catalog);
+    let namespaces: Vec<NamespaceId> = entries.iter().map(|entry| entry.id).collect();
+    let reports = GroupReports::collect(source, &catalog, &namespaces).await;
+    let (sizes, summed) = (reports.sizes(), reports.charges());
+    let mut charges = BTreeMap::new();
+    for entry in entries {
+        let mut charge = summed.get(&entry.id).copied().unwrap_or_default();
+        if let Some(shard) = shards.shard(entry.id) {
+            let stored = shard.usage();
+            charge = Charge { data: stored.bytes, history: 0, overhead: stored.overhead };
+        } else if entry.layout.is_etcd() {
+            // The keys and values of such a namespace include its own history.
+            charge.history = 0;
         }
+        charges.insert(entry.id, charge);
     }
-    // Parents and children of a resharding have the same keys.
-    reports.groups.retain(|group, _| catalog.groups.contains_key(group));
-    if reports.is_incomplete(&catalog) {
-        // A partial sum would admit too much, and an outdated one could reject writes for ever.
-        usage.set(BTreeMap::new());
-        return;
+    // A partial sum is too low, so a limit that it reaches is reached.
+    let charges = Charges::new(&catalog, &charges);
+    *usage.charges.write() = charges;
+    let mut known = BTreeMap::new();
+    if !reports.is_incomplete(&catalog) {
+        known.extend(namespaces.iter().map(|id| (*id, sizes.get(id).copied().unwrap_or_default())));
     }
-    let sums = reports.sums();
-    let of = |id: NamespaceId| (id, sums.get(&id).copied().unwrap_or_default());
-    let histories = reports.histories();
-    // The usage of a namespace with the semantics of etcd includes its own history.
-    let counted =
-        catalog.namespaces.values().filter(|entry| !entry.layout.is_etcd()).filter_map(|entry| {
-            let bytes = histories.get(&entry.id)?.checked_sub(HISTORY_FREE_BYTES)?;
-            let used = bytes.saturating_add(of(entry.id).1.0);
-            Some((entry.id, CountedHistory { bytes, full: (used >= entry.quota?).then_some(used) }))
-        });
-    usage.set_with_history(namespaces.into_iter().map(of).collect_btree(), counted.collect_btree());
+    usage.set(known);
 }
 
 /// Refreshes the sums, for ever.
 #[boxed]
-pub async fn run(source: Arc<dyn UsageSource>, usage: Usage) {
+pub async fn run(source: Arc<dyn UsageSource>, shards: Arc<dyn LocalShards>, usage: Usage) {
     let mut tick = tokio::time::interval(USAGE_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -211,7 +220,7 @@ pub async fn run(source: Arc<dyn UsageSource>, usage: Usage) {
             _ = tick.tick() => usage.age(),
             () = usage.refresh_requested.notified() => {}
         }
-        refresh(&*source, &usage).await;
+        refresh(&*source, &*shards, &usage).await;
         tokio::time::sleep(USAGE_PAUSE).await;
     }
 }
@@ -223,6 +232,29 @@ struct GroupReports {
 }
 
 impl GroupReports {
+    /// Gets the reports about these namespaces, from other nodes only if this one lacks a group.
+    async fn collect(
+        source: &dyn UsageSource,
+        catalog: &Catalog,
+        namespaces: &[NamespaceId],
+    ) -> Self {
+        let mut reports = Self::default();
+        if namespaces.is_empty() {
+            return reports;
+        }
+        reports.record_reports(source.local_usage(namespaces));
+        if reports.is_incomplete(catalog) {
+            let nodes = source.other_nodes();
+            let requests = nodes.iter().map(|node| source.remote_usage(*node, namespaces));
+            for response in join_all(requests).await.into_iter().flatten() {
+                reports.record_reports(response);
+            }
+        }
+        // Parents and children of a resharding have the same keys.
+        reports.groups.retain(|group, _| catalog.groups.contains_key(group));
+        reports
+    }
+
     fn record_reports(&mut self, reports: Vec<GroupUsage>) {
         for report in reports {
             let known = self.groups.get(&report.group);
@@ -237,16 +269,23 @@ impl GroupReports {
         data.any(|group| !self.groups.contains_key(group))
     }
 
-    fn histories(&self) -> BTreeMap<NamespaceId, u64> {
-        let mut sums: BTreeMap<NamespaceId, u64> = BTreeMap::new();
-        for (namespace, bytes) in self.groups.values().flat_map(|report| &report.history) {
-            let sum = sums.entry(*namespace).or_default();
-            *sum = sum.saturating_add(*bytes);
+    fn charges(&self) -> BTreeMap<NamespaceId, Charge> {
+        let mut sums: BTreeMap<NamespaceId, Charge> = BTreeMap::new();
+        for report in self.groups.values() {
+            for &(namespace, data, _keys) in &report.namespaces {
+                sums.entry(namespace).or_default().add(Charge { data, ..Charge::default() });
+            }
+            for &(namespace, history) in &report.history {
+                sums.entry(namespace).or_default().add(Charge { history, ..Charge::default() });
+            }
+            for &(namespace, overhead) in &report.overhead {
+                sums.entry(namespace).or_default().add(Charge { overhead, ..Charge::default() });
+            }
         }
         sums
     }
 
-    fn sums(&self) -> BTreeMap<NamespaceId, NamespaceSize> {
+    fn sizes(&self) -> BTreeMap<NamespaceId, NamespaceSize> {
         let mut sums: BTreeMap<NamespaceId, NamespaceSize> = BTreeMap::new();
         for (namespace, bytes, keys) in self.groups.values().flat_map(|report| &report.namespaces) {
             let sum = sums.entry(*namespace).or_default();
@@ -280,6 +319,8 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::eventual::NoLocalShards;
+    use crate::limits::HISTORY_FREE_BYTES;
     use tetrarch_model::{ClusterId, Incarnation};
     use tetrarch_placement::CatalogCommand;
 
@@ -315,7 +356,13 @@ mod tests {
 
     fn report(group: u64, applied: u64, bytes: u64, keys: u64) -> GroupUsage {
         let namespaces = vec![(DEFAULT, bytes, keys)];
-        GroupUsage { group: GroupId(group), applied, namespaces, history: Vec::new() }
+        GroupUsage {
+            group: GroupId(group),
+            applied,
+            namespaces,
+            history: Vec::new(),
+            overhead: Vec::new(),
+        }
     }
 
     fn fake(local: Vec<GroupUsage>) -> Arc<Fake> {
@@ -335,7 +382,7 @@ mod tests {
         let source = fake(vec![report(1, 9, 100, 2), report(2, 9, 10, 1)]);
         let usage = Usage::default();
         assert_eq!(usage.of(DEFAULT), None);
-        refresh(&*source, &usage).await;
+        refresh(&*source, &NoLocalShards::default(), &usage).await;
         assert_eq!(usage.of(DEFAULT), Some((110, 3)));
         assert!(source.requested.lock().is_empty());
     }
@@ -343,7 +390,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn history_counts_for_the_quota_beyond_its_free_bytes() {
         for (history, full) in
-            [(0, None), (HISTORY_FREE_BYTES + 39, None), (HISTORY_FREE_BYTES + 40, Some(150))]
+            [(0, false), (HISTORY_FREE_BYTES + 39, false), (HISTORY_FREE_BYTES + 40, true)]
         {
             let first = GroupUsage { history: vec![(DEFAULT, history)], ..report(1, 9, 100, 2) };
             let (source, usage) = (fake(vec![first, report(2, 9, 10, 1)]), Usage::default());
@@ -351,11 +398,10 @@ mod tests {
                 let catalog = Arc::make_mut(catalog.as_mut().unwrap());
                 catalog.namespaces.get_mut("default").unwrap().quota = Some(150);
             });
-            refresh(&*source, &usage).await;
-            assert_eq!(
-                (usage.full_with_history(DEFAULT), usage.of(DEFAULT)),
-                (full, Some((110, 3)))
-            );
+            refresh(&*source, &NoLocalShards::default(), &usage).await;
+            let allowance =
+                usage.allowance_by_id(source.catalog.borrow().as_ref().unwrap(), DEFAULT);
+            assert_eq!((allowance.refuses_values, usage.of(DEFAULT)), (full, Some((110, 3))));
             assert_eq!(usage.history_bytes(DEFAULT), history.checked_sub(HISTORY_FREE_BYTES));
         }
     }
@@ -368,7 +414,7 @@ mod tests {
         assert_eq!(usage.of(DEFAULT), None, "nothing was summed up");
         let summing = async {
             usage.refresh_requested.notified().await;
-            refresh(&*source, &usage).await;
+            refresh(&*source, &NoLocalShards::default(), &usage).await;
         };
         tokio::join!(summing, usage.known(&[DEFAULT], Duration::MAX));
         assert_eq!(usage.of(DEFAULT), Some((110, 3)));
@@ -380,13 +426,13 @@ mod tests {
         let source = fake(vec![report(1, 9, 100, 2)]);
         let usage = Usage::default();
         usage.of(DEFAULT);
-        refresh(&*source, &usage).await;
+        refresh(&*source, &NoLocalShards::default(), &usage).await;
         assert_eq!(usage.of(DEFAULT), None, "group 2 has not reported");
         *source.remote.lock() = Some(vec![report(1, 8, 90, 1), report(2, 5, 1, 1)]);
-        refresh(&*source, &usage).await;
+        refresh(&*source, &NoLocalShards::default(), &usage).await;
         assert_eq!(usage.of(DEFAULT), Some((101, 3)));
         *source.remote.lock() = None;
-        refresh(&*source, &usage).await;
+        refresh(&*source, &NoLocalShards::default(), &usage).await;
         assert_eq!(usage.of(DEFAULT), None, "an old sum is not kept for ever");
     }
 
@@ -394,12 +440,12 @@ mod tests {
     async fn usage_is_summed_only_for_quota_or_on_request() {
         let source = fake(vec![report(1, 9, 100, 2)]);
         let usage = Usage::default();
-        refresh(&*source, &usage).await;
+        refresh(&*source, &NoLocalShards::default(), &usage).await;
         assert!(source.requested.lock().is_empty(), "no usage was requested");
         usage.of(DEFAULT);
         for _ in 0..USAGE_REQUESTED_TICKS * 2 {
             usage.age();
-            refresh(&*source, &usage).await;
+            refresh(&*source, &NoLocalShards::default(), &usage).await;
         }
         let requested = u32::try_from(source.requested.lock().len()).unwrap();
         assert!(
@@ -411,7 +457,7 @@ mod tests {
             let catalog = Arc::make_mut(catalog.as_mut().unwrap());
             catalog.namespaces.get_mut("default").unwrap().quota = Some(5);
         });
-        refresh(&*source, &usage).await;
+        refresh(&*source, &NoLocalShards::default(), &usage).await;
         assert_eq!(*source.requested.lock(), [NodeId(2)]);
     }
 }

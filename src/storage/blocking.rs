@@ -19,7 +19,7 @@ use crate::limits::WORKER_LOCK_WAIT_MAX;
 static DISK_WAITS: AtomicUsize = AtomicUsize::new(0);
 
 /// Runs slow work on this thread. If that is an async worker, another thread takes over its tasks.
-pub(crate) fn off_worker<T>(work: impl FnOnce() -> T) -> T {
+pub fn off_worker<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),

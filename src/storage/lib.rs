@@ -31,7 +31,7 @@ pub mod log;
 pub mod state;
 mod window;
 
-pub use blocking::DiskRwLock;
+pub use blocking::{DiskRwLock, off_worker};
 pub use checkpoint::{Applied, Checkpoint};
 pub use disk::{Disk, DiskFile, OpenMode};
 pub use error::StorageError;

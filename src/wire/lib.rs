@@ -14,6 +14,7 @@
 mod auth;
 mod backups;
 mod batch;
+mod ceilings;
 mod cluster;
 mod cluster_name;
 mod departures;
@@ -56,6 +57,7 @@ pub use backups::{
     BackupMade, BackupRecorded, BackupReport, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage, public_place,
 };
 pub use batch::{BatchEnd, BatchLine, BatchResult};
+pub use ceilings::{CEILINGS_PATH, CeilingChange, CeilingList, CeilingView};
 pub use cluster::{
     ChangeReply, ClusterView, CutView, DigestView, GroupDigest, GroupIndex, GroupView, JoinRequest,
     KnownNode, LabOrder, NodeView, ReplaceRequest, ReplicaView, RouteReplica, RouteView,

@@ -311,11 +311,16 @@ pub struct NamespaceDetailsDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub history_bytes: Option<u64>,
+    /// The bytes of its overhead: the metadata of keys, locks, and the records of lost writes. Left out if it has no
+    /// quota or ceiling.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub overhead_bytes: Option<u64>,
 }
 
 impl NamespaceDetailsDocument {
     /// Returns the document with these parts.
     pub const fn new(view: NamespaceDetails, history_bytes: Option<u64>) -> Self {
-        Self { view, history_bytes }
+        Self { view, history_bytes, overhead_bytes: None }
     }
 }

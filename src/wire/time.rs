@@ -48,4 +48,9 @@ impl TimeView {
     pub const fn has_lease_log(&self) -> bool {
         self.format >= LEASE_LOG_FORMAT
     }
+
+    /// Returns whether eventual values have the length of their TTL beside their deadline, also in exports.
+    pub const fn has_ttl_lengths(&self) -> bool {
+        self.has_lease_log()
+    }
 }

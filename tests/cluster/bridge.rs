@@ -143,6 +143,40 @@ async fn restored_namespace_keeps_its_topology_and_doubles_nothing() {
     assert_eq!([read(&one, 1, "stock").await, read(&other, 1, "stock").await], ["1111", "1111"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn bridges_and_export_files_keep_the_lengths_of_ttls() {
+    let shape = Shape { groups: Some(1), ..Shape::one_node() };
+    let (one, other) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
+    let run = async |cluster: &Cluster, args: &[&str]| {
+        let ran = tetrarch(&[args, &["--endpoint", &cluster.url(1)]].concat()).await;
+        assert!(ran.success, "{args:?}: {ran:?}");
+        ran
+    };
+    let eventual = |name: &str| format!(r#"{{"name":"{name}","mode":"eventual","type":"lww"}}"#);
+    create(&one, eventual("sessions")).await;
+    let url = format!("{}/v1/ns/sessions/keys/a?ttl=10m/1h", one.url(1));
+    let put = one.api.send(one.api.request(Method::PUT, &url).body("v")).await.unwrap();
+    assert!(put.status < 300, "{}", put.text());
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("sessions.copy");
+    let file = file.to_str().unwrap();
+    for (name, flags) in [("by-file", &[][..]), ("old-format", &["--omit-ttl-lengths"])] {
+        create(&other, eventual(name)).await;
+        run(&one, &[&["ns", "export", "sessions", file], flags].concat()).await;
+        run(&other, &["ns", "import", name, file]).await;
+    }
+    create(&other, eventual("sessions")).await;
+    run(&one, &["ns", "bridge", "sessions", "--once", "--to", &other.url(1)]).await;
+
+    for (name, has_length) in [("sessions", true), ("by-file", true), ("old-format", false)] {
+        run(&other, &["ns", "switch", name, "--to", "linearizable", "--wait"]).await;
+        let path = format!("/v1/ns/{name}/keys?deadlines=1");
+        let page = other.api.get_path(&other.url(1), &path).await.unwrap().text();
+        assert_eq!(page.contains(r#""ttl_ms":3600000"#), has_length, "{name}: {page}");
+    }
+}
+
 /// Transfers the missing changes of the counters from one cluster to the other in a file.
 async fn by_file(from: &Cluster, to: &Cluster) {
     let url = from.url(2);

@@ -251,7 +251,7 @@ fn shown(row_key: &[u8], value: &Bytes) -> Result<Option<String>, ScriptError> {
         )));
     }
     if let Some(namespace) = split_usage_key(row_key) {
-        let NamespaceUsage { bytes, keys, counter } = NamespaceUsage::decode(value)?;
+        let NamespaceUsage { bytes, keys, counter, .. } = NamespaceUsage::decode(value)?;
         return Ok(Some(format!("{namespace}: {keys} keys, {bytes} bytes, counter {counter}")));
     }
     if let Some(id) = split_lease_key(row_key) {

@@ -22,7 +22,8 @@ mod namespaces;
 mod nodes;
 mod other_clusters;
 mod overload;
-pub(crate) mod report;
+pub(crate) mod quotas;
+mod report;
 mod shared_limits;
 pub(crate) mod sick;
 #[cfg(test)]
@@ -125,6 +126,8 @@ pub struct NamespaceFacts {
     pub bytes: Option<u64>,
     /// The bytes of its history that count for the quota.
     pub history_bytes: u64,
+    /// The bytes of its overhead.
+    pub overhead_bytes: u64,
     /// The bytes above which writes are refused.
     pub quota: Option<u64>,
     /// The id of the backup from which it is being restored.
@@ -152,6 +155,8 @@ pub struct Facts {
     pub sick: BTreeMap<NodeId, Sickness>,
     /// The namespaces.
     pub namespaces: Vec<NamespaceFacts>,
+    /// The ceilings.
+    pub ceilings: Vec<crate::Ceiling>,
     /// What the node that responds still does before it takes part in the cluster.
     pub progress: Option<String>,
     /// The last backup that the cluster has recorded.
@@ -228,6 +233,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(machines::problems(facts));
     found.extend(backup_location::problem(facts));
     found.extend(namespaces::problems(facts));
+    found.extend(quotas::problems(facts));
     found.extend(overload::problems(facts));
     found.extend(shared_limits::problems(facts));
     // Stable: problems of equal severity stay in the order in which they are found.

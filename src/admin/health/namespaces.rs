@@ -1,9 +1,9 @@
-//! Problems of namespaces: quotas, unfinished restores, and eventual ones whose copies differ or
+//! Problems of namespaces: unfinished restores, and eventual ones whose copies differ or
 //! are too few.
 
-use super::text::{nodes, size};
+use super::text::nodes;
 use super::{Facts, NamespaceFacts, Problem, Severity, Subject};
-use crate::limits::{HEALTH_EVENTUAL_LAG, HEALTH_QUOTA_PERCENT, HEALTH_SESSION_ACTORS};
+use crate::limits::{HEALTH_EVENTUAL_LAG, HEALTH_SESSION_ACTORS};
 use tetrarch_model::NodeId;
 use tetrarch_placement::{Catalog, NamespaceEntry, Topology};
 use tetrarch_runtime::clock::ms;
@@ -15,7 +15,6 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         let states = eventual(facts, namespace);
         [
             restoring(namespace),
-            quota(namespace),
             one_copy(facts, namespace).or_else(|| unlinked(facts, namespace)),
             diverged(namespace, &states),
             lagging(facts, namespace, &states),
@@ -61,41 +60,6 @@ fn restoring(namespace: &NamespaceFacts) -> Option<Problem> {
              {backup}. To abort it, run `tetrarch ns abort-restore {name}`."
         ),
         command: None,
-    })
-}
-
-fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
-    let (bytes, quota) = namespace.bytes.zip(namespace.quota)?;
-    let bytes = bytes.saturating_add(namespace.history_bytes);
-    let percent = u128::from(bytes) * 100 / u128::from(quota.max(1));
-    if percent < u128::from(HEALTH_QUOTA_PERCENT) {
-        return None;
-    }
-    let (name, is_full) = (&namespace.name, bytes >= quota);
-    Some(Problem {
-        code: "quota",
-        severity: if is_full { Severity::Critical } else { Severity::Warning },
-        subject: subject(namespace),
-        title: format!("Namespace {name} has used {percent} % of its quota"),
-        since_ms: None,
-        effect: format!(
-            "{} of {} are used. {}",
-            size(bytes),
-            size(quota),
-            if is_full {
-                "Writes are refused with 507."
-            } else {
-                "Writes will be refused with 507."
-            }
-        ),
-        remedy: match namespace.history_bytes {
-            0 => "Delete keys, or raise the quota.".to_owned(),
-            old => format!(
-                "{} are old values in the history: shorten the history, or raise the quota.",
-                size(old)
-            ),
-        },
-        command: Some(format!("tetrarch ns set {name} --quota {}", quota.saturating_mul(2))),
     })
 }
 

@@ -99,8 +99,10 @@ pub(super) fn healthy() -> Facts {
         reports: (1..=3).map(report).collect(),
         clock_offsets: (1..=3).map(|id| (NodeId(id), 0)).collect(),
         sick: BTreeMap::new(),
+        ceilings: Vec::new(),
         namespaces: vec![NamespaceFacts {
             history_bytes: 0,
+            overhead_bytes: 0,
             restored_from: None,
             links: None,
             id: NamespaceId(1),

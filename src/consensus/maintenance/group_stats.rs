@@ -18,8 +18,8 @@ use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::compat::idempotency_v1;
 use tetrarch_model::rows::{
-    DATA, ETCD_PARTITION, FIGURES, LOCK, attached_key, kind_rows, lease_key, split_lease_key,
-    split_usage_key,
+    DATA, ETCD_PARTITION, FIGURES, LOCK, OVERHEAD, attached_key, kind_rows, lease_key,
+    split_lease_key, split_overhead_key, split_usage_key,
 };
 use tetrarch_model::ttl_index::TtlEntry;
 use tetrarch_model::{
@@ -124,14 +124,22 @@ impl Groups {
         group: GroupId,
     ) -> Result<BTreeMap<NamespaceId, NamespaceUsage>, ReadError> {
         self.require_replica(group)?;
-        let (from, to) = kind_rows(FIGURES);
-        let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
-        let (rows, _) =
-            self.state().scan(group.0, from, to, NAMESPACE_USAGES_MAX).map_err(|e| stopped(&e))?;
+        let rows_of = |kind| {
+            let (from, to) = kind_rows(kind);
+            let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
+            let scanned = self.state().scan(group.0, from, to, NAMESPACE_USAGES_MAX);
+            scanned.map(|(rows, _)| rows).map_err(|e| stopped(&e))
+        };
         let mut usages = BTreeMap::new();
-        for (key, row) in rows {
+        for (key, row) in rows_of(FIGURES)? {
             if let Some(namespace) = split_usage_key(&key) {
                 usages.insert(namespace, NamespaceUsage::decode(&row).map_err(|e| stopped(&e))?);
+            }
+        }
+        for (key, row) in rows_of(OVERHEAD)? {
+            if let Some(namespace) = split_overhead_key(&key) {
+                let overhead = NamespaceUsage::decode_overhead(&row).map_err(|e| stopped(&e))?;
+                usages.entry(namespace).or_default().overhead = overhead;
             }
         }
         Ok(usages)

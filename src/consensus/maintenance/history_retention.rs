@@ -88,16 +88,27 @@ pub(super) fn times_ms(catalog: &Catalog) -> BTreeSet<u64> {
     all.flat_map(|ms| [ms, ms + HISTORY_CURSOR_GRACE_MS]).collect_btree()
 }
 
-/// Returns the bytes of replaced and deleted values that the promised history of each namespace has in a
-/// group; nothing until an upgrade is finalized, since the history is not on the disk before.
-pub(super) fn history_bytes(state: &State, group: GroupId) -> Vec<(NamespaceId, u64)> {
+/// The bytes of replaced and deleted rows in the promised history of a group, by namespace.
+#[derive(Debug, Default)]
+pub(super) struct HistoryBytes {
+    pub(super) of_keys: BTreeMap<NamespaceId, u64>,
+    pub(super) of_locks: BTreeMap<NamespaceId, u64>,
+}
+
+/// Returns them; nothing until an upgrade is finalized, since the history is not on the disk before.
+pub(super) fn history_bytes(state: &State, group: GroupId) -> HistoryBytes {
+    let mut history = HistoryBytes::default();
     if !state.has_increments() {
-        return Vec::new();
+        return history;
     }
-    let replaced = state.replaced_bytes(group.0).into_iter();
-    replaced
-        .filter_map(|(partition, bytes)| Some((rows::split_data_key(&partition)?.0, bytes)))
-        .collect()
+    for (partition, bytes) in state.replaced_bytes(group.0) {
+        if let Some((namespace, _)) = rows::split_data_key(&partition) {
+            history.of_keys.insert(namespace, bytes);
+        } else if let Some((namespace, _)) = rows::split_lock_key(&partition) {
+            history.of_locks.insert(namespace, bytes);
+        }
+    }
+    history
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::history_retention::history_bytes;
+use super::history_retention::{HistoryBytes, history_bytes};
 use crate::maintenance::limits::USAGE_CALL_MAX;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::NAMESPACE_USAGE;
@@ -18,8 +18,8 @@ use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_peer::Encoding;
 use tetrarch_runtime::{CollectBTree, boxed};
 
-/// Bytes of history by namespace.
-pub type HistoryUsage = Vec<(NamespaceId, u64)>;
+/// Bytes by namespace.
+pub type NamespaceBytes = Vec<(NamespaceId, u64)>;
 
 /// The usage of namespaces in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,33 +33,50 @@ pub struct GroupUsage {
     /// The bytes of replaced and deleted values in the history of each namespace that has a quota. They are
     /// sent after all reports, where release 0.2.0 ignores them.
     #[serde(skip)]
-    pub history: HistoryUsage,
+    pub history: NamespaceBytes,
+    /// The overhead of each namespace, with the history of its locks if it has a quota. It is sent after all histories,
+    /// where release 0.5.0 ignores it.
+    #[serde(skip)]
+    pub overhead: NamespaceBytes,
 }
 
 /// Returns the usage of the `wanted` namespaces in the replicas here; of all namespaces when
 /// `wanted` is empty.
 pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
+    let wanted: BTreeSet<NamespaceId> = wanted.iter().copied().collect_btree();
     let replicas = groups.all().into_iter().map(|group| group.id());
     let catalog = groups.catalog().borrow().clone();
-    let entries = catalog.iter().flat_map(|catalog| catalog.namespaces.values());
-    let limited: BTreeSet<NamespaceId> = entries
-        .filter(|entry| entry.quota.is_some() && entry.history_ms > 0)
-        .map(|entry| entry.id)
-        .collect_btree();
+    let mut limited = BTreeSet::new();
+    if let Some(catalog) = &catalog {
+        for (name, entry) in &catalog.namespaces {
+            if entry.history_ms > 0 && catalog.is_limited(name, entry) {
+                limited.insert(entry.id);
+            }
+        }
+    }
     let of = |group: GroupId| {
         // Read before the usage, which may then be newer than this index, never older.
         let applied = groups.state().applied(group.0).map_or(0, |applied| applied.index);
         // A replica that was just removed, or cannot be read, reports nothing here; a failed read
         // stops the node elsewhere.
-        let all = groups.namespace_usage(group).unwrap_or_default().into_iter();
-        let namespaces = all
-            .filter(|(namespace, _)| wanted.is_empty() || wanted.contains(namespace))
-            .map(|(namespace, usage)| (namespace, usage.bytes, usage.keys))
-            .collect();
-        let mut history =
-            if limited.is_empty() { Vec::new() } else { history_bytes(groups.state(), group) };
-        history.retain(|(namespace, _)| limited.contains(namespace));
-        GroupUsage { group, applied, namespaces, history }
+        let mut usages = groups.namespace_usage(group).unwrap_or_default();
+        let mut history = HistoryBytes::default();
+        if !limited.is_empty() {
+            history = history_bytes(groups.state(), group);
+        }
+        history.of_keys.retain(|namespace, _| limited.contains(namespace));
+        history.of_locks.retain(|namespace, _| limited.contains(namespace));
+        for (namespace, bytes) in history.of_locks {
+            usages.entry(namespace).or_default().overhead += bytes;
+        }
+        usages.retain(|namespace, _| wanted.is_empty() || wanted.contains(namespace));
+        GroupUsage {
+            group,
+            applied,
+            namespaces: usages.iter().map(|(id, usage)| (*id, usage.bytes, usage.keys)).collect(),
+            history: history.of_keys.into_iter().collect(),
+            overhead: usages.iter().map(|(id, usage)| (*id, usage.overhead)).collect(),
+        }
     };
     replicas.filter(|group| *group != GroupId::SYSTEM).map(of).collect()
 }
@@ -80,27 +97,34 @@ pub fn answer(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
     usages
 }
 
-/// All reports, and then their histories.
+/// All reports, then their histories, and then their overheads.
 pub(crate) const ENCODING: Encoding<Vec<GroupUsage>> =
     Encoding::new(|reports| encode_reports(reports), decode_reports);
 
 fn encode_reports(reports: &[GroupUsage]) -> Bytes {
-    let histories: Vec<&HistoryUsage> = reports.iter().map(|report| &report.history).collect();
-    codec::encode(&(reports, histories), &[])
+    let histories: Vec<&NamespaceBytes> = reports.iter().map(|report| &report.history).collect();
+    let overheads: Vec<&NamespaceBytes> = reports.iter().map(|report| &report.overhead).collect();
+    codec::encode(&(reports, histories, overheads), &[])
 }
 
 fn decode_reports(bytes: &Bytes) -> Result<Vec<GroupUsage>, CodecError> {
+    type Lists = Vec<NamespaceBytes>;
     let what = "usage of namespaces";
-    let Ok(((reports, histories), _)) =
-        codec::decode::<(Vec<GroupUsage>, Vec<HistoryUsage>)>(what, bytes)
-    else {
-        return Ok(codec::decode(what, bytes)?.0);
-    };
-    Ok(reports
-        .into_iter()
-        .zip(histories)
-        .map(|(report, history)| GroupUsage { history, ..report })
-        .collect())
+    let (mut reports, histories, overheads): (Vec<GroupUsage>, Lists, Lists) =
+        if let Ok((all, _)) = codec::decode(what, bytes) {
+            all
+        } else if let Ok(((reports, histories), _)) = codec::decode(what, bytes) {
+            (reports, histories, Lists::new())
+        } else {
+            (codec::decode(what, bytes)?.0, Lists::new(), Lists::new())
+        };
+    for (report, history) in reports.iter_mut().zip(histories) {
+        report.history = history;
+    }
+    for (report, overhead) in reports.iter_mut().zip(overheads) {
+        report.overhead = overhead;
+    }
+    Ok(reports)
 }
 
 #[cfg(test)]
@@ -108,13 +132,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_are_read_with_and_without_histories() {
-        let namespaces = vec![(NamespaceId(2), 30, 4)];
-        let older = GroupUsage { group: GroupId(1), applied: 9, namespaces, history: Vec::new() };
-        let newer = vec![GroupUsage { history: vec![(NamespaceId(2), 70)], ..older.clone() }];
-        let older = vec![older];
-        assert_eq!(decode_reports(&encode_reports(&newer)).unwrap(), newer);
-        assert_eq!(decode_reports(&codec::encode(&older, &[])).unwrap(), older);
-        assert_eq!(codec::decode::<Vec<GroupUsage>>("", &encode_reports(&newer)).unwrap().0, older);
+    fn reports_of_all_releases_are_read() {
+        let bare = GroupUsage {
+            group: GroupId(1),
+            applied: 9,
+            namespaces: vec![(NamespaceId(2), 30, 4)],
+            history: Vec::new(),
+            overhead: Vec::new(),
+        };
+        let history = vec![(NamespaceId(2), 70)];
+        let with_history = GroupUsage { history: history.clone(), ..bare.clone() };
+        let whole = [GroupUsage { overhead: vec![(NamespaceId(2), 5)], ..with_history.clone() }];
+        let of_0_5_0 = (vec![bare.clone()], vec![history]);
+        assert_eq!(decode_reports(&encode_reports(&whole)).unwrap(), whole);
+        assert_eq!(decode_reports(&codec::encode(&of_0_5_0, &[])).unwrap(), [with_history]);
+        assert_eq!(decode_reports(&codec::encode(&of_0_5_0.0, &[])).unwrap(), [bare]);
+        let read_by_0_5_0: (Vec<GroupUsage>, Vec<NamespaceBytes>) =
+            codec::decode("", &encode_reports(&whole)).unwrap().0;
+        assert_eq!(read_by_0_5_0, of_0_5_0);
     }
 }

@@ -22,6 +22,7 @@ use super::proposal_queue::{self, Proposed};
 use super::state_machine::CatalogSender;
 use super::status::GroupStatus;
 use super::types::CommandBytes;
+use super::work_meter::WorkMeter;
 use super::write_hold::WriteHolds;
 use crate::detour::Detours;
 use crate::disk_space::FullDisks;
@@ -107,6 +108,8 @@ pub struct Groups {
     detours: Detours,
     pub(crate) relayed_bytes: Arc<Semaphore>,
     pub(crate) full_disks: FullDisks,
+    /// Measures the work of the commands that the replicas here apply.
+    pub work_meter: Arc<WorkMeter>,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
     placement_view: PlacementView,
@@ -137,6 +140,7 @@ impl Groups {
             findings: findings.map_err(OpenError::Findings)?,
             digests: OpenDigests::default(),
             started: config.env.clock.now(),
+            work_meter: Arc::new(WorkMeter::new(Arc::clone(&config.env.clock))),
             config,
             quiesce,
             timing,

@@ -1,6 +1,7 @@
 //! The Raft groups of a node: log store, network, state machine and proposal queue for openraft.
 
 mod append_stream;
+mod apply_entry;
 mod batch_end;
 mod batch_limit;
 mod batch_pace;
@@ -30,4 +31,5 @@ pub mod status;
 pub(crate) mod stopped;
 pub mod types;
 pub mod wire;
+pub mod work_meter;
 pub mod write_hold;

@@ -19,25 +19,24 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::apply_entry::EntryPosition;
 use super::checkpoint_builder::CheckpointBuilder;
 use super::codec::{self, AppliedState, EncodedMembership};
 use super::log_store::{LogStore, read_ahead};
-use super::request_counters::{RequestCounters, writes_of};
+use super::request_counters::RequestCounters;
 use super::rows::BatchRows;
 pub(crate) use super::rows::StoredRows;
 use super::types::{
     CommandReply, Entry, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
+use super::work_meter::WorkMeter;
 use crate::divergence::leader_changes::LeaderChanges;
 use crate::follower_commit::replies::LocalReplies;
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::maintenance::lease_table::LeaseTable;
 use crate::resharding::changed_rows::ChangedRows;
-use tetrarch_model::{
-    self as model, Action, Command, GroupId, MetadataCache, Outcome, Reply, Request, RequestV2,
-    View,
-};
-use tetrarch_placement::{Catalog, CatalogCommand};
+use tetrarch_model::{self as model, Command, GroupId, MetadataCache, Reply, View};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::Tasks;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::Checkpoint;
@@ -66,6 +65,7 @@ pub struct StateMachine {
     pub(super) leader_changes: LeaderChanges,
     pub(super) log: Option<LogStore>,
     pub(super) local_replies: LocalReplies,
+    pub(super) work_meter: Option<Arc<WorkMeter>>,
     /// For a planted bug.
     pub(super) stores_wrong_row: bool,
     /// While it holds `true` nothing is applied.
@@ -102,6 +102,7 @@ impl StateMachine {
             leader_changes: LeaderChanges::default(),
             log: None,
             local_replies: LocalReplies::default(),
+            work_meter: None,
             stores_wrong_row: false,
             #[cfg(test)]
             held: None,
@@ -199,6 +200,7 @@ impl StateMachine {
                             term_start: planted::since(group.0, term, index),
                             requests: &self.requests,
                             changed_rows: &self.changed_rows,
+                            work_meter: self.work_meter.as_deref(),
                         };
                         if planted::active(Bug::ApplyTwice)
                             && !is_system
@@ -266,122 +268,6 @@ fn flush(
     }
     applying.put_effects(index, cache.flush());
     Ok(())
-}
-
-/// The position of a command in the log.
-struct EntryPosition<'a> {
-    group: GroupId,
-    index: u64,
-    /// The index at which its leader's entries began, for a planted bug.
-    term_start: u64,
-    requests: &'a RequestCounters,
-    changed_rows: &'a ChangedRows,
-}
-
-impl EntryPosition<'_> {
-    /// Applies a command and stores its effects.
-    fn apply(
-        &self,
-        cache: &mut MetadataCache,
-        applying: &mut Applying<'_>,
-        bytes: &Bytes,
-        system: Option<&mut Option<Arc<Catalog>>>,
-    ) -> Result<Outcome, StorageError> {
-        let mut command = Command::decode(bytes).map_err(|error| self.stop(&error))?;
-        self.requests.count_applied(writes_of(&command, bytes.len()));
-        if planted::active(Bug::OnceLostOnFailover) {
-            self.strip_idempotency_key(cache, &BatchRows(applying), &mut command);
-        }
-        let mut outcome = match (&command, system) {
-            (Command::Catalog(bytes), Some(system)) => self.change_catalog(system, bytes, None)?,
-            (
-                Command::Request(Request { action: Action::Catalog(bytes), .. })
-                | Command::RequestV2(RequestV2 {
-                    request: Request { action: Action::Catalog(bytes), .. },
-                    ..
-                }),
-                Some(catalog),
-            ) => self.change_catalog_once(cache, applying, &command, bytes, catalog)?,
-            _ => model::apply(cache, &BatchRows(applying), self.index, &command)
-                .map_err(|error| self.stop(&error))?,
-        };
-        self.changed_rows.note(&outcome.effects);
-        applying.put_effects(self.index, outcome.effects.drain(..));
-        cache.spare_effects = std::mem::take(&mut outcome.effects);
-        Ok(outcome)
-    }
-
-    /// Changes the catalog, unless the request was already applied.
-    fn change_catalog_once(
-        &self,
-        cache: &mut MetadataCache,
-        applying: &Applying<'_>,
-        command: &Command,
-        bytes: &Bytes,
-        catalog: &mut Option<Arc<Catalog>>,
-    ) -> Result<Outcome, StorageError> {
-        let rows = BatchRows(applying);
-        if let Some(reply) =
-            model::records::check(cache, &rows, command).map_err(|e| self.stop(&e))?
-        {
-            return Ok(Outcome { reply, effects: Vec::new(), leases: Vec::new() });
-        }
-        let at_ms = match command {
-            Command::RequestV2(asked) => Some(asked.request.at_ms),
-            _ => None,
-        };
-        let Outcome { reply, effects, .. } = self.change_catalog(catalog, bytes, at_ms)?;
-        let mut outcome = model::records::store(cache, &rows, self.index, command, reply)
-            .map_err(|error| self.stop(&error))?;
-        outcome.effects.extend(effects);
-        Ok(outcome)
-    }
-
-    fn change_catalog(
-        &self,
-        catalog: &mut Option<Arc<Catalog>>,
-        bytes: &Bytes,
-        at_ms: Option<u64>,
-    ) -> Result<Outcome, StorageError> {
-        let command = CatalogCommand::decode(bytes).map_err(|error| self.stop(&error))?;
-        let mut next = catalog.as_deref().cloned().unwrap_or_default();
-        let first_new = next.next_namespace;
-        let reply = Reply::Catalog(next.apply(&command).encode());
-        if let Some(at_ms) = at_ms {
-            next.date_new_namespaces(first_new, at_ms);
-        }
-        let mut effects = Vec::new();
-        if catalog.as_ref().map(|c| c.epoch) != Some(next.epoch) {
-            let key = Bytes::from_static(model::CATALOG_KEY);
-            effects.push(Effect::plain(key, Some(next.encode())));
-            *catalog = Some(Arc::new(next));
-        }
-        Ok(Outcome { reply, effects, leases: Vec::new() })
-    }
-
-    /// For a planted bug: removes the idempotency key of a request that was applied under an
-    /// earlier leader.
-    fn strip_idempotency_key(
-        &self,
-        cache: &mut MetadataCache,
-        rows: &BatchRows<'_, '_>,
-        command: &mut Command,
-    ) {
-        if let Ok(Some(Reply::Replayed { index, .. })) = model::records::check(cache, rows, command)
-            && index < self.term_start
-            && let Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) =
-                command
-        {
-            request.idempotency_key = None;
-        }
-    }
-
-    /// Returns the error for a committed command or a state that cannot be decoded. The group stops
-    /// here, so that this replica does not diverge from the others.
-    fn stop(&self, error: &dyn std::error::Error) -> StorageError {
-        let Self { group, index, .. } = self;
-        StorageError::Index { reason: format!("group {group}, entry {index}: {error}") }
-    }
 }
 
 fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, io::Error> {

@@ -346,8 +346,14 @@ impl Copier {
                 }
                 Ok((children.into_iter().map(|(_, rows)| (rows, None)).collect(), rows))
             });
-            let imports;
+            let mut imports: Vec<(Vec<MovedRow>, _)>;
             (imports, rows) = export.await?;
+            let catalog = self.groups.catalog().borrow().clone();
+            if catalog.is_some_and(|catalog| catalog.allows(Feature::SharedQuotas)) {
+                for (moved, _) in imports.iter_mut().filter(|(moved, _)| !moved.is_empty()) {
+                    moved.insert(0, MovedRow::CountsOverhead);
+                }
+            }
             self.import(imports).await?;
         }
         Ok(())

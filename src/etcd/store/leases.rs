@@ -18,6 +18,7 @@ use tetrarch_model::{GroupId, LeaseId, Maintenance, split_data_key};
 use tetrarch_placement::Right;
 use tetrarch_service::etcd::deletions::EtcdDeletions;
 use tetrarch_service::limits::{LEASE_GROUPS_AT_ONCE, REPLICA_READ_RETRY};
+use tetrarch_service::locks::etcd_rights::{KeysOfLeases, REVOKE_RIGHTS};
 use tetrarch_service::locks::lease_access::{LeaseCheck, LeaseUse, lease_user};
 use tetrarch_service::routing::epoch_fence::holders_of;
 use tetrarch_service::routing::forward::GroupRequest;
@@ -179,7 +180,7 @@ impl EtcdNamespace {
     pub async fn revoke(&self, id: i64, context: &Context) -> Result<u64, EtcdError> {
         let native = self.find(id, context).await?.1.ok_or(Refusal::LeaseNotFound)?;
         let action = format!("revoke lease {}", lease_text(id));
-        self.check_keys((native, native), &[Right::Write, Right::Delete], &action, context).await?;
+        self.keys_of_leases().check((native, native), REVOKE_RIGHTS, &action, context).await?;
         let revoked = self
             .service
             .revoke(native, tetrarch_service::KeyCount::OwnerGroup, context.clone())
@@ -243,39 +244,8 @@ impl EtcdNamespace {
         Ok(())
     }
 
-    /// Refuses an action if the client has none of these rights for some key of a range of leases.
-    async fn check_keys(
-        &self,
-        leases: (LeaseId, LeaseId),
-        rights: &[Right],
-        action: &str,
-        context: &Context,
-    ) -> Result<(), ServiceError> {
-        let service = &self.service;
-        if rights.iter().any(|right| context.access.allows_namespace(*right, &self.name)) {
-            return Ok(());
-        }
-        let access = &service.with_newest_rights(context.clone()).await.access;
-        let is_forbidden = |row_key: &[u8]| {
-            split_data_key(row_key).is_some_and(|(namespace, key)| {
-                namespace == self.id
-                    && !rights.iter().any(|it| access.allows_key(*it, &self.name, key))
-            })
-        };
-        let attempt = || async move {
-            let routes = service.coordinator.wait_for_catalog(context).await?;
-            let holders = holders_of(&routes.catalog, self.entry(&routes)?);
-            service.has_dependent(leases, holders, is_forbidden, context).await
-        };
-        if !across_resharding!(service.coordinator, context, attempt().await)? {
-            return Ok(());
-        }
-        let names: Vec<_> = rights.iter().map(|right| right.name()).collect();
-        let (user, names) = (access.user().unwrap_or_default(), names.join("` or `"));
-        let reason = format!(
-            "user {user} may not {action}: that needs the permission `{names}` for all attached keys"
-        );
-        Err(ErrorKind::Rejected { code: ErrorCode::Forbidden, reason }.into())
+    fn keys_of_leases(&self) -> KeysOfLeases<'_> {
+        KeysOfLeases { service: &self.service, name: &self.name, id: self.id }
     }
 
     /// Returns the revision, and the state of a lease unless it has ended.
@@ -338,7 +308,7 @@ impl EtcdNamespace {
     /// When a lease has a key that the client may not read, or a group does not respond in time.
     pub async fn leases(&self, context: &Context) -> Result<(u64, Vec<i64>), EtcdError> {
         let all = (LeaseId::new(self.home(), 0), LeaseId::new(self.home(), u64::MAX));
-        self.check_keys(all, &[Right::Read], "list the leases", context).await?;
+        self.keys_of_leases().check(all, &[Right::Read], "list the leases", context).await?;
         let (mut ids, mut freshness) = (Vec::new(), Freshness::Linearizable);
         loop {
             let wanted = Wanted::AllLeases(ids.last().map_or(0, |last: &i64| last.wrapping_add(1)));

@@ -7,18 +7,19 @@
 //!
 //! Promises: damage is detected before a frame is used. A frame that is missing, repeated or out of
 //! order is detected at the end of the file at the latest. A reader holds one frame of limited
-//! length. New kinds of frames go to the end. Relies on `model::codec` for the body.
+//! length, and decodes it within a budget of memory. New kinds of frames go to the end. Relies on `model::codec` for the body.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::decode_op;
-use crate::limits::EXPORT_FRAME_BYTES_MAX;
+use crate::limits::{
+    EXPORT_FRAME_BYTES_MAX, SECTION_CONTAINER_BYTES_MAX, SECTION_DECODED_BYTES_MAX,
+};
 use crate::shard::types::{SnapshotPage, SyncHeads};
 use tetrarch_model::NamespaceId;
-use tetrarch_model::codec::{self, CodecError};
-use tetrarch_model::eventual::{Actor, DataType, Op, Vector};
+use tetrarch_model::codec::{self, CodecError, DecodeBudget, Shortage};
+use tetrarch_model::eventual::{Actor, DataType, Op, Record, Vector};
 
 /// The format version that this release writes.
 pub const COPY_VERSION: u8 = 1;
@@ -124,6 +125,9 @@ pub enum ExportFormatError {
     /// It is damaged, or its sections do not fit together.
     #[error("{0}")]
     Broken(&'static str),
+    /// The decoded form of a section is larger than allowed.
+    #[error("a section of it needs more than {SECTION_DECODED_BYTES_MAX} bytes of memory")]
+    NeedsMemory,
     /// It ends too early.
     #[error("its end is missing: it was cut off")]
     Cut,
@@ -183,6 +187,13 @@ impl ExportWriter {
     }
 }
 
+/// A section whose checksum is right.
+pub(super) struct Frame {
+    pub(super) body: Bytes,
+    /// The hash of all that precedes it in the file.
+    hash_before: u128,
+}
+
 /// Reads an export file from pieces of any length.
 pub(super) struct ExportReader {
     held: BytesMut,
@@ -214,6 +225,12 @@ impl ExportReader {
 
     /// Returns the next section, if it is complete.
     pub(super) fn next(&mut self) -> Result<Option<ExportSection>, ExportFormatError> {
+        let Some(frame) = self.next_frame()? else { return Ok(None) };
+        self.decode(&frame, SECTION_DECODED_BYTES_MAX).map(Some)
+    }
+
+    /// Returns the next section without decoding it. The caller must decode it before it asks for another.
+    pub(super) fn next_frame(&mut self) -> Result<Option<Frame>, ExportFormatError> {
         if self.ended {
             return if self.held.is_empty() {
                 Ok(None)
@@ -238,9 +255,9 @@ impl ExportReader {
         if xxh3_64(&body) != check {
             return Err(ExportFormatError::Broken("a section of it is damaged"));
         }
-        let before = self.sum.digest128();
+        let hash_before = self.sum.digest128();
         self.sum.update(&frame);
-        self.part(&body, before).map(Some)
+        Ok(Some(Frame { body, hash_before }))
     }
 
     /// Checks that the file is complete.
@@ -265,11 +282,32 @@ impl ExportReader {
         Ok(true)
     }
 
-    fn part(&mut self, body: &Bytes, sum: u128) -> Result<ExportSection, ExportFormatError> {
-        let (section_bytes, mut tail) = codec::decode::<SectionBytes>(WHAT, body)?;
+    /// Decodes a section, whose lists and maps may take so many bytes.
+    pub(super) fn decode(
+        &mut self,
+        frame: &Frame,
+        bytes_max: usize,
+    ) -> Result<ExportSection, ExportFormatError> {
+        let budget = DecodeBudget::new(bytes_max, SECTION_CONTAINER_BYTES_MAX);
+        let section = self.decode_within(frame, &budget);
+        match budget.shortage() {
+            None => section,
+            Some(Shortage::All) => Err(ExportFormatError::NeedsMemory),
+            Some(Shortage::Containers) => {
+                Err(ExportFormatError::Broken("a section of it has more items than any export"))
+            }
+        }
+    }
+
+    fn decode_within(
+        &mut self,
+        frame: &Frame,
+        budget: &DecodeBudget,
+    ) -> Result<ExportSection, ExportFormatError> {
+        let (section_bytes, mut tail) = codec::decode_within(WHAT, &frame.body, budget)?;
         let part = match section_bytes {
             SectionBytes::Ops(lengths) => {
-                let mut ops = Vec::with_capacity(lengths.len());
+                let mut ops = Vec::new();
                 for length in lengths {
                     let length = usize::try_from(length).unwrap_or(usize::MAX);
                     if length > tail.len() {
@@ -277,13 +315,13 @@ impl ExportReader {
                         let expected = length;
                         return Err(CodecError::Length { what: WHAT, expected, found }.into());
                     }
-                    ops.push(decode_op(&tail.split_to(length))?);
+                    ops.push(decode_op(&tail.split_to(length), budget)?);
                 }
                 ExportSection::Ops(ops)
             }
             SectionBytes::Head(head) => ExportSection::Head(head),
             SectionBytes::Page(page) => ExportSection::Page(page),
-            SectionBytes::End(all) if all == sum => {
+            SectionBytes::End(all) if all == frame.hash_before => {
                 self.ended = true;
                 ExportSection::End
             }
@@ -293,5 +331,16 @@ impl ExportReader {
         };
         codec::no_tail(WHAT, &tail)?;
         Ok(part)
+    }
+}
+
+/// Decodes a record of the log that must be an operation.
+fn decode_op(bytes: &Bytes, budget: &DecodeBudget) -> Result<Op, ExportFormatError> {
+    budget.charge_item(size_of::<Op>()).map_err(|_shortage| ExportFormatError::NeedsMemory)?;
+    let (record, tail) = codec::decode_within(WHAT, bytes, budget)?;
+    codec::no_tail(WHAT, &tail)?;
+    match record {
+        Record::Op(op) => Ok(op),
+        _ => Err(ExportFormatError::Broken("one of its operations is a record of another kind")),
     }
 }

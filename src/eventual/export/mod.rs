@@ -20,6 +20,7 @@
 //! Relies on the writer being a replica of a namespace of the same type, and on actors being unique
 //! across clusters and namespaces. `naming` deals with those of older releases, which are not.
 
+mod checks;
 mod contents;
 mod downgrade;
 pub(crate) mod format;
@@ -32,10 +33,11 @@ mod tests;
 
 pub(crate) use crate::compat::export_naming::MergedSources;
 pub use crate::compat::export_naming::{ImportOptions, NameConflict};
+pub use checks::ImportRules;
 pub use contents::{ExportCheck, ExportContents};
 pub use downgrade::ExportDowngrade;
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
 pub use reader::{
-    ImportError, ImportErrorKind, ImportMemory, ImportSummary, import, import_within,
+    ImportClient, ImportError, ImportErrorKind, ImportSummary, import, import_within,
 };
 pub use writer::{ExportRequest, NamespaceExport};

@@ -11,11 +11,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
+use super::checks::ImportRules;
 use super::format::{
-    ExportFormatError, ExportHeader, ExportReader, ExportSection, NamespaceOrigin,
+    ExportFormatError, ExportHeader, ExportReader, ExportSection, Frame, NamespaceOrigin,
 };
 use crate::compat::export_naming::{self, ImportOptions, NameConflict};
-use crate::limits::{EXPORT_RATE_MIN, EXPORT_STALL_MAX, EXPORT_TURN_MAX};
+use crate::limits::{
+    EXPORT_RATE_MIN, EXPORT_STALL_MAX, EXPORT_TURN_MAX, SECTION_DECODED_BYTES_FIRST,
+    SECTION_DECODED_BYTES_MAX,
+};
 use crate::shard::state_sync::LossesFirst;
 use crate::shard::types::{ShardStopped, SnapshotPage};
 use crate::stream::namespace_sync::{NamespaceSync, StateSyncGuard};
@@ -94,6 +98,31 @@ pub enum ImportErrorKind {
     /// The shard has stopped.
     #[error(transparent)]
     Stop(#[from] ShardStopped),
+    /// The file deletes keys, which its client may not do.
+    #[error(
+        "it deletes keys, or removes expired ones, which needs the permission `delete` for the namespace: an \
+         administrator can grant it with a role"
+    )]
+    Deletes,
+    /// A key or a value is longer than the namespace permits.
+    #[error(
+        "it has a {what} of {bytes} bytes, and the limit of the namespace is {max}: raise it with \
+         `tetrarch ns set --{what}-bytes`"
+    )]
+    TooLarge {
+        /// Which of them.
+        what: &'static str,
+        /// Its length in bytes.
+        bytes: u64,
+        /// The limit in bytes.
+        max: u64,
+    },
+    /// The namespace has reached its quota or a ceiling.
+    #[error(
+        "the namespace has reached its quota or a ceiling, as `tetrarch cluster health` shows: delete keys, or \
+         raise that limit"
+    )]
+    Quota,
     /// The node has no memory for a section.
     #[error("{0}")]
     NoMemory(String),
@@ -113,22 +142,28 @@ pub async fn import(
     import_within(sync, cluster, options, pieces, Unlimited).await
 }
 
-/// Grants the memory for the sections of an import.
-pub trait ImportMemory {
-    /// Waits for the memory of a section of this length, in place of that of the last one. The error
-    /// is the reason why there is none.
+/// The client of an import: what it may do, and its memory.
+pub trait ImportClient {
+    /// Returns what it may do now.
+    fn rules(&self) -> ImportRules;
+
+    /// Waits for so much memory, in place of what it has. The error is the reason why there is none.
     fn reserve(&mut self, bytes: usize) -> impl Future<Output = Result<(), String>> + Send;
 }
 
 struct Unlimited;
 
-impl ImportMemory for Unlimited {
+impl ImportClient for Unlimited {
+    fn rules(&self) -> ImportRules {
+        ImportRules { may_delete: true, quota: None }
+    }
+
     async fn reserve(&mut self, _bytes: usize) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// Imports an export file as [`import`] does, and reads a section only when it has its memory.
+/// Imports an export file as [`import`] does, within the rules and the memory of a client.
 ///
 /// # Errors
 ///
@@ -138,7 +173,7 @@ pub async fn import_within(
     cluster: u64,
     options: ImportOptions,
     mut pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
-    mut memory: impl ImportMemory,
+    mut client: impl ImportClient,
 ) -> Result<ImportSummary, ImportError> {
     let mut importer = Importer {
         sync,
@@ -151,8 +186,9 @@ pub async fn import_within(
         summary: ImportSummary::default(),
         partly: false,
         rows: None,
+        decoded_bytes_max: SECTION_DECODED_BYTES_FIRST,
     };
-    match importer.all(&mut pieces, &mut memory).await {
+    match importer.all(&mut pieces, &mut client).await {
         Ok(()) => Ok(ImportSummary { vector: sync.shard.vector(), ..importer.summary }),
         Err(why) => Err(ImportError { why, partially_applied: importer.partly }),
     }
@@ -172,6 +208,8 @@ struct Importer<'a> {
     summary: ImportSummary,
     partly: bool,
     rows: Option<RowImport<'a>>,
+    /// The memory for the lists and maps of a section.
+    decoded_bytes_max: usize,
 }
 
 /// An import of rows that is running.
@@ -189,7 +227,7 @@ impl Importer<'_> {
     async fn all(
         &mut self,
         pieces: &mut (impl Stream<Item = Result<Bytes, String>> + Unpin),
-        memory: &mut impl ImportMemory,
+        client: &mut impl ImportClient,
     ) -> Result<(), ImportErrorKind> {
         if self.sync.shard.settings().is_reader {
             return Err(ImportErrorKind::Reader);
@@ -198,17 +236,48 @@ impl Importer<'_> {
         let mut since = self.sync.env.clock.now();
         while let Some(piece) = self.piece(pieces, reader.held(), since).await? {
             reader.push(&piece);
-            while let Some(section) = reader.next()? {
-                self.part(section).await?;
+            while let Some(frame) = reader.next_frame()? {
+                let section = self.decode(&mut reader, frame, client).await?;
+                self.part(section, client.rules()).await?;
                 since = self.sync.env.clock.now();
             }
-            memory.reserve(reader.announced()).await.map_err(ImportErrorKind::NoMemory)?;
+            self.reserve(reader.announced(), client).await?;
         }
         reader.finish()?;
         if let Some((origin, vector)) = self.source.take() {
             self.sync.merged_sources.insert(origin, vector);
         }
         Ok(())
+    }
+
+    /// Reserves the memory of a section: its bytes, as much for the values in its decoded form, and its lists and maps.
+    async fn reserve(
+        &self,
+        section_bytes: usize,
+        client: &mut impl ImportClient,
+    ) -> Result<(), ImportErrorKind> {
+        let decoded_bytes = if section_bytes == 0 { 0 } else { self.decoded_bytes_max };
+        client.reserve(2 * section_bytes + decoded_bytes).await.map_err(ImportErrorKind::NoMemory)
+    }
+
+    /// Decodes a section, and reserves more memory until that is enough.
+    async fn decode(
+        &mut self,
+        reader: &mut ExportReader,
+        frame: Frame,
+        client: &mut impl ImportClient,
+    ) -> Result<ExportSection, ImportErrorKind> {
+        loop {
+            match reader.decode(&frame, self.decoded_bytes_max) {
+                Err(ExportFormatError::NeedsMemory)
+                    if self.decoded_bytes_max < SECTION_DECODED_BYTES_MAX =>
+                {
+                    self.decoded_bytes_max *= 2;
+                    self.reserve(frame.body.len(), client).await?;
+                }
+                decoded => return Ok(decoded?),
+            }
+        }
     }
 
     /// Returns the next piece. An import of rows keeps all others waiting, so each of its sections
@@ -232,7 +301,11 @@ impl Importer<'_> {
         piece.transpose().map_err(ImportErrorKind::Body)
     }
 
-    async fn part(&mut self, mut section: ExportSection) -> Result<(), ImportErrorKind> {
+    async fn part(
+        &mut self,
+        mut section: ExportSection,
+        rules: ImportRules,
+    ) -> Result<(), ImportErrorKind> {
         const ORDER: ImportErrorKind =
             ImportErrorKind::Damaged(ExportFormatError::Broken("its sections are out of order"));
         let shard = &self.sync.shard;
@@ -266,6 +339,7 @@ impl Importer<'_> {
                 if let Some(renaming) = self.renaming {
                     ops.iter_mut().for_each(|op| renaming.op(op));
                 }
+                rules.check_ops(shard, &ops)?;
                 // Set before the call, since it may fail midway.
                 let before = std::mem::replace(&mut self.partly, true);
                 let imported = self.sync.take_copied(ops).await?.ok_or(ImportErrorKind::Full)?;
@@ -281,6 +355,7 @@ impl Importer<'_> {
                     page.entries.iter_mut().for_each(|(_, _, cell)| renaming.cell(cell));
                     page.lost.iter_mut().for_each(|lost| renaming.lost(lost));
                 }
+                rules.check_page(shard, &page).await?;
                 self.page(page).await
             }
             (ExportSection::End, true) => self.end().await,

@@ -47,7 +47,7 @@ pub(crate) fn compute_digests(shard_rows: &ShardRows) -> Result<(ShardDigests, u
             let (key, field, dot) = rows::split_lost_at_key(row).ok_or_else(|| ReadError {
                 reason: "the key of a loss row is malformed".to_owned(),
             })?;
-            delta.count_lost();
+            delta.count_lost(&key, &field);
             delta.count_loss(true, (&key, &field, dot), LossPointer::decode(at)?.swept_by);
             count += 1;
         }

@@ -7,8 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use tetrarch_model::eventual::digest::{BUCKETS, bucket_of, cell_digest, loss_digest};
 use tetrarch_model::eventual::{Cell, Dot, Field, FieldKind, RemovedUnseen};
+use tetrarch_model::limits::ROW_OVERHEAD_BYTES;
 
 /// Statistics of a shard's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct ShardStats {
     pub without_effect: u64,
     /// Recorded losses.
     pub lost: u64,
+    /// About the bytes of their rows, without the lost values.
+    pub loss_record_bytes: u64,
 }
 
 impl ShardStats {
@@ -43,6 +48,7 @@ impl ShardStats {
             expiring: u64::from(cell.has_deadline()),
             without_effect: if is_register { cell.without_effect() } else { 0 },
             lost: 0,
+            loss_record_bytes: 0,
         }
     }
 
@@ -55,6 +61,7 @@ impl ShardStats {
         self.open_removals = f(self.open_removals, other.open_removals);
         self.without_effect = f(self.without_effect, other.without_effect);
         self.lost = f(self.lost, other.lost);
+        self.loss_record_bytes = f(self.loss_record_bytes, other.loss_record_bytes);
     }
 }
 
@@ -114,8 +121,18 @@ impl DigestDelta {
     }
 
     /// Counts another recorded loss. Records are never deleted.
-    pub(crate) fn count_lost(&mut self) {
+    pub(crate) fn count_lost(&mut self, key: &[u8], field: &Field) {
         self.stats.lost = self.stats.lost.wrapping_add(1);
+        // A loss has two rows, and each names the cell.
+        let name_bytes = key.len() + field.path.iter().map(Bytes::len).sum::<usize>();
+        let bytes = 2 * (name_bytes as u64 + ROW_OVERHEAD_BYTES);
+        self.stats.loss_record_bytes = self.stats.loss_record_bytes.wrapping_add(bytes);
+    }
+
+    /// Returns statistics with this change.
+    pub(crate) fn added_to(&self, mut stats: ShardStats) -> ShardStats {
+        stats.combine(self.stats, u64::wrapping_add);
+        stats
     }
 
     /// Adds or subtracts a recorded loss. A loss recorded as outranked does not count: when a
@@ -137,20 +154,14 @@ impl DigestDelta {
 }
 
 /// Digests and statistics over all rows.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ShardDigests {
     /// Digests of the live versions, by bucket.
-    pub(crate) buckets: Vec<u128>,
+    pub(crate) buckets: BucketSums,
     /// Digests of the losses, final or not, by bucket.
-    pub(crate) losses: Vec<u128>,
+    pub(crate) losses: BucketSums,
     /// The statistics.
     pub(crate) stats: ShardStats,
-}
-
-impl Default for ShardDigests {
-    fn default() -> Self {
-        Self { buckets: vec![0; BUCKETS], losses: vec![0; BUCKETS], stats: ShardStats::default() }
-    }
 }
 
 impl ShardDigests {
@@ -158,20 +169,53 @@ impl ShardDigests {
     pub(crate) fn add(&mut self, delta: &DigestDelta) {
         self.stats.combine(delta.stats, u64::wrapping_add);
         for (bucket, (live, lost)) in &delta.buckets {
-            if let Some(sum) = self.buckets.get_mut(*bucket) {
-                *sum = sum.wrapping_add(*live);
-            }
-            if let Some(sum) = self.losses.get_mut(*bucket) {
-                *sum = sum.wrapping_add(*lost);
-            }
+            self.buckets.add(*bucket, *live);
+            self.losses.add(*bucket, *lost);
         }
     }
 
     /// Returns the buckets in which two shards differ.
     pub(crate) fn differ(&self, other: &Self) -> Vec<usize> {
-        let mine = self.buckets.iter().zip(&self.losses);
-        let theirs = other.buckets.iter().zip(&other.losses);
-        let pairs = mine.zip(theirs).enumerate();
-        pairs.filter(|(_, (mine, theirs))| mine != theirs).map(|(bucket, _)| bucket).collect()
+        let differs = |bucket: &usize| {
+            self.buckets.get(*bucket) != other.buckets.get(*bucket)
+                || self.losses.get(*bucket) != other.losses.get(*bucket)
+        };
+        (0..BUCKETS).filter(differs).collect()
+    }
+}
+
+/// A sum for each bucket. Only sums other than zero take memory, since a cluster may have thousands of small shards.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BucketSums(BTreeMap<u16, u128>);
+
+impl BucketSums {
+    fn key(bucket: usize) -> u16 {
+        u16::try_from(bucket).expect("there are fewer buckets")
+    }
+
+    pub(crate) fn add(&mut self, bucket: usize, term: u128) {
+        if term == 0 {
+            return;
+        }
+        let sum = self.0.entry(Self::key(bucket)).or_default();
+        *sum = sum.wrapping_add(term);
+        if *sum == 0 {
+            self.0.remove(&Self::key(bucket));
+        }
+    }
+
+    fn get(&self, bucket: usize) -> u128 {
+        self.0.get(&Self::key(bucket)).copied().unwrap_or(0)
+    }
+
+    /// Returns the sums of all buckets.
+    pub(crate) fn to_vec(&self) -> Vec<u128> {
+        let mut sums = vec![0; BUCKETS];
+        for (bucket, sum) in &self.0 {
+            if let Some(place) = sums.get_mut(usize::from(*bucket)) {
+                *place = *sum;
+            }
+        }
+        sums
     }
 }

@@ -120,7 +120,8 @@ impl ShardWorker {
         if self.inner.env.clock.now() >= request.deadline {
             return Ok(Err(WriteError::TimeUp));
         }
-        let WriteRequest { key, change, context, idempotency_key, return_view, .. } = request;
+        let WriteRequest { key, change, context, idempotency_key, return_view, quota, .. } =
+            request;
         if let Some((hash, body)) = idempotency_key {
             match batch.writes.check_idempotency(hash, body)? {
                 Ok(None) => {}
@@ -134,6 +135,11 @@ impl ShardWorker {
         }
         if let Err(error) = batch.writes.check_write(&self.inner.settings.read(), &key) {
             return Ok(Err(error));
+        }
+        if quota.is_some_and(|quota| self.usage_with(batch).reaches(quota))
+            && !change.only_removes()
+        {
+            return Ok(Err(WriteError::Quota));
         }
         let value_bytes_max = self.inner.settings.read().limits.value_bytes_max;
         let write = KeyWrite { key, change, context, idempotency_key, value_bytes_max };

@@ -172,7 +172,7 @@ impl WriteBatch {
                 .transpose()?
                 .and_then(|known| known.content);
         } else {
-            self.delta.count_lost();
+            self.delta.count_lost(key, field);
             self.head.totals.lost += 1;
             self.head.totals.lost_bytes += bytes;
             if row <= self.local_head.values_dropped_to {

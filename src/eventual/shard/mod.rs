@@ -26,6 +26,7 @@ mod map_summaries;
 pub mod offline;
 pub(crate) mod open;
 pub(crate) mod origins;
+pub(crate) mod quota;
 pub(crate) mod read;
 mod removals;
 mod removed_ranges;
@@ -234,6 +235,11 @@ impl Shard {
         self.inner.settings.read().clone()
     }
 
+    /// Returns the namespace's limits of keys and values.
+    pub(crate) fn limits(&self) -> NamespaceLimits {
+        self.inner.settings.read().limits
+    }
+
     /// Replaces the settings after a change of the catalog.
     pub fn set_settings(&self, settings: ShardSettings) {
         let state = settings.replica_state;
@@ -334,12 +340,13 @@ impl Shard {
     /// Returns the digest of all that is visible.
     pub fn digest(&self) -> Digest {
         let live = self.inner.live.read();
+        let buckets = live.digests.buckets.to_vec();
         Digest {
             vector: Arc::clone(&live.vector),
             settled: live.local_head.partial_sync.0.is_empty(),
-            root: digest::root(&live.digests.buckets),
-            buckets: live.digests.buckets.clone(),
-            losses: live.digests.losses.clone(),
+            root: digest::root(&buckets),
+            buckets,
+            losses: live.digests.losses.to_vec(),
         }
     }
 

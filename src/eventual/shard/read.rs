@@ -348,6 +348,7 @@ impl Shard {
         &self,
         key: Bytes,
         dot: Dot,
+        quota: Option<u64>,
         deadline: Instant,
     ) -> Result<ShardWriteResult, WriteError> {
         let unread = |error: ReadError| super::types::ShardStopped { reason: error.reason };
@@ -368,6 +369,7 @@ impl Shard {
             context,
             idempotency_key: None,
             return_view: false,
+            quota,
             deadline,
         };
         self.write(request).await

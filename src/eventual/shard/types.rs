@@ -30,6 +30,8 @@ pub struct WriteRequest {
     pub idempotency_key: Option<(u64, u64)>,
     /// Whether the result contains the key's content after the write.
     pub return_view: bool,
+    /// The usage from which on the write is refused, unless it only removes.
+    pub quota: Option<u64>,
     /// When the client stops waiting for the result.
     pub deadline: Instant,
 }
@@ -70,6 +72,9 @@ pub enum WriteError {
         /// The limit.
         limit: u64,
     },
+    /// The namespace has reached its quota at this node.
+    #[error("the namespace has reached its quota")]
+    Quota,
     /// The key or the value is longer than the namespace permits.
     #[error("{what} has {bytes} bytes; the limit is {max}")]
     TooLarge {

@@ -136,10 +136,11 @@ impl Streams {
             };
             return Some(text.to_owned());
         };
-        let (count, first) = (awaited.len(), self.name_of(shard.namespace()));
+        // Anybody may read this text, so it has no name.
+        let (count, first) = (awaited.len(), shard.namespace());
         let mut text = format!(
             "this node has joined the cluster and is receiving its eventual namespaces: {count} \
-             left, now {first}"
+             left, now the one with the id {first}"
         );
         let goals = self.goals.lock().get(&shard.namespace()).cloned().unwrap_or_default();
         if let Some(cells) = goals.values().map(|goal| goal.cells).max().filter(|cells| *cells > 0)
@@ -176,12 +177,5 @@ impl Streams {
         let nodes = holders(&catalog.nodes);
         let mut entries = catalog.entries().filter(|entry| awaited.contains(&entry.id));
         !entries.any(|entry| links(&catalog.topology_of(entry), &nodes).iter().any(delivers))
-    }
-
-    fn name_of(&self, namespace: NamespaceId) -> String {
-        let catalog = self.catalog();
-        let mut names = catalog.iter().flat_map(|catalog| &catalog.namespaces);
-        let name = names.find(|(_, entry)| entry.id == namespace).map(|(name, _)| name);
-        name.map_or_else(|| format!("namespace {namespace}"), |name| format!("{name:?}"))
     }
 }

@@ -195,6 +195,7 @@ async fn unseen_value_that_a_wrong_clock_hides_is_recorded_as_lost() {
     all[1].send_to(&all[0]).await;
     all[0].host.clock.jump_hours(2);
     let request = WriteRequest {
+        quota: None,
         key: text("k"),
         change: KeyChange::put(text("w"), None, None),
         context: Some(Vec::new()),

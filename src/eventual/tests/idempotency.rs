@@ -13,6 +13,7 @@ impl Replica {
     /// Adds 1 to the key `n`, with the hashes of an idempotency key and of a request.
     async fn add_as(&self, hash: u64, body: u64) -> ShardWriteResult {
         let request = WriteRequest {
+            quota: None,
             key: text("n"),
             change: KeyChange::Add(1),
             context: None,

@@ -31,6 +31,7 @@ async fn two_with_large_key(data_type: DataType) -> [Replica; 2] {
 
 fn delete_once(replica: &Replica) -> WriteRequest {
     WriteRequest {
+        quota: None,
         key: text("k"),
         change: KeyChange::Delete,
         context: None,

@@ -55,6 +55,7 @@ async fn lose_values(all: &[Replica]) -> Vec<Dot> {
         losers.push(all[0].put(key, &"x".repeat(400)).await);
         all[0].send_to(&all[1]).await;
         let request = WriteRequest {
+            quota: None,
             key: text(key),
             change: KeyChange::Put { value: text("unseen"), content_type: None },
             context: Some(Vec::new()),
@@ -148,13 +149,13 @@ async fn lost_value_can_be_put_back() {
     all[1].put("k", "late").await;
     heal(&all).await;
     let deadline = all[2].host.clock.now() + Duration::from_secs(60);
-    let restored = all[2].shard.restore(text("k"), loser, deadline).await.unwrap();
+    let restored = all[2].shard.restore(text("k"), loser, None, deadline).await.unwrap();
     assert_eq!(all[2].value("k").as_deref(), Some("early"));
     heal(&all).await;
     assert_equal(&all);
     assert_eq!(all[0].value("k").as_deref(), Some("early"));
     assert_eq!(all[0].shard.fate(restored.dot, b"k").unwrap().fate, Fate::Current);
-    let never = all[2].shard.restore(text("k"), restored.dot, deadline).await.unwrap_err();
+    let never = all[2].shard.restore(text("k"), restored.dot, None, deadline).await.unwrap_err();
     assert!(matches!(never, WriteError::Restore { .. }));
 }
 
@@ -229,9 +230,9 @@ async fn hot_key_keeps_losses_while_member_is_away() {
         assert_eq!(found.records.len(), ROUNDS, "also from a record that spans several entries");
     }
     let (first, last) = (losers[0], losers[ROUNDS - 1]);
-    let gone = all[1].shard.restore(text("hot"), first, deadline).await.unwrap_err();
+    let gone = all[1].shard.restore(text("hot"), first, None, deadline).await.unwrap_err();
     assert!(gone.to_string().contains("no longer kept"), "{gone}");
-    all[1].shard.restore(text("hot"), last, deadline).await.unwrap();
+    all[1].shard.restore(text("hot"), last, None, deadline).await.unwrap();
     assert!(all[1].value("hot").unwrap().starts_with("179 x"));
 }
 
@@ -244,6 +245,6 @@ async fn all_fields_of_a_lost_document_are_put_back() {
     all[1].write("k", document(r#"{"a":8,"b":{"c":9},"d":0}"#)).await.unwrap();
     heal(&all).await;
     let deadline = all[0].host.clock.now() + Duration::from_secs(60);
-    all[0].shard.restore(text("k"), lost, deadline).await.unwrap();
+    all[0].shard.restore(text("k"), lost, None, deadline).await.unwrap();
     assert_eq!(all[0].value("k").as_deref(), Some(r#"{"a":1,"b":{"c":2},"d":0}"#));
 }

@@ -199,6 +199,7 @@ fn drive(env: &Env, log: &Log) -> CancellationToken {
 impl Replica {
     async fn write(&self, key: &str, change: KeyChange) -> Result<ShardWriteResult, WriteError> {
         let request = WriteRequest {
+            quota: None,
             key: text(key),
             change,
             context: None,

@@ -64,6 +64,7 @@ fn start(host: &TestNode) -> NodeRun {
 impl NodeRun {
     async fn add(&self, host: &TestNode) {
         let request = WriteRequest {
+            quota: None,
             key: text("k"),
             change: KeyChange::Add(1),
             context: None,

@@ -77,7 +77,7 @@ async fn removal_that_leaves_a_concurrent_write_is_lost() {
                 replica.audit().await;
             }
             let deadline = all[0].host.clock.now() + Duration::from_secs(60);
-            let restored = all[0].shard.restore(text("k"), removed, deadline).await;
+            let restored = all[0].shard.restore(text("k"), removed, None, deadline).await;
             assert!(matches!(restored, Err(WriteError::Restore { .. })), "{case}");
         }
     }

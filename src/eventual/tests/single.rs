@@ -37,6 +37,7 @@ async fn repeated_request_is_applied_once() {
     let host = TestNode::new(1, DataType::Counter, 1);
     let replica = host.open();
     let request = |body| WriteRequest {
+        quota: None,
         key: text("n"),
         change: add(1),
         context: None,
@@ -64,6 +65,7 @@ async fn other_writes_never_displace_a_young_idempotency_key() {
     let replica = host.open();
     let write = async |hash| {
         let request = WriteRequest {
+            quota: None,
             key: text("n"),
             change: add(1),
             context: None,
@@ -192,7 +194,7 @@ async fn audit_detects_wrong_digest() {
     replica.put("k", "1").await;
     replica.audit().await;
     assert!(!replica.shard.is_distrusted());
-    replica.shard.inner.live.write().digests.losses[77] += 1;
+    replica.shard.inner.live.write().digests.losses.add(77, 1);
     let found = replica.shard.audit().await.unwrap().unwrap();
     assert_eq!((found.wrong, replica.shard.is_distrusted()), (vec![77], true));
 }
@@ -203,6 +205,7 @@ async fn peer_clock_does_not_age_idempotency_keys() {
         (TestNode::new(1, DataType::Counter, 2), TestNode::new(2, DataType::Counter, 2));
     let (a, b) = (host.open(), other.open());
     let request = |host: &TestNode, hash| WriteRequest {
+        quota: None,
         key: text("n"),
         change: add(1),
         context: None,

@@ -41,6 +41,7 @@ async fn fence_vector_covers_earlier_writes() {
         async move {
             shard
                 .write(WriteRequest {
+                    quota: None,
                     key,
                     change,
                     context,

@@ -10,7 +10,8 @@
 //!
 //! Promises: the number of connections is limited, and idle clients cannot keep other clients out.
 //! A connection is closed when its client is too slow with a request's head or does not read its
-//! response. When the node stops, requests in progress are answered and no new ones are accepted.
+//! response. Under backpressure, new connections wait in the
+//! backlog. When the node stops, requests in progress are answered and no new ones are accepted.
 //! Upgraded connections are outside these limits: the peer transport has its own. A connection of an
 //! HTTP/2 client begins here too; `http2` continues it.
 
@@ -215,6 +216,7 @@ pub async fn serve_sharing(
             }
             Err(error) => recover_from_failed_accept(&error, &tracker).await,
         }
+        service.pace_connections().await;
     }
     drop(listener);
     let all = u32::try_from(limits.connections).unwrap_or(u32::MAX);
@@ -309,7 +311,7 @@ async fn serve_http1<S: ClientStream>(stream: S, http2: &Http2Start<S>, client: 
         .header_read_timeout(limits.idle)
         .max_buf_size(HTTP_HEAD_BYTES_MAX)
         .serve_connection(
-            TokioIo::new(ActivityStream::new(stream, Arc::clone(activity), http2.clone())),
+            TokioIo::new(ActivityStream::new(stream, tracked, http2.clone())),
             ActivityService::new(service.clone(), *from, identity.clone(), Arc::clone(activity)),
         )
         .with_upgrades();

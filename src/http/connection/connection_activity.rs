@@ -12,6 +12,7 @@ mod host;
 pub(crate) mod http2;
 mod http2_response;
 mod http2_upload;
+mod long_heads;
 mod protocol;
 mod request;
 mod transfer_coding;
@@ -41,6 +42,7 @@ use crate::limits::HTTP_FIRST_REQUEST_MIN;
 use crate::request::client_certificate::ClientIdentity;
 use crate::request::error::HttpError;
 use crate::request::{audit, trace};
+use long_heads::{HeadLength, LongHeads};
 use protocol::FirstBytes;
 use tetrarch_peer::PEER_PATH;
 use tetrarch_runtime::{Clock, Instant};
@@ -232,6 +234,7 @@ pub(crate) struct ConnectionTracker(Arc<Mutex<TrackerState>>);
 struct TrackerState {
     next: u64,
     connections: BTreeMap<u64, (Arc<ConnectionActivity>, CancellationToken)>,
+    long_heads: LongHeads,
 }
 
 /// A connection in the registry; dropping it removes the connection.
@@ -309,12 +312,19 @@ pub(crate) struct ActivityStream<S> {
     stream: Option<S>,
     activity: Arc<ConnectionActivity>,
     first_bytes: FirstBytes,
+    head_length: HeadLength,
     http2: Http2Start<S>,
 }
 
 impl<S: ClientStream> ActivityStream<S> {
-    pub(crate) fn new(stream: S, activity: Arc<ConnectionActivity>, http2: Http2Start<S>) -> Self {
-        Self { stream: Some(stream), activity, first_bytes: FirstBytes::default(), http2 }
+    pub(crate) fn new(stream: S, tracked: &TrackedConnection, http2: Http2Start<S>) -> Self {
+        Self {
+            stream: Some(stream),
+            activity: Arc::clone(tracked.activity()),
+            first_bytes: FirstBytes::default(),
+            head_length: HeadLength::of(tracked),
+            http2,
+        }
     }
 
     /// Returns the stream, unless HTTP/2 has it.
@@ -353,12 +363,16 @@ impl<S: ClientStream> AsyncRead for ActivityStream<S> {
         if self.activity.has_ended() {
             return self.end(cx);
         }
+        let this = &mut *self;
+        this.head_length.before_read(&this.activity);
         let before = buffer.filled().len();
         let poll = self.stream()?.poll_read(cx, buffer);
         self.activity.set_looked(true);
         let read = buffer.filled().get(before..).unwrap_or_default();
         if !read.is_empty() {
             self.activity.read_some();
+            let this = &mut *self;
+            this.head_length.add(&this.activity, read.len());
             self.stream.iter().for_each(|stream| stream.prepare_for_peer(read));
             if let Some(begin) = self.first_bytes.http2(read) {
                 let stream = self.stream.take();

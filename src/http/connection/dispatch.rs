@@ -24,7 +24,7 @@ use tokio::sync::SetOnce;
 use tower::ServiceExt;
 
 use super::grpc_rules::GrpcRules;
-use super::middleware::{self, RequestInProgress};
+use super::middleware::{self, RequestInProgress, refusal_delay};
 use crate::connection::routes::entry;
 use crate::handlers::keys::{read, write};
 use crate::handlers::leases::renew;
@@ -152,52 +152,68 @@ impl HttpService {
         let fast_path = state.zip(fast_path_route(&request));
         let proxy = Proxy::of(&request);
         async move {
-            let Some((state, entry)) = fast_path else {
-                if let Some(Handler { answer, .. }) = &self.0.handler {
-                    return answer(request).await;
+            let mut response = match fast_path {
+                None => match &self.0.handler {
+                    Some(Handler { answer, .. }) => return answer(request).await,
+                    None => Box::pin(self.route(request)).await,
+                },
+                Some((state, entry)) if entry.path == KEYS_ROUTE => {
+                    scan(state, entry, request).await
                 }
-                let source = EventSource::of(&request, &self.0.origins);
-                let Ok(mut response) = Box::pin(self.0.router.clone().oneshot(request)).await;
-                if let Some(source) = source {
-                    response = Box::pin(source.adapt(response)).await;
-                }
-                adapt(response.headers_mut(), &proxy);
-                return response;
-            };
-            if entry.path == KEYS_ROUTE {
-                let mut response = scan(state, entry, request).await;
-                adapt(response.headers_mut(), &proxy);
-                return response;
-            }
-            let (mut handling, admitted) =
-                RequestInProgress::begin(state, Some(entry), &mut request);
-            let response = match admitted {
-                Err(refusal) => refusal,
-                Ok(mut request_ctx) => {
-                    let admitted =
-                        authorize(state, Some(entry), (&request).into(), &mut request_ctx).await;
-                    handling.identify(&request_ctx, admitted.is_ok(), &mut request);
-                    let result = match admitted.and_then(|()| handling.confirm_permit(&request_ctx))
-                    {
-                        Err(refusal) => Err(refusal),
-                        Ok(()) if request.method() == Method::GET => {
-                            let read = read::get_key(state, &request_ctx, request).await;
-                            if_still_allowed(read, state, &request_ctx)
+                Some((state, entry)) => {
+                    let (mut handling, admitted) =
+                        RequestInProgress::begin(state, Some(entry), &mut request);
+                    let response = match admitted {
+                        Err(refusal) => refusal,
+                        Ok(mut request_ctx) => {
+                            let admitted =
+                                authorize(state, Some(entry), (&request).into(), &mut request_ctx)
+                                    .await;
+                            handling.identify(&request_ctx, admitted.is_ok(), &mut request);
+                            let admitted =
+                                admitted.and_then(|()| handling.confirm_permit(&request_ctx));
+                            let result = match admitted {
+                                Err(refusal) => Err(refusal),
+                                Ok(()) if request.method() == Method::GET => {
+                                    let read = read::get_key(state, &request_ctx, request).await;
+                                    if_still_allowed(read, state, &request_ctx)
+                                }
+                                Ok(()) if entry.path == RENEW_ROUTE => {
+                                    Box::pin(renew(state, &request_ctx, request)).await
+                                }
+                                Ok(()) if request.method() == Method::POST => {
+                                    Box::pin(txn(state, &request_ctx, request)).await
+                                }
+                                Ok(()) => write::put_key(state, &request_ctx, request).await,
+                            };
+                            rendered(result, state, &request_ctx)
                         }
-                        Ok(()) if entry.path == RENEW_ROUTE => {
-                            Box::pin(renew(state, &request_ctx, request)).await
-                        }
-                        Ok(()) if request.method() == Method::POST => {
-                            Box::pin(txn(state, &request_ctx, request)).await
-                        }
-                        Ok(()) => write::put_key(state, &request_ctx, request).await,
                     };
-                    rendered(result, state, &request_ctx)
+                    handling.finish(response)
                 }
             };
-            let mut response = handling.finish(response);
             adapt(response.headers_mut(), &proxy);
+            if let Some(delay) = refusal_delay(self.0.state.as_ref(), &response) {
+                delay.await;
+            }
             response
+        }
+    }
+
+    /// Answers a request by the router.
+    async fn route(&self, request: Request) -> Response {
+        let source = EventSource::of(&request, &self.0.origins);
+        let Ok(response) = self.0.router.clone().oneshot(request).await;
+        match source {
+            Some(source) => Box::pin(source.adapt(response)).await,
+            None => response,
+        }
+    }
+
+    /// Waits until backpressure lets the listener accept the next connection.
+    pub(crate) async fn pace_connections(&self) {
+        if let Some(state) = self.reporting_state() {
+            state.service.admission_control().backpressure().pace_connections().await;
         }
     }
 

@@ -11,6 +11,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use tracing::Instrument;
 
 use crate::connection::finish::finish;
@@ -154,12 +155,29 @@ fn request_permit<'a>(
     }
 }
 
+/// Marks a response that refuses a request for overload. An extension.
+#[derive(Clone, Copy, Debug)]
+struct OverloadRefusal {
+    deadline: Instant,
+}
+
+/// Returns the wait before a response is sent, if it is a refusal that backpressure may delay. It holds no permit.
+pub(crate) fn refusal_delay<'a>(
+    state: Option<&'a ApiState>,
+    response: &Response,
+) -> Option<BoxFuture<'a, ()>> {
+    let state = state.filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE)?;
+    let OverloadRefusal { deadline } = *response.extensions().get()?;
+    Some(Box::pin(state.service.admission_control().backpressure().delay_refusal(deadline)))
+}
+
 /// A request that is being handled, and what its response needs.
 pub(crate) struct RequestInProgress<'a> {
     state: &'a ApiState,
     entry: Option<&'static RouteEntry>,
     method: &'static str,
     began: Instant,
+    deadline: Instant,
     /// Where the request is counted by namespace.
     counted: Option<(CountedNamespace, RequestKind)>,
     id: HeaderValue,
@@ -225,6 +243,7 @@ impl<'a> RequestInProgress<'a> {
             entry,
             method,
             began,
+            deadline: request_ctx.deadline,
             counted: counted(state, entry, request),
             id: id_value,
             traced: None,
@@ -309,6 +328,11 @@ impl<'a> RequestInProgress<'a> {
         if let Some(origin) = self.cors.take() {
             cors::allow_origin(&mut response, *origin);
         }
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE
+            && response.extensions().get() == Some(&ErrorCode::Overloaded)
+        {
+            response.extensions_mut().insert(OverloadRefusal { deadline: self.deadline });
+        }
         self.record(&response);
         response
     }
@@ -327,6 +351,9 @@ impl<'a> RequestInProgress<'a> {
         state.metrics.answered(route, method, status.as_u16(), outcome, time);
         if let Some(id) = self.at_limit.filter(|_| status == StatusCode::SERVICE_UNAVAILABLE) {
             state.service.admission_control().count_refusal(id);
+        }
+        if !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS {
+            state.service.admission_control().backpressure().note_served(ended);
         }
         if !status.is_success() {
             state.metrics.count_refusal(route, status, response.extensions().get().copied());

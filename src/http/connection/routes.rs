@@ -17,9 +17,9 @@ use crate::handlers::eventual::{convergence, export, losses};
 use crate::handlers::keys::{read, write};
 use crate::handlers::namespaces::{self, mode_switch};
 use crate::handlers::{
-    admin, auth, batch, group_rows, history, last_backup, leases, limits_endpoint, lineage, lists,
-    locks, members, openapi, overview, placement, probes, resharding, restores, rollback, scan,
-    time, timeline, txn, ui, verify, watch,
+    admin, auth, batch, ceilings, group_rows, history, last_backup, leases, limits_endpoint,
+    lineage, lists, locks, members, openapi, overview, placement, probes, resharding, restores,
+    rollback, scan, time, timeline, txn, ui, verify, watch,
 };
 use crate::request::access::Need;
 use crate::request::concurrency_limits::LimitClass;
@@ -281,6 +281,10 @@ table! {
     tetrarch_wire::RESHARDING_PATH => Request {
         get resharding::read => Need::User, [GROUP];
         put resharding::set => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG];
+    }
+    tetrarch_wire::CEILINGS_PATH => Request {
+        get ceilings::list => Need::User, [GROUP];
+        post ceilings::set => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG];
     }
     tetrarch_wire::NAME_PATH => Request {
         get placement::name => Need::User, [GROUP];

@@ -31,7 +31,10 @@ pub(crate) async fn cluster(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let view = state.admin.cluster().await;
+    let mut view = state.admin.cluster().await;
+    if let Some(placement) = cluster_json::hidden_placement(&view, &request_ctx.access) {
+        view.placement = Some(placement);
+    }
     let mut document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
     document.drained = cluster_json::drained(&view);
     document.processes = cluster_json::processes(&view);

@@ -5,6 +5,7 @@ use tetrarch_admin::{ClusterView, PlacementInfo, UpgradeInfo};
 use tetrarch_consensus::Role;
 use tetrarch_model::NodeId;
 use tetrarch_placement::NodeState;
+use tetrarch_service::Access;
 use tetrarch_wire as wire;
 
 /// Converts the state of the cluster into its JSON type.
@@ -20,6 +21,12 @@ pub(crate) fn cluster(view: &ClusterView) -> wire::ClusterStatus {
         groups: view.groups.iter().map(group).collect(),
     };
     wire::ClusterStatus { view, placement, upgrade }
+}
+
+/// Returns the placement as a client may see it that does not know all namespaces; `None` if it may see it as it is.
+pub(crate) fn hidden_placement(view: &ClusterView, access: &Access) -> Option<PlacementInfo> {
+    let placement = view.placement.as_ref().filter(|_| !access.knows_all_namespaces())?;
+    placement.without_namespace_names()
 }
 
 /// Returns the known processes of the nodes.

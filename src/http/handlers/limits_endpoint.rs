@@ -220,6 +220,12 @@ fn counts(watches: usize) -> Vec<LimitEntry> {
         count("imports", limits::IMPORTS_MAX, "imports", "Of eventual namespaces, at a node"),
         count("lock_waits", limits::LOCK_WAITS_MAX, "requests", "Waiting for locks at a node"),
         count(
+            "long_heads",
+            limits::HTTP_LONG_HEADS_MAX,
+            "requests",
+            "Whose heads have above 8 KiB and are still arriving, at a node; beyond it, the oldest is closed",
+        ),
+        count(
             "slow_bodies",
             limits::HTTP_SLOW_BODIES_MAX,
             "requests",

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod auth;
 pub(crate) mod batch;
+pub(crate) mod ceilings;
 pub(crate) mod cluster_change;
 pub(crate) mod cluster_json;
 pub(crate) mod eventual;

@@ -89,7 +89,8 @@ pub(crate) async fn describe(
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
     let found = Namespaces(&state.service).get(&name, request_ctx.context()).await?;
-    let document = wire::NamespaceDetailsDocument::new(view(&found), found.history_bytes);
+    let mut document = wire::NamespaceDetailsDocument::new(view(&found), found.history_bytes);
+    document.overhead_bytes = found.overhead_bytes;
     Ok(namespace_response(StatusCode::OK, &document, false, state, request_ctx))
 }
 

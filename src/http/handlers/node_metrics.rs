@@ -10,6 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use tetrarch_admin::Ceilings;
 use tetrarch_admin::{Admin, Readiness};
 use tetrarch_placement::catalog::DEFAULT_NAMESPACE;
 use tetrarch_service::Service;
@@ -38,7 +39,8 @@ pub(crate) fn encode(
     let help = "The value from which a shared limit refuses new work, except from its reserve";
     family(encoder, "limit_max", help, "limit", limits.iter().map(|(name, it)| (name, it.max)))?;
     overload(service, has_names, encoder)?;
-    quotas(service, has_names, encoder)
+    quotas(service, has_names, encoder)?;
+    ceilings(service, has_names, encoder)
 }
 
 fn overload(
@@ -65,14 +67,15 @@ fn overload(
 }
 
 fn quotas(service: &Service, has_names: bool, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let (mut limits, mut used) = (Vec::new(), Vec::new());
+    let (mut limits, mut used, mut overheads) = (Vec::new(), Vec::new(), Vec::new());
     let (catalog, usage) = (service.catalog(), service.usage());
     for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.namespaces) {
         let Some(quota) = entry.quota else { continue };
         let label = if has_names { name.clone() } else { entry.id.to_string() };
-        if let Some((bytes, _keys)) = usage.of(entry.id) {
-            let history = usage.history_bytes(entry.id).unwrap_or(0);
-            used.push((label.clone(), bytes.saturating_add(history)));
+        if let (_keys, Some(bytes)) = service.size_of(entry) {
+            let charge = usage.charge(entry.id).unwrap_or_default();
+            used.push((label.clone(), bytes.saturating_add(charge.counted_history().unwrap_or(0))));
+            overheads.push((label.clone(), charge.overhead));
         }
         limits.push((label, quota));
     }
@@ -80,7 +83,28 @@ fn quotas(service: &Service, has_names: bool, encoder: &mut DescriptorEncoder<'_
     family(encoder, "namespace_quota_bytes", help, "namespace", limits)?;
     let help = "Bytes of keys and history that count for the quota; absent while a group has not \
         reported";
-    family(encoder, "namespace_quota_used_bytes", help, "namespace", used)
+    family(encoder, "namespace_quota_used_bytes", help, "namespace", used)?;
+    let help = "Bytes of key metadata, locks and lost writes, which may reach the quota or 4 MiB, whichever is more";
+    family(encoder, "namespace_quota_overhead_bytes", help, "namespace", overheads)
+}
+
+/// Writes the ceilings. Their patterns show the names of namespaces, so without those they are numbered.
+fn ceilings(
+    service: &Service,
+    has_names: bool,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
+    let all = service.catalog().map(|catalog| Ceilings(service).of(&catalog)).unwrap_or_default();
+    let (mut limits, mut used) = (Vec::new(), Vec::new());
+    for (number, ceiling) in all.into_iter().enumerate() {
+        let label = if has_names { ceiling.pattern } else { number.to_string() };
+        limits.push((label.clone(), ceiling.bytes));
+        used.push((label, ceiling.charge.used()));
+    }
+    let help = "The most bytes of all namespaces whose names match a pattern";
+    family(encoder, "ceiling_bytes", help, "pattern", limits)?;
+    let help = "Bytes of keys and history that count for the ceiling";
+    family(encoder, "ceiling_used_bytes", help, "pattern", used)
 }
 
 fn gauge(value: u64) -> ConstGauge<i64> {

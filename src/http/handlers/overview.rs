@@ -163,10 +163,18 @@ fn follow(
 
 /// Returns what a client may see of an overview.
 fn document(overview: &Overview, access: &Access) -> ClusterOverview {
-    let facts = &overview.facts;
+    let hidden = cluster_json::hidden_placement(&overview.facts.view, access).map(|placement| {
+        let mut facts = overview.facts.clone();
+        facts.view.placement = Some(placement);
+        (tetrarch_admin::health::problems(&facts), facts)
+    });
+    let (all_problems, facts) = match &hidden {
+        Some((problems, facts)) => (problems, facts),
+        None => (&overview.problems, &overview.facts),
+    };
     let knows = |name: &str| access.knows_namespace(name);
     let visible = |problem: &&Problem| problem.subject.namespace.as_deref().is_none_or(knows);
-    let problems: Vec<&Problem> = overview.problems.iter().filter(visible).collect();
+    let problems: Vec<&Problem> = all_problems.iter().filter(visible).collect();
     let namespaces: Vec<&NamespaceFacts> =
         facts.namespaces.iter().filter(|namespace| knows(&namespace.name)).collect();
     let load = facts.reports.iter().map(|(node, report)| {

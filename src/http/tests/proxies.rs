@@ -29,7 +29,8 @@ async fn every_response_with_a_stored_value_is_sandboxed() {
     answers.push(api.with("PATCH", "/v1/ns/default/keys/k", &append, r#"{"append":"x"}"#).await);
     for answer in answers {
         assert!(answer.status < 400, "{:?}", answer.body);
-        assert_eq!(answer.header("content-security-policy"), "sandbox", "{:?}", answer.headers);
+        let policy = answer.header("content-security-policy");
+        assert!(policy.starts_with("sandbox; default-src 'self'"), "{:?}", answer.headers);
     }
 }
 

@@ -25,6 +25,7 @@ use crate::limits::ETCD_CHANGES_MAX;
 use crate::rejection::WriteRejection;
 use crate::row::Row;
 use crate::rows::{data_key, lease_user_key};
+use crate::usage::{key_overhead, overhead_limit};
 
 /// Why an operation ends early.
 enum Stop {
@@ -99,11 +100,12 @@ fn set_state(
 
 /// Refuses an entry after which the namespace exceeds its quota.
 fn check_quota(batch: &mut EntryWriteBatch<'_>, request: &EtcdRequest) -> Result<(), Stop> {
-    let used = batch.usage(request.partition.namespace)?.bytes;
-    match request.quota {
-        Some(limit) if limit == 0 || used > limit => Err(Refusal::NoSpace.into()),
-        _ => Ok(()),
+    let Some(limit) = request.quota else { return Ok(()) };
+    let usage = batch.usage(request.partition.namespace)?;
+    if limit == 0 || usage.bytes > limit || usage.overhead > overhead_limit(limit) {
+        return Err(Refusal::NoSpace.into());
     }
+    Ok(())
 }
 
 /// Returns the native lease of an id, unless this group knows that it has ended.
@@ -152,6 +154,7 @@ fn replace(
         }
         let mut usage = batch.usage(id.namespace)?;
         (usage.keys, usage.bytes) = (usage.keys + 1, usage.bytes + cost(key, &row.value));
+        usage.overhead = batch.changed_overhead(usage.overhead, 0, key_overhead(None));
         batch.set_usage(id.namespace, usage);
     }
     let kind = if after.is_some() { CHANGE_PUT } else { CHANGE_DELETE };

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::quota::check_growth;
 use super::write_batch::{EntryWriteBatch, LeaseReference, cost};
 use super::{ApplyError, CHANGE_DELETE, CHANGE_PUT};
 use crate::lease::LeaseId;
@@ -18,6 +19,7 @@ use crate::rejection::{BoundedField, WriteRejection};
 use crate::reply::KeyReply;
 use crate::row::Row;
 use crate::rows::data_key;
+use crate::usage::{NamespaceUsage, key_overhead};
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -196,9 +198,10 @@ fn set(
     let ExistingKey { row_key, before } = existing;
     let (before_bytes, before) = before.unzip();
     let held = before.as_ref().and_then(|row| row.lease);
-    if let Err(rejection) = check_quota(batch, space, &key_op.key, before.as_ref(), &next.value)? {
-        return Ok(KeyReply::Rejected(rejection));
-    }
+    let mut usage = match usage_after(batch, space, &key_op.key, before.as_ref(), &next)? {
+        Ok(usage) => usage,
+        Err(rejection) => return Ok(KeyReply::Rejected(rejection)),
+    };
     let lease = match lease_change(batch, key_op, held)? {
         Err(rejection) => return Ok(KeyReply::Rejected(rejection)),
         Ok(LeaseChange::AsBefore) => held,
@@ -209,10 +212,6 @@ fn set(
             reference.map(|on| batch.attach(on, &row_key, space.ordered)).transpose()?
         }
     };
-    let mut usage = batch.usage(space.id)?;
-    let old = before.as_ref().map_or(0, |row| cost(&key_op.key, &row.value));
-    usage.bytes = usage.bytes.saturating_sub(old).saturating_add(cost(&key_op.key, &next.value));
-    usage.keys += u64::from(before.is_none());
     usage.counter = if space.ordered { revision } else { 0 };
     let row = Row {
         created: before.as_ref().map_or(revision, |row| row.created),
@@ -273,26 +272,30 @@ fn lease_change(
     })
 }
 
-/// Checks the length of the new value, and the namespace's quota.
-fn check_quota(
+/// Returns the usage of the namespace with the new value, unless that is too long or exceeds the quota.
+fn usage_after(
     batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     key: &[u8],
     before: Option<&Row>,
-    value: &[u8],
-) -> Result<Result<(), WriteRejection>, ApplyError> {
-    if u64::try_from(value.len()).unwrap_or(u64::MAX) > space.value_bytes_max {
+    next: &NewValue,
+) -> Result<Result<NamespaceUsage, WriteRejection>, ApplyError> {
+    if u64::try_from(next.value.len()).unwrap_or(u64::MAX) > space.value_bytes_max {
         return Ok(Err(WriteRejection::TooLarge { limit: space.value_bytes_max }));
     }
-    let old = before.map_or(0, |row| cost(key, &row.value));
-    let new = cost(key, value);
-    let used = batch.usage(space.id)?.bytes;
-    let after = used.saturating_sub(old).saturating_add(new);
-    Ok(match space.quota {
-        limit if batch.rules.is_history_full => {
-            Err(WriteRejection::Quota { used, limit: limit.unwrap_or(0) })
-        }
-        Some(limit) if new > old && after > limit => Err(WriteRejection::Quota { used, limit }),
-        _ => Ok(()),
-    })
+    let used = batch.usage(space.id)?;
+    if batch.rules.is_quota_used_up {
+        let limit = space.quota.unwrap_or(0);
+        return Ok(Err(WriteRejection::Quota { used: used.bytes, limit }));
+    }
+    let old_bytes = before.map_or(0, |row| cost(key, &row.value));
+    let old_overhead = before.map_or(0, |row| key_overhead(row.content_type.as_deref()));
+    let new_overhead = key_overhead(next.content_type.as_deref());
+    let after = NamespaceUsage {
+        bytes: used.bytes.saturating_sub(old_bytes).saturating_add(cost(key, &next.value)),
+        keys: used.keys + u64::from(before.is_none()),
+        overhead: batch.changed_overhead(used.overhead, old_overhead, new_overhead),
+        ..used
+    };
+    Ok(check_growth(space.quota, used, after).map(|()| after))
 }

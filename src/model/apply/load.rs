@@ -14,6 +14,7 @@ use crate::op::NamespaceSpec;
 use crate::reply::{KeyReply, Reply};
 use crate::row::Row;
 use crate::rows::{HISTORY_GAP_KEY, data_key};
+use crate::usage::key_overhead;
 use tetrarch_runtime::Effect;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 
@@ -23,7 +24,7 @@ pub(super) fn run(
     space: &NamespaceSpec,
     load: &Load,
 ) -> Result<Outcome, ApplyError> {
-    let is_plain = !space.recorded && space.quota.is_none() && !batch.rules.is_history_full;
+    let is_plain = !space.recorded && space.quota.is_none() && !batch.rules.is_quota_used_up;
     let (mut effects, mut rejections) = (Vec::with_capacity(load.slots.len()), Vec::new());
     for row in load.rows() {
         let (slot, row) = row?;
@@ -58,6 +59,9 @@ fn create(
     let (revision, mut usage) = (batch.next_revision(space)?, batch.usage(space.id)?);
     usage.bytes = usage.bytes.saturating_add(cost(row.key, row.value));
     usage.keys += 1;
+    let content_type = row.media_type();
+    usage.overhead =
+        batch.changed_overhead(usage.overhead, 0, key_overhead(content_type.as_deref()));
     usage.counter = if space.ordered { revision } else { 0 };
     batch.set_usage(space.id, usage);
     let stored = Row {
@@ -68,7 +72,7 @@ fn create(
         modified_ms: batch.at_ms,
         lease: None,
         etcd_lease: None,
-        content_type: row.media_type(),
+        content_type,
         value: block.slice_ref(row.value),
     };
     Ok(stored.encode())

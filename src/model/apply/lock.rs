@@ -3,11 +3,13 @@
 //!
 //! Promises: places are served in the order in which they were taken, and their tokens are the log
 //! indices at which they were. A new holder's lease gets its full time to live again. Every change
-//! is in the change history, so that a client can wait for a lock by watching it.
+//! is in the change history, so that a client can wait for a lock by watching it. Locks count as overhead of
+//! their namespace, which its quota limits.
 
 use bytes::Bytes;
 
 use super::key::check_length;
+use super::quota::check_growth;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT};
 use crate::id::NamespaceId;
@@ -18,11 +20,14 @@ use crate::op::{HolderProof, LockOp, NamespaceSpec};
 use crate::rejection::{BoundedField, WriteRejection};
 use crate::reply::LockReply;
 use crate::rows::lock_key;
+use crate::usage::{NamespaceUsage, lock_overhead};
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The present state of a lock.
 struct ExistingLock {
+    namespace: NamespaceId,
+    name: Bytes,
     row_key: Bytes,
     before: Option<Bytes>,
     row: LockRow,
@@ -36,7 +41,8 @@ fn find(
     let row_key = lock_key(namespace, name);
     let before = batch.get(&row_key)?;
     let row = before.as_ref().map(LockRow::decode).transpose()?.unwrap_or_default();
-    Ok(ExistingLock { row_key, before, row })
+    let name = row_key.slice(row_key.len() - name.len()..);
+    Ok(ExistingLock { namespace, name, row_key, before, row })
 }
 
 /// Returns the place that holds a lock.
@@ -69,7 +75,7 @@ pub(super) fn run(
                 token = existing.row.queue.last().map_or(1, |last| last.token + 1);
             }
             let entry = LockQueueEntry { lease: *lease, token, owner: owner.clone() };
-            acquire(batch, existing, entry, *queue)
+            acquire(batch, existing, entry, *queue, space.quota)
         }
         LockOp::Release { name, by, .. } => {
             let existing = find(batch, space.id, name)?;
@@ -83,6 +89,7 @@ fn acquire(
     mut existing: ExistingLock,
     entry: LockQueueEntry,
     queue: bool,
+    quota: Option<u64>,
 ) -> Result<LockReply, ApplyError> {
     let entries = &existing.row.queue;
     if let Some(known) = entries.iter().position(|known| known.lease == entry.lease) {
@@ -101,9 +108,20 @@ fn acquire(
         let limit = u64::try_from(LOCK_QUEUE_MAX).unwrap_or(u64::MAX);
         return Ok(LockReply::Rejected(WriteRejection::LockQueueFull { limit }));
     }
-    batch.attach(reference, &existing.row_key, false)?;
     let reply = position_reply(entry.token, entries.len());
+    let old_overhead = lock_overhead(&existing.name, entries);
     existing.row.queue.push(entry);
+    let new_overhead = lock_overhead(&existing.name, &existing.row.queue);
+    let used = batch.usage(existing.namespace)?;
+    let overhead = batch.changed_overhead(used.overhead, old_overhead, new_overhead);
+    let after = NamespaceUsage { overhead, ..used };
+    // Release 0.5.0 sets this rule also for locks, and ignores it.
+    let is_used_up = batch.rules.is_quota_used_up && batch.rules.has_lease_log;
+    if is_used_up || check_growth(quota, used, after).is_err() {
+        return Ok(LockReply::Rejected(WriteRejection::Overhead));
+    }
+    batch.set_usage(existing.namespace, after);
+    batch.attach(reference, &existing.row_key, false)?;
     let value = Some(existing.row.encode());
     batch.put_recorded(existing.row_key, existing.before, value, CHANGE_PUT);
     Ok(reply)
@@ -156,9 +174,11 @@ fn leave(
     lease: LeaseId,
     note: u8,
 ) -> Result<(), ApplyError> {
-    let ExistingLock { row_key, before, mut row } = existing;
+    let ExistingLock { namespace, name, row_key, before, mut row } = existing;
     let held = row.holder().map(|entry| entry.token);
+    let old_overhead = lock_overhead(&name, &row.queue);
     row.queue.retain(|entry| entry.lease != lease);
+    batch.count_overhead(namespace, old_overhead, lock_overhead(&name, &row.queue))?;
     let Some(holder) = row.holder() else {
         batch.put_recorded(row_key, before, None, note);
         return Ok(());

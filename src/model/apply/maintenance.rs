@@ -30,9 +30,10 @@ use crate::row::Row;
 use crate::rows::{
     DATA, ETCD_EVENT, ETCD_LEASE, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LARGE_REPLY, LEASE, LOCK,
     RECORD, kind_rows, namespace_rows, purged_to_key, split_data_key, split_lease_key,
+    split_lock_key,
 };
 use crate::ttl_index::TtlEntry;
-use crate::usage::NamespaceUsage;
+use crate::usage::{NamespaceUsage, lock_overhead};
 
 /// Does the requested background work.
 pub(super) fn run(
@@ -180,7 +181,10 @@ fn remove(
     let Some(bytes) = batch.get(row_key)? else { return Ok(()) };
     match row_key.first() {
         Some(&LOCK) => {
-            for entry in LockRow::decode(&bytes)?.queue {
+            let queue = LockRow::decode(&bytes)?.queue;
+            let name = split_lock_key(row_key).map_or(&[][..], |(_, name)| name);
+            batch.count_overhead(namespace, lock_overhead(name, &queue), 0)?;
+            for entry in queue {
                 batch.detach(entry.lease, row_key)?;
             }
             batch.put(row_key.clone(), None);

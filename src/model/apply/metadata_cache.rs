@@ -22,7 +22,7 @@ use crate::lease_log::LeaseLogStart;
 use crate::reshard::{GroupUsage, Imports, SealState};
 use crate::rows::{
     ABORTS_KEY, DECISIONS_KEY, FIGURES, IMPORTS_KEY, LEASE_LOG_KEY, LOCKS_KEY, OFFSET_KEY,
-    OWNED_KEY, SEAL_KEY, TOTALS_KEY, kind_rows, split_usage_key, usage_key,
+    OWNED_KEY, SEAL_KEY, TOTALS_KEY, kind_rows, overhead_key, split_usage_key, usage_key,
 };
 use crate::transaction::{Aborts, Decisions, LockTable, decode_table};
 use crate::usage::{GroupTotals, NamespaceUsage};
@@ -140,21 +140,26 @@ impl MetadataCache {
         if let Some(page) = self.usage.get(&namespace) {
             return Ok(page.now);
         }
-        let stored = match view.get(&usage_key(namespace))? {
+        let mut stored = match view.get(&usage_key(namespace))? {
             Some(bytes) => NamespaceUsage::decode(&bytes)?,
             None => NamespaceUsage::default(),
         };
+        if let Some(bytes) = view.get(&overhead_key(namespace))? {
+            stored.overhead = NamespaceUsage::decode_overhead(&bytes)?;
+        }
         self.usage.insert(namespace, CachedRow { stored, now: stored });
         Ok(stored)
     }
 
-    /// Returns the usage of every namespace that has any.
+    /// Returns the usage of every namespace that has any, without the overhead.
     pub(crate) fn all_usage(&self, view: &dyn View) -> Result<GroupUsage, ApplyError> {
         let ((from, to), mut all) = (kind_rows(FIGURES), GroupUsage::new());
         for (key, row) in view.scan(&from, &to, usize::MAX)? {
             all.extend(split_usage_key(&key).zip(Some(NamespaceUsage::decode(&row)?)));
         }
-        all.extend(self.usage.iter().map(|(namespace, cached)| (*namespace, cached.now)));
+        for (namespace, cached) in &self.usage {
+            all.insert(*namespace, cached.now.without_overhead());
+        }
         all.retain(|_, usage| *usage != NamespaceUsage::default());
         Ok(all)
     }
@@ -213,10 +218,15 @@ impl MetadataCache {
     pub fn flush(&mut self) -> Vec<Effect> {
         let mut effects = Vec::new();
         for (namespace, page) in &mut self.usage {
-            if page.now != page.stored {
-                page.stored = page.now;
-                let row = (page.now != NamespaceUsage::default()).then(|| page.now.encode());
+            let stored = std::mem::replace(&mut page.stored, page.now);
+            let (usage, overhead) = (page.now.without_overhead(), page.now.overhead);
+            if usage != stored.without_overhead() {
+                let row = (usage != NamespaceUsage::default()).then(|| usage.encode());
                 effects.push(Effect::plain(usage_key(*namespace), row));
+            }
+            if overhead != stored.overhead {
+                let row = (overhead > 0).then(|| codec::encode(&overhead, &[]));
+                effects.push(Effect::plain(overhead_key(*namespace), row));
             }
         }
         if let Some(page) = &mut self.totals

@@ -29,10 +29,11 @@ use crate::reshard::{
 };
 use crate::row::Row;
 use crate::rows::{
-    COPY_TIMES_KEY, OWNED_KEY, lease_checkpoint_key, lease_user_key, split_data_key,
+    COPY_TIMES_KEY, OWNED_KEY, lease_checkpoint_key, lease_user_key, split_data_key, split_lock_key,
 };
 use crate::rows::{ETCD_LEASE, ETCD_PARTITION};
 use crate::transaction::decode_table;
+use crate::usage::{key_overhead, lock_overhead};
 
 pub use export::{Exporter, Locate, is_moved, namespace_of};
 
@@ -154,6 +155,7 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
                     batch.set_lease(*id, Some(resumed))?;
                 }
             }
+            MovedRow::CountsOverhead => batch.rules.has_lease_log = true,
             MovedRow::CopyTime(ms) => {
                 let mut times = copy_times(batch)?;
                 times.insert(asked.parent, *ms);
@@ -188,11 +190,15 @@ fn import_named(
                 usage.keys.saturating_sub(1),
                 usage.bytes.saturating_sub(cost(key, &before.value)),
             );
+            let overhead = key_overhead(before.content_type.as_deref());
+            usage.overhead = batch.changed_overhead(usage.overhead, overhead, 0);
             old.extend(before.lease);
             batch.count_extra(&before, u64::saturating_sub)?;
         }
         if let Some(row) = row.map(Row::decode).transpose()? {
             (usage.keys, usage.bytes) = (usage.keys + 1, usage.bytes + cost(key, &row.value));
+            let overhead = key_overhead(row.content_type.as_deref());
+            usage.overhead = batch.changed_overhead(usage.overhead, 0, overhead);
             new.extend(row.lease);
             data = Some(row);
         }
@@ -212,11 +218,13 @@ fn import_named(
             _ => {}
         }
         batch.set_usage(partition.namespace, usage);
-    } else {
-        for (row, leases) in [(before.as_ref(), &mut old), (row, &mut new)] {
-            let queue = row.map(LockRow::decode).transpose()?.map(|lock| lock.queue);
-            leases.extend(queue.into_iter().flatten().map(|entry| entry.lease));
-        }
+    } else if let Some((namespace, name)) = split_lock_key(row_key) {
+        let old_queue = before.as_ref().map(LockRow::decode).transpose()?.unwrap_or_default().queue;
+        let new_queue = row.map(LockRow::decode).transpose()?.unwrap_or_default().queue;
+        old.extend(old_queue.iter().map(|place| place.lease));
+        new.extend(new_queue.iter().map(|place| place.lease));
+        let old_overhead = lock_overhead(name, &old_queue);
+        batch.count_overhead(namespace, old_overhead, lock_overhead(name, &new_queue))?;
     }
     for id in old.iter().filter(|id| !new.contains(id)) {
         batch.detach(*id, row_key)?;

@@ -6,6 +6,7 @@
 
 use std::cmp::Ordering;
 
+use super::quota::check_growth;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, key, lock};
 use crate::number::Decimal;
@@ -62,12 +63,10 @@ pub(super) fn run_branch(
     let before = batch.usage(space.id)?;
     let Branch { results, failed } = run_steps(batch, space, steps, revision, result_bytes_max)?;
     let usage = batch.usage(space.id)?;
-    let over = |limit: &u64| usage.bytes > before.bytes && usage.bytes > *limit;
     let failed = failed.or_else(|| {
-        let limit = space.quota.filter(over)?;
+        let rejection = check_growth(space.quota, before, usage).err()?;
         let writes = |step: &TxnOp| matches!(step, TxnOp::Write(_));
-        let last = steps.iter().rposition(writes).unwrap_or_default();
-        Some((last, WriteRejection::Quota { used: before.bytes, limit }))
+        Some((steps.iter().rposition(writes).unwrap_or_default(), rejection))
     });
     Ok(Branch { results, failed })
 }

@@ -25,7 +25,7 @@ use crate::reply::Reply;
 use crate::row::Row;
 use crate::rows::{TTL_SUMMARY_KEY, attached_key, lease_key};
 use crate::ttl_index::{TtlEntry, TtlSummary};
-use crate::usage::{GroupTotals, NamespaceUsage};
+use crate::usage::{GroupTotals, NamespaceUsage, key_overhead};
 use tetrarch_runtime::{Effect, Recorded};
 
 /// The changes of one log entry.
@@ -469,6 +469,7 @@ impl<'a> EntryWriteBatch<'a> {
         usage.bytes = usage.bytes.saturating_sub(cost(key, &row.value));
         self.removed_bytes += cost(key, &row.value);
         usage.keys = usage.keys.saturating_sub(1);
+        usage.overhead = usage.overhead.saturating_sub(key_overhead(row.content_type.as_deref()));
         self.set_usage(namespace, usage);
         Ok(())
     }

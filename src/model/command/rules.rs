@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 #[allow(clippy::struct_excessive_bools, reason = "each is one bit of the byte")]
 pub struct RequestRules {
     /// Whether the namespace has reached its quota with its history. It then takes no value, also none that
-    /// replaces a longer one, since that one would stay in the history.
-    pub is_history_full: bool,
+    /// replaces a longer one, since that one would stay in the history. For a lock: whether the namespace has all the
+    /// overhead that its quota allows.
+    pub is_quota_used_up: bool,
     /// Whether only grants count against the limit of leases, and that limit and the one of idempotency records
     /// have reserves. This is commands 3, and needs catalog format 4.
     pub has_lease_reserve: bool,
-    /// Whether the request begins the lease log, and records the full TTL of a value that it replaces. This is commands
-    /// 5, and needs catalog format 6.
+    /// Whether the request begins the lease log, records the full TTL of a value that it replaces, and counts overhead.
+    /// This is commands 5, and needs catalog format 6.
     pub has_lease_log: bool,
     /// Whether the node did not know the cluster time, so that no deadline follows from the time of the request. It is
     /// set only with `has_lease_log`.
@@ -31,7 +32,7 @@ pub struct UnknownRules(u8);
 
 impl From<RequestRules> for u8 {
     fn from(rules: RequestRules) -> Self {
-        Self::from(rules.is_history_full)
+        Self::from(rules.is_quota_used_up)
             | (Self::from(rules.has_lease_reserve) << 1)
             | (Self::from(rules.has_lease_log) << 2)
             | (Self::from(rules.is_time_unknown) << 3)
@@ -43,7 +44,7 @@ impl TryFrom<u8> for RequestRules {
 
     fn try_from(bits: u8) -> Result<Self, UnknownRules> {
         let rules = Self {
-            is_history_full: bits & 1 != 0,
+            is_quota_used_up: bits & 1 != 0,
             has_lease_reserve: bits & 2 != 0,
             has_lease_log: bits & 4 != 0,
             is_time_unknown: bits & 8 != 0,
@@ -59,9 +60,9 @@ mod tests {
 
     #[test]
     fn rules_of_commands_2_are_a_boolean() {
-        for is_history_full in [false, true] {
-            let rules = RequestRules { is_history_full, ..RequestRules::default() };
-            assert_eq!(encode(&rules, &[]), encode(&is_history_full, &[]));
+        for is_quota_used_up in [false, true] {
+            let rules = RequestRules { is_quota_used_up, ..RequestRules::default() };
+            assert_eq!(encode(&rules, &[]), encode(&is_quota_used_up, &[]));
         }
         assert_eq!(RequestRules::try_from(16), Err(UnknownRules(16)));
     }

@@ -75,7 +75,7 @@ fn write_dot(hash: &mut Xxh3, dot: Dot) {
 
 fn write_content(hash: &mut Xxh3, content: &Content) {
     match content {
-        // The length of a TTL is left out, since an export may omit it.
+        // The length of a TTL is left out: an import by release 0.5.0 or older lacks it, and must raise no alarm.
         Content::Value { value, content_type }
         | Content::Expiring { value, content_type, .. }
         | Content::ExpiringWithTtl { value, content_type, .. } => {

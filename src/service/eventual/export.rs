@@ -8,22 +8,30 @@ use futures_util::Stream;
 
 use super::EventualNamespace;
 use crate::error::ServiceError;
-use crate::memory::{MemoryBudget, Purpose, Reservation};
+use crate::memory::{Purpose, Reservation};
 use tetrarch_eventual::export::{
-    ExportRequest, ImportError, ImportErrorKind, ImportMemory, ImportOptions, ImportSummary,
-    NamespaceExport, import_within,
+    ExportRequest, ImportClient, ImportError, ImportErrorKind, ImportOptions, ImportRules,
+    ImportSummary, NamespaceExport, import_within,
 };
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_eventual::{AccessMode, ShardStopped};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::boxed;
 
-/// The memory of the section that an import reads: its bytes, and as much for their decoded form.
-struct SectionMemory(MemoryBudget, Option<Reservation>);
+/// The client of an import, with the memory of the section that is being read.
+struct Importing<'a> {
+    namespace: &'a EventualNamespace,
+    may_delete: bool,
+    memory: Option<Reservation>,
+}
 
-impl ImportMemory for SectionMemory {
+impl ImportClient for Importing<'_> {
+    fn rules(&self) -> ImportRules {
+        ImportRules { may_delete: self.may_delete, quota: self.namespace.quota_for_writes() }
+    }
+
     async fn reserve(&mut self, bytes: usize) -> Result<(), String> {
-        let (Self(budget, held), bytes) = (self, 2 * bytes);
+        let (budget, held) = (&self.namespace.coordinator.memory, &mut self.memory);
         if let Some(held) = held.as_mut().filter(|held| held.bytes() >= bytes) {
             held.shrink_to(bytes);
             return Ok(());
@@ -62,6 +70,7 @@ impl EventualNamespace {
     pub async fn import(
         &self,
         options: ImportOptions,
+        may_delete: bool,
         pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
     ) -> Result<ImportSummary, ImportError> {
         let Some(exchange) = self.coordinator.shards.exchange(self.id) else {
@@ -72,8 +81,8 @@ impl EventualNamespace {
             });
         };
         self.check_importable(false)?;
-        let memory = SectionMemory(self.coordinator.memory.clone(), None);
-        let summary = import_within(&exchange, self.cluster, options, pieces, memory).await?;
+        let client = Importing { namespace: self, may_delete, memory: None };
+        let summary = import_within(&exchange, self.cluster, options, pieces, client).await?;
         // Operations that were imported after the namespace was closed may be missing from its
         // copy.
         self.check_importable(true).map(|()| summary)

@@ -157,7 +157,7 @@ impl EventualNamespace {
             (&self.coordinator.admission_control, key.len() + change_bytes(&write.change));
         let can_be_acked =
             || write.ack > 1 && !self.has_custom_links && self.reachable_members() >= write.ack;
-        let admit = |resource| control.enter(resource, self.id, bytes, context.deadline);
+        let admit = |resource| control.enter(resource, self.id, bytes, context);
         let mut expects_acks = can_be_acked();
         let resource = if expects_acks { Resource::Acks(write.ack) } else { Resource::Shards };
         let mut permit = admit(resource).await;
@@ -181,6 +181,7 @@ impl EventualNamespace {
                 .map(|idempotency_key| self.hashes(&idempotency_key))
                 .transpose()?,
             return_view: write.return_view,
+            quota: self.quota_for_writes(),
             deadline: context.deadline,
         };
         let result = self.shard.write(request).await;
@@ -191,7 +192,7 @@ impl EventualNamespace {
             result => matches!(result, Err(WriteError::TimeUp)),
         };
         permit.finish(if is_late { Sample::TimedOut } else { Sample::of(&result) });
-        let result = result.map_err(rejected)?;
+        let result = result.map_err(|error| self.write_error(error))?;
         self.wait_for_acks(&result, write.ack, context).await?;
         // A set that was put without elements does not exist.
         let exists = |key: Bytes| self.shard.exists(&key).map_err(read_failed);
@@ -338,6 +339,7 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::Refused(rejection) => rejection_kind(&rejection),
         WriteError::IdempotencyMismatch => ErrorKind::IdempotencyMismatch,
         WriteError::TooLarge { .. } => ErrorKind::Rejected { code: ErrorCode::TooLarge, reason },
+        WriteError::Quota => ErrorKind::Rejected { code: ErrorCode::QuotaExceeded, reason },
         WriteError::Reader => ErrorKind::Rejected { code: ErrorCode::ReadReplica, reason },
         WriteError::TtlNotFinalized => ErrorKind::ModeUnsupported { reason },
         WriteError::Switching => ErrorKind::Switching,

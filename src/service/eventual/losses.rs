@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::EventualNamespace;
-use super::keys::{read_failed, rejected};
+use super::keys::read_failed;
 use crate::cursor::{ScanCursor, query_hash};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
@@ -203,6 +203,8 @@ impl EventualNamespace {
     ) -> Result<ShardWriteResult, ServiceError> {
         self.check_key(&key)?;
         self.wait_for_vector(None, context).await?;
-        self.shard.restore(key, dot, context.deadline).await.map_err(rejected)
+        let restored =
+            self.shard.restore(key, dot, self.quota_for_writes(), context.deadline).await;
+        restored.map_err(|error| self.write_error(error))
     }
 }

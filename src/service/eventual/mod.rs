@@ -27,9 +27,10 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 
 use super::error::{ErrorKind, ServiceError};
+use super::quota::Charge;
 use super::request::Context;
 use super::{Coordinator, Service, check_key, no_catalog};
-use tetrarch_eventual::{AccessMode, ConvergenceReport, Shard};
+use tetrarch_eventual::{AccessMode, ConvergenceReport, Shard, WriteError};
 use tetrarch_model::eventual::{DataType, Vector};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::{LinkMode, Mode, NamespaceLimits, Topology};
@@ -53,6 +54,8 @@ pub struct EventualNamespace {
     id: NamespaceId,
     data_type: DataType,
     limits: NamespaceLimits,
+    /// Its quota in bytes.
+    quota: Option<u64>,
     cluster: u64,
     shard: Shard,
     /// Whether it may have idempotency records from before a mode switch.
@@ -98,6 +101,7 @@ impl Service {
             id: entry.id,
             data_type,
             limits: entry.limits,
+            quota: entry.quota,
             cluster: routes.catalog.cluster.0,
             shard,
             has_custom_links: matches!(entry.topology, Topology::Links(_)),
@@ -201,6 +205,32 @@ impl EventualNamespace {
     /// When it is empty or too long.
     pub fn check_key(&self, key: &[u8]) -> Result<(), ServiceError> {
         check_key(key, self.limits)
+    }
+
+    /// Returns the usage from which on its quota and its ceilings refuse writes now.
+    fn quota_for_writes(&self) -> Option<u64> {
+        let Some(routes) = self.coordinator.routing_table() else { return self.quota };
+        let allowance = self.coordinator.usage.allowance_by_id(&routes.catalog, self.id);
+        // The quota applies before the first sum, too.
+        allowance.quota_for_writes().or(self.quota)
+    }
+
+    /// Returns the error of a write that was refused for the quota or a ceiling.
+    fn quota_error(&self) -> ErrorKind {
+        let stored = self.shard.usage();
+        let known = Charge { data: stored.bytes, history: 0, overhead: stored.overhead };
+        let routes = self.coordinator.routing_table();
+        let cause = routes
+            .and_then(|routes| self.coordinator.usage.quota_error(&routes.catalog, self.id, known));
+        cause.unwrap_or_else(|| keys::rejected(WriteError::Quota).kind)
+    }
+
+    /// Returns the error of a write that the shard has refused.
+    fn write_error(&self, error: WriteError) -> ServiceError {
+        match error {
+            WriteError::Quota => self.quota_error().into(),
+            other => keys::rejected(other),
+        }
     }
 
     /// Refuses to read a replica that has not received the namespace yet: another node has it.

@@ -288,7 +288,7 @@ impl EventualNamespace {
     ) -> Result<ReadPermit<'_, impl Fn() -> Option<NamespaceId>>, ServiceError> {
         self.coordinator
             .admission_control
-            .admit_read(kind, || Some(self.id), || ReadPath::Local, context.deadline)
+            .admit_read(kind, || Some(self.id), || ReadPath::Local, context)
             .await
     }
 

@@ -33,6 +33,7 @@ use crate::response::{BatchOpResult, BatchResult, ReadResult};
 use crate::routing::full_disk::FullDiskWaits;
 use crate::routing::route::RoutingTable;
 use crate::{Service, check_key};
+use tetrarch_model::work::WorkKind;
 use tetrarch_model::{
     Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
     Slot, WriteOp,
@@ -270,8 +271,12 @@ impl Batch {
         let leader =
             group.filter(|it| !node.lacks_leader(*it)).and_then(|it| node.leaders.known(it));
         let resource = leader.map_or(Resource::Leaderless, Resource::Leader);
-        let bytes = writes.iter().map(|write| write.key.len() + write.request.op.bytes()).sum();
-        match node.admission_control.enter(resource, entry.id, bytes, context.deadline).await {
+        let cost_of = |write: &IndexedWrite| {
+            let work = node.expected_work(entry.id, WorkKind::of_write(&write.request.op));
+            write.key.len() + write.request.op.bytes() + work
+        };
+        let cost = writes.iter().map(cost_of).sum();
+        match node.admission_control.enter(resource, entry.id, cost, context).await {
             None => {
                 let error = node.not_admitted(entry.id, group);
                 writes.iter().map(|write| (write.at, Err(error.clone()))).collect()

@@ -133,7 +133,10 @@ impl Coordinator {
             idempotency_key.check()?;
         }
         let floor = routes.catalog.floors.get(&scope).map_or(0, |floor| floor.number);
-        let is_history_full = self.usage.full_with_history(scope).is_some();
+        let allowance = self.usage.allowance_by_id(&routes.catalog, scope);
+        let is_lock = matches!(action, Action::Lock(..));
+        let is_quota_used_up =
+            if is_lock { allowance.refuses_locks } else { allowance.refuses_values };
         let has_lease_reserve = routes.catalog.allows(Feature::LeaseReserve);
         let has_lease_log = routes.catalog.allows(Feature::LeaseLog);
         // A leader of release 0.5.0 would not refuse what it cannot decode.
@@ -147,12 +150,13 @@ impl Coordinator {
         // and record the time of a deletion and the deadline of a replaced value.
         let is_plain = idempotency_key.is_none()
             && floor == 0
-            && !is_history_full
+            && !is_quota_used_up
             && !has_lease_reserve
             && matches!(&action, Action::Key(..));
         // Such writes have keys of their own, and take only the user from this one.
         let own_key = idempotency_key.filter(|_| !matches!(action, Action::KeyedMany(..)));
-        let queued_for = crate::overload::is_queued(&action).then_some(scope);
+        let work_kind = action.work_kind().map(|(_, kind)| kind);
+        let queued_for = crate::overload::is_queued(&action).then_some((scope, work_kind));
         let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: time.ms,
@@ -173,7 +177,7 @@ impl Coordinator {
             quoted_key: own_key.and_then(|key| key.quoted.clone()),
             floor,
             rules: RequestRules {
-                is_history_full,
+                is_quota_used_up,
                 has_lease_reserve,
                 has_lease_log,
                 is_time_unknown,

@@ -63,7 +63,7 @@ impl Service {
         };
         let permit = self
             .admission_control()
-            .admit_read(ReadKind::Key, || self.namespace_id(namespace), path, context.deadline)
+            .admit_read(ReadKind::Key, || self.namespace_id(namespace), path, &context)
             .await?;
         let result = self.read_row(&row_read_for, &context).await;
         let result = permit.finish(result, bytes_of)?;

@@ -17,6 +17,9 @@ pub(crate) fn rejection_kind(
         WriteRejection::Quota { used, limit } => {
             ErrorKind::Quota { name: namespace.to_owned(), used, limit }
         }
+        WriteRejection::Overhead => {
+            ErrorKind::Rejected { code: ErrorCode::QuotaExceeded, reason: rejection.to_string() }
+        }
         WriteRejection::TooLarge { limit: limit @ RESULT_LIMIT } => {
             rejection_kind(namespace, group, WriteRejection::ResultTooLarge { limit })
         }

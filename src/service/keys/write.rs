@@ -11,6 +11,7 @@ use futures_util::FutureExt;
 use super::rejection::rejection_kind;
 use crate::error::{ErrorKind, ServiceError};
 use crate::locks::lease::{NamespaceSlot, check_ttl_is_known};
+use crate::quota::Charge;
 use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
 use crate::response::WriteResult;
 use crate::routing::forward::GroupResponse;
@@ -187,32 +188,23 @@ impl Coordinator {
         Ok((entry, op))
     }
 
-    /// Returns the specification of a namespace that groups take in commands. A namespace that has
-    /// reached its quota gets the quota 0, so that no group lets it grow: the group checks this,
-    /// since it knows what a write replaces and what was executed before.
+    /// Returns the specification of a namespace that groups take in commands, with the quota that its limits leave.
     pub fn namespace_spec(&self, routes: &RoutingTable, entry: &NamespaceEntry) -> NamespaceSpec {
-        let spec = namespace_spec(&routes.catalog, entry);
-        let used = || self.usage.of(entry.id).map_or(0, |(used, _keys)| used);
-        match entry.quota {
-            Some(limit) if used() >= limit => NamespaceSpec { quota: Some(0), ..spec },
-            _ => spec,
-        }
+        let quota = self.usage.allowance(&routes.catalog, entry).quota_for_writes();
+        NamespaceSpec { quota, ..namespace_spec(&routes.catalog, entry) }
     }
 
-    /// Adds the usage over all groups to a group's quota error.
+    /// Replaces a group's quota error by one with the usage over all groups, and with the limit that is the cause.
     pub(crate) fn add_quota_usage(&self, error: ServiceError) -> ServiceError {
         let ErrorKind::Quota { name, used, .. } = &error.kind else { return error };
-        let routes = self.routing_table();
-        let Some(entry) = routes.as_ref().and_then(|routes| routes.catalog.namespace(name)) else {
-            return error;
-        };
-        let Some(limit) = entry.quota else { return error };
-        let used = self.usage.of(entry.id).map_or(*used, |(all, _keys)| all.max(*used));
-        let kind = match self.usage.full_with_history(entry.id) {
-            Some(used) => ErrorKind::QuotaWithHistory { name: name.clone(), used, limit },
-            None => ErrorKind::Quota { name: name.clone(), used, limit },
-        };
-        ServiceError { kind, ..error }
+        let Some(routes) = self.routing_table() else { return error };
+        let Some(entry) = routes.catalog.namespace(name) else { return error };
+        let data = self.usage.of(entry.id).map_or(*used, |(all, _keys)| all.max(*used));
+        let known = Charge { data, ..Charge::default() };
+        match self.usage.quota_error(&routes.catalog, entry.id, known) {
+            Some(kind) => ServiceError { kind, ..error },
+            None => error,
+        }
     }
 }
 

@@ -159,6 +159,7 @@ impl Service {
         id: LeaseId,
         context: Context,
     ) -> Result<LeaseRevoked, ServiceError> {
+        super::etcd_rights::check_revocation(self, id, &context).boxed().await?;
         self.revoke(id, KeyCount::AllGroups, context).await
     }
 

@@ -29,7 +29,8 @@ use crate::routing::retry::{GroupResult, RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, check_key, internal};
 use tetrarch_model::{
-    Action, GroupId, HolderProof, LeaseId, LockOp, LockReply, LockRow, Reply, Slot, lock_key,
+    Action, GroupId, HolderProof, LeaseId, LockOp, LockReply, LockRow, NamespaceSpec, Reply, Slot,
+    lock_key,
 };
 use tetrarch_placement::{Feature, slot_of};
 use tetrarch_runtime::boxed;
@@ -201,10 +202,11 @@ impl Service {
         self.coordinator.wait_for_catalog(context).await?;
         let router = |routes: &RoutingTable| {
             let NamespaceSlot { namespace: id, slot } = lock_slot(routes, namespace, name)?;
-            let action = Action::Lock(
-                namespace_spec(&routes.catalog, routes.writable(namespace)?),
-                op(slot, name.clone()),
-            );
+            let entry = routes.writable(namespace)?;
+            // Locks are overhead, so a namespace that is full of values takes them too.
+            let quota = self.usage().allowance(&routes.catalog, entry).limit;
+            let space = NamespaceSpec { quota, ..namespace_spec(&routes.catalog, entry) };
+            let action = Action::Lock(space, op(slot, name.clone()));
             self.coordinator.proposal(routes, Target::Slot(slot), id, action, Some(idempotency_key))
         };
         execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()

@@ -1,6 +1,7 @@
 //! Leases and locks.
 
 mod etcd_names;
+pub mod etcd_rights;
 pub(crate) mod lease;
 pub mod lease_access;
 pub(crate) mod lease_keys;

@@ -107,3 +107,33 @@ pub(super) const REFUSALS_SUSTAINED: Duration = Duration::from_secs(5);
 
 /// Most namespaces with such refusals in the health report of a node.
 pub(super) const REFUSALS_REPORTED_MAX: usize = 8;
+
+/// The wait for admission from which on a queue counts as standing, for backpressure.
+pub(super) const STANDING_WAIT: Duration = Duration::from_millis(100);
+
+/// The same for the tasks that are ready to run, and have no place in the queue of a worker thread.
+pub(super) const STANDING_TASKS: usize = 64;
+
+/// How long backpressure lasts after a queue was last seen standing.
+pub(super) const BACKPRESSURE_KEPT: Duration = Duration::from_millis(500);
+
+/// The interval at which the node decides whether it applies backpressure.
+pub(super) const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The credit that a served request earns under backpressure. The next two take about a fifth of the CPU with it.
+pub(super) const CREDIT_OF_SERVED: i64 = 3;
+
+/// The credit that a refusal takes: it costs a quarter of a small write.
+pub(super) const CREDIT_OF_REFUSAL: i64 = 4;
+
+/// The credit that a new connection takes.
+pub(super) const CREDIT_OF_CONNECTION: i64 = 12;
+
+/// The most credit, and the most debt: that of 256 connections.
+pub(super) const CREDIT_MAX: i64 = 256 * CREDIT_OF_CONNECTION;
+
+/// The longest pause between two accepted connections, which slow requests or a debt would otherwise stop.
+pub(super) const CONNECTION_PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// The longest delay of a refusal: its `Retry-After`.
+pub(super) const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(1);

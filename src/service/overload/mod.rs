@@ -4,16 +4,18 @@
 //! clients have given up, and one namespace's bulk data delays everything else.
 //!
 //! ```text
-//!   request -> `queue`: a flow for each namespace -> `window`: what may be in flight -> leader, shard or scan
-//!                 '-> refused, if its deadline is too near       ^------------ latency ------------'
+//!   request -> `queue`: a flow for each user and namespace -> `window`: what may be in flight -> leader, shard or scan
+//!                 '-> refused, if its deadline is too near                ^------------ latency ------------'
 //! ```
 //!
 //! A request waits at the node that its client has asked, before it costs bandwidth or a log entry. The window keeps
-//! all later queues short. Leases, locks, admin commands and small reads do not come here.
+//! all later queues short. A request costs its bytes, and what the last ones of its kind have read. Leases, locks and admin
+//! commands do not come here, and small reads only under `backpressure`.
 //!
 //! Promises: a refused attempt has had no effect. A request that finds room in its window is neither delayed nor
 //! refused. Relies on the limits of requests and batches to bound the number of waiters.
 
+mod backpressure;
 mod distance;
 mod limits;
 mod queue;
@@ -31,18 +33,21 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
 
 use tetrarch_model::etcd::EtcdOp;
+use tetrarch_model::work::WorkKind;
 use tetrarch_model::{Action, GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Instant};
 
 use crate::routing::forward::describe;
-use crate::{Coordinator, ErrorKind, Service, ServiceError};
+use crate::{Access, Context, Coordinator, ErrorKind, Service, ServiceError};
+pub use backpressure::Backpressure;
 use distance::DistanceEstimate;
 pub use limits::STREAM_WAIT_MAX;
 use limits::{READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
-use queue::{Arrival, FairQueue, Ticket};
+use queue::{Arrival, FairQueue, FlowId, Ticket};
 pub use reads::{ReadKind, ReadPath, ReadPermit, count_cost};
 pub use refusals::SustainedRefusals;
 pub(crate) use service_time::ServiceTime;
@@ -69,7 +74,35 @@ pub(crate) enum Resource {
     Reads(ReadPath),
 }
 
+/// Who asks for admission, and until when.
+#[derive(Clone, Copy, Debug)]
+pub struct Requester {
+    /// The hash of the user's name; 0 without authentication.
+    pub user: u64,
+    /// When the client gives up.
+    pub deadline: Instant,
+}
+
+impl Requester {
+    /// Returns the requester with these permissions.
+    pub fn new(access: &Access, deadline: Instant) -> Self {
+        Self { user: access.user().map_or(0, |name| xxh3_64(name.as_bytes())), deadline }
+    }
+}
+
+impl From<&Context> for Requester {
+    fn from(context: &Context) -> Self {
+        Self::new(&context.access, context.deadline)
+    }
+}
+
 impl Coordinator {
+    /// Returns as how many further bytes a write is charged for the rows that it will probably read.
+    pub(crate) fn expected_work(&self, namespace: NamespaceId, kind: Option<WorkKind>) -> usize {
+        let kind = kind.filter(|_| !planted::active(Bug::AdmissionIgnoresWork));
+        kind.map_or(0, |kind| self.groups.expected_work(namespace, kind))
+    }
+
     /// Returns the error of a write to these groups that was not admitted. Without a quorum, less load would not help.
     pub(crate) fn not_admitted(
         &self,
@@ -93,11 +126,11 @@ pub fn check_before_body(
     service: &Service,
     namespace: &str,
     key: &[u8],
-    deadline: Instant,
+    requester: Requester,
 ) -> Result<(), ServiceError> {
     if let Ok(route) = service.route(namespace, key)
         && let Some((leader, id)) = route.leader.zip(service.namespace_id(namespace))
-        && service.admission_control().sheds(leader, id, deadline)
+        && service.admission_control().sheds(leader, id, requester)
     {
         return Err(service.coordinator.not_admitted(id, [route.group]));
     }
@@ -138,6 +171,7 @@ struct Shared {
     measure_distance: Box<dyn Fn() -> Duration + Send + Sync>,
     distance: Mutex<DistanceEstimate>,
     env: Env,
+    backpressure: Backpressure,
     queues: Mutex<BTreeMap<Resource, FairQueue>>,
     result_sizes: reads::ResultSizes,
     refusals: Mutex<refusals::Refusals>,
@@ -152,6 +186,7 @@ impl AdmissionControl {
             measure_distance,
             distance,
             env: env.clone(),
+            backpressure: Backpressure::new(env),
             queues,
             result_sizes,
             refusals,
@@ -164,9 +199,9 @@ impl AdmissionControl {
         resource: Resource,
         namespace: NamespaceId,
         bytes: usize,
-        deadline: Instant,
+        requester: Requester,
     ) -> Result<Permit<'_>, ServiceError> {
-        self.enter(resource, namespace, bytes, deadline)
+        self.enter(resource, namespace, bytes, requester)
             .await
             .ok_or_else(|| self.refuse(namespace, REFUSAL))
     }
@@ -177,12 +212,14 @@ impl AdmissionControl {
         resource: Resource,
         namespace: NamespaceId,
         bytes: usize,
-        deadline: Instant,
+        requester: impl Into<Requester>,
     ) -> Option<Permit<'_>> {
+        let Requester { user, deadline } = requester.into();
+        let flow = FlowId { namespace, user };
         let cost =
             if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
         let admitted = self.with_queue(resource, |queue, at| {
-            let arrival = Arrival { namespace, cost, at, deadline };
+            let arrival = Arrival { flow, cost, at, deadline };
             let mut distance = self.0.distance.lock();
             if resource != Resource::Reads(ReadPath::Local) {
                 queue.window.set_distance(distance.get(at, &self.0.measure_distance));
@@ -205,10 +242,16 @@ impl AdmissionControl {
     }
 
     /// Returns whether the queue for a leader would refuse a write on arrival.
-    fn sheds(&self, leader: NodeId, namespace: NamespaceId, deadline: Instant) -> bool {
+    fn sheds(&self, leader: NodeId, namespace: NamespaceId, requester: Requester) -> bool {
+        let flow = FlowId { namespace, user: requester.user };
         self.with_queue(Resource::Leader(leader), |queue, now| {
-            queue.sheds(now, namespace, deadline)
+            queue.sheds(now, flow, requester.deadline)
         })
+    }
+
+    /// Returns what slows down the clients while the CPU is short.
+    pub fn backpressure(&self) -> &Backpressure {
+        &self.0.backpressure
     }
 
     /// Counts a request that is refused for overload.
@@ -264,6 +307,15 @@ struct Waiting<'a> {
 
 impl Waiting<'_> {
     async fn wait(&mut self) -> Option<Flight> {
+        let Shared { env, backpressure, .. } = &*self.control.0;
+        let began = env.clock.now();
+        let flight = self.wait_for_turn().await;
+        let now = env.clock.now();
+        backpressure.note_wait(now, now.since(began));
+        flight
+    }
+
+    async fn wait_for_turn(&mut self) -> Option<Flight> {
         loop {
             let look =
                 |queue: &mut FairQueue, now| (queue.unblock(now), self.ticket.expires.since(now));

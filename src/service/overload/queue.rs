@@ -1,7 +1,8 @@
 //! The requests that wait for room in the window of one resource: a fair queue that sheds load.
 //!
-//! Each namespace is a *flow*. Its first waiter has the tag "virtual time plus cost", the lowest tag goes next, and
-//! becomes the virtual time (self-clocked fair queueing). So 1,000 writes of 1 kB pass for each write of 1 MB.
+//! The requests of one user in one namespace are a *flow*. Its first waiter has the tag "virtual time plus cost", the
+//! lowest tag goes next, and becomes the virtual time (self-clocked fair queueing). So 1,000 writes of 1 kB pass for each
+//! write of 1 MB. The cost counts once for each user that waits in the namespace, so that these divide its share.
 //!
 //! As in CoDel, a burst is told from a standing queue. No arrival is refused for the length of its queue until a waiter
 //! of its flow has run out of time. From then on the flow is *overloaded*, and an arrival with no longer a timeout
@@ -26,10 +27,17 @@ use super::limits::{
 };
 use super::window::{Flight, Sample, Window};
 
+/// Whose requests a flow has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FlowId {
+    pub(super) namespace: NamespaceId,
+    pub(super) user: u64,
+}
+
 /// A request that asks for admission.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
-    pub(super) namespace: NamespaceId,
+    pub(super) flow: FlowId,
     pub(super) cost: usize,
     pub(super) at: Instant,
     pub(super) deadline: Instant,
@@ -38,7 +46,7 @@ pub(super) struct Arrival {
 /// The place of a request in the queue.
 #[derive(Debug)]
 pub(super) struct Ticket {
-    namespace: NamespaceId,
+    flow: FlowId,
     number: u64,
     /// When it is too late to begin.
     pub(super) expires: Instant,
@@ -55,6 +63,8 @@ struct Flow {
     queued: usize,
     /// The virtual time from which its first waiter counts.
     start: u64,
+    /// Its entry in `turns`, while it has waiters.
+    tag: Option<u64>,
     /// The cost of the waiters that were admitted after `since`.
     served: usize,
     since: Instant,
@@ -64,8 +74,10 @@ struct Flow {
 }
 
 impl Flow {
-    fn tag(&self) -> Option<u64> {
-        self.waiters.first_key_value().map(|(_, (first, _))| self.start + first.cost as u64)
+    /// Returns the tag of its first waiter, if so many users of its namespace wait.
+    fn tag_among(&self, users: u64) -> Option<u64> {
+        let (_, (first, _)) = self.waiters.first_key_value()?;
+        Some(self.start + first.cost as u64 * users)
     }
 
     fn is_idle(&self, now: Instant) -> bool {
@@ -113,8 +125,10 @@ pub(super) struct FairQueue {
     generation: u64,
     /// When a request last entered or left the window.
     progress_at: Instant,
-    flows: BTreeMap<NamespaceId, Flow>,
-    turns: BTreeSet<(u64, NamespaceId)>,
+    flows: BTreeMap<FlowId, Flow>,
+    turns: BTreeSet<(u64, FlowId)>,
+    /// The number of flows with waiters in each namespace that has any.
+    waiting_users: BTreeMap<NamespaceId, u64>,
     virtual_time: u64,
     tickets: u64,
 }
@@ -134,16 +148,16 @@ impl FairQueue {
 
     /// Returns the number of waiters of one namespace, or of all.
     pub(super) fn waiting(&self, namespace: Option<NamespaceId>) -> usize {
-        match namespace {
-            Some(id) => self.flows.get(&id).map_or(0, |flow| flow.waiters.len()),
-            None => self.flows.values().map(|flow| flow.waiters.len()).sum(),
-        }
+        let (first, last) = namespace.map_or((0, u64::MAX), |id| (id.0, id.0));
+        let first = FlowId { namespace: NamespaceId(first), user: 0 };
+        let last = FlowId { namespace: NamespaceId(last), user: u64::MAX };
+        self.flows.range(first..=last).map(|(_, flow)| flow.waiters.len()).sum()
     }
 
     /// Admits a request that need not wait. A small one passes large ones, which may fill the window for long.
     pub(super) fn try_admit(
         &mut self,
-        Arrival { namespace, cost, at, .. }: Arrival,
+        Arrival { flow: id, cost, at, .. }: Arrival,
     ) -> Option<Flight> {
         if !self.has_waiters() {
             self.window.expire(at, self.load);
@@ -151,7 +165,7 @@ impl FairQueue {
                 return Some(self.begin(at, cost));
             }
         }
-        let last = self.flows.get(&namespace).and_then(|flow| flow.waiters.values().next_back());
+        let last = self.flows.get(&id).and_then(|flow| flow.waiters.values().next_back());
         let passes = cost <= SMALL_COST_MAX
             && self.bypassed + cost <= BYPASS_COST_MAX
             && last.is_none_or(|(last, _)| last.cost > SMALL_COST_MAX);
@@ -170,8 +184,8 @@ impl FairQueue {
 
     /// Queues a request; `None` if it is refused.
     pub(super) fn push(&mut self, arrival: Arrival) -> Option<Ticket> {
-        let Arrival { namespace, cost, at: now, deadline } = arrival;
-        if self.sheds(now, namespace, deadline) {
+        let Arrival { flow: id, cost, at: now, deadline } = arrival;
+        if self.sheds(now, id, deadline) {
             return None;
         }
         // The present latency may be that of much larger requests, so it counts only when the turn has come.
@@ -179,16 +193,16 @@ impl FairQueue {
         let expires = now + remaining.saturating_sub(remaining / EXECUTION_TIME_DIVISOR);
         self.tickets += 1;
         let (number, (send, admitted)) = (self.tickets, oneshot::channel());
-        self.change_flow(now, namespace, |flow| {
+        self.change_flow(now, id, |flow| {
             flow.queued += cost;
             flow.waiters.insert(number, (arrival, send));
         });
         self.dispatch(now);
-        Some(Ticket { namespace, number, expires, admitted })
+        Some(Ticket { flow: id, number, expires, admitted })
     }
 
     /// Returns whether an arrival is refused at once, which keeps its flow overloaded.
-    pub(super) fn sheds(&mut self, now: Instant, id: NamespaceId, deadline: Instant) -> bool {
+    pub(super) fn sheds(&mut self, now: Instant, id: FlowId, deadline: Instant) -> bool {
         let remaining = deadline.since(now);
         let spare =
             remaining.saturating_sub(self.time_needed().max(remaining / EXECUTION_TIME_DIVISOR));
@@ -205,7 +219,7 @@ impl FairQueue {
         if let Ok(flight) = ticket.admitted.try_recv() {
             return self.release(now, flight, Sample::None);
         }
-        self.change_flow(now, ticket.namespace, |flow| {
+        self.change_flow(now, ticket.flow, |flow| {
             if let Some((arrival, _)) = flow.remove(ticket.number).filter(|_| is_late) {
                 flow.record_miss(now, arrival);
             }
@@ -262,15 +276,15 @@ impl FairQueue {
 
     /// Admits the waiters that fit, and refuses those that have become too late.
     fn dispatch(&mut self, now: Instant) {
-        while let Some(&(tag, namespace)) = self.turns.first() {
-            let first = self.flows.get(&namespace).and_then(|flow| flow.waiters.first_key_value());
+        while let Some(&(tag, id)) = self.turns.first() {
+            let first = self.flows.get(&id).and_then(|flow| flow.waiters.first_key_value());
             let (&number, &(arrival @ Arrival { cost, deadline, .. }, _)) =
                 first.expect("a flow with a turn has a waiter");
             if !self.fits(cost) {
                 return;
             }
             if deadline.since(now) <= self.time_needed() {
-                self.change_flow(now, namespace, |flow| {
+                self.change_flow(now, id, |flow| {
                     flow.record_miss(now, arrival);
                     flow.remove(number);
                 });
@@ -278,7 +292,7 @@ impl FairQueue {
             }
             self.virtual_time = self.virtual_time.max(tag);
             let (flight, start) = (self.begin(now, cost), self.virtual_time);
-            let waiter = self.change_flow(now, namespace, |flow| {
+            let waiter = self.change_flow(now, id, |flow| {
                 (flow.start, flow.served) = (start, flow.served + cost);
                 flow.remove(number)
             });
@@ -291,19 +305,29 @@ impl FairQueue {
     fn change_flow<T>(
         &mut self,
         now: Instant,
-        id: NamespaceId,
+        id: FlowId,
         change: impl FnOnce(&mut Flow) -> T,
     ) -> T {
         let flow = self.flows.entry(id).or_default();
         if flow.is_idle(now) {
             *flow = Flow { since: now, ..Flow::default() };
         }
-        match flow.tag() {
-            Some(tag) => drop(self.turns.remove(&(tag, id))),
+        let users = self.waiting_users.entry(id.namespace).or_default();
+        match flow.tag {
+            Some(tag) => {
+                self.turns.remove(&(tag, id));
+                *users -= 1;
+            }
             None => flow.start = self.virtual_time,
         }
         let result = change(flow);
-        self.turns.extend(flow.tag().map(|tag| (tag, id)));
+        flow.tag = flow.tag_among(*users + 1);
+        if let Some(tag) = flow.tag {
+            self.turns.insert((tag, id));
+            *users += 1;
+        } else if *users == 0 {
+            self.waiting_users.remove(&id.namespace);
+        }
         result
     }
 }

@@ -1,7 +1,7 @@
-//! Admission control for large reads.
+//! Admission control for reads.
 //!
 //! The size of a result is known only afterwards. So a read costs the average of the last results of its kind in its
-//! namespace, and is queued only if that is large.
+//! namespace, and is queued only if that is large, or under backpressure.
 //!
 //! Promises: a read shares its window only with reads that wait for the same thing, so that a slow link or quorum
 //! delays no read that the local replica can serve.
@@ -12,13 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::limits::{
     AVERAGE_READS, COUNTED_KEY_COST, FIRST_PAGE_BYTES, LARGE_READ_BYTES, NAMESPACES_KEPT_MAX,
 };
-use super::{AdmissionControl, Permit, Resource, Sample};
+use super::{AdmissionControl, Permit, Requester, Resource, Sample};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::{Coordinator, ReadMode, ServiceError};
 
@@ -132,22 +131,25 @@ pub struct ReadPermit<'a, F> {
 }
 
 impl AdmissionControl {
-    /// Waits until a read may begin. `path` is called only for a large one. Cancel-safe.
+    /// Waits until a read may begin. `path` is called only for one that is queued. Cancel-safe.
     pub async fn admit_read<F: Fn() -> Option<NamespaceId>>(
         &self,
         kind: ReadKind,
         namespace: F,
         path: impl FnOnce() -> ReadPath,
-        deadline: Instant,
+        requester: impl Into<Requester>,
     ) -> Result<ReadPermit<'_, F>, ServiceError> {
         let (sizes, mut permit) = (&self.0.result_sizes, None);
-        if sizes.may_be_large(kind)
+        let queues_all = self.0.backpressure.is_active();
+        if (queues_all || sizes.may_be_large(kind))
             && let Some(id) = namespace()
-            && let bytes @ LARGE_READ_BYTES.. = sizes.expected(kind, id)
+            && let bytes = sizes.expected(kind, id)
+            && (queues_all || bytes >= LARGE_READ_BYTES)
         {
             let path =
                 if planted::active(Bug::ReadsShareOneWindow) { ReadPath::Network } else { path() };
-            permit = Some(Box::new(self.admit(Resource::Reads(path), id, bytes, deadline).await?));
+            let admitted = self.admit(Resource::Reads(path), id, bytes, requester.into());
+            permit = Some(Box::new(admitted.await?));
             // A read that never waits would hide its queue in the scheduler.
             tokio::task::yield_now().await;
         }

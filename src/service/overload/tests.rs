@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, pending};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{AdmissionControl, Env, NamespaceId, NodeId, ReadKind, Resource, Sample};
+use super::{AdmissionControl, Env, NamespaceId, NodeId, ReadKind, Requester, Resource, Sample};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -32,13 +32,20 @@ struct Link {
 struct Load {
     node: usize,
     namespace: u64,
+    user: u64,
     bytes: usize,
     timeout: Duration,
     leaves_after: Duration,
 }
 
-const LOAD: Load =
-    Load { node: 0, namespace: 1, bytes: 10_000, timeout: ms(2_000), leaves_after: ms(600_000) };
+const LOAD: Load = Load {
+    node: 0,
+    namespace: 1,
+    user: 0,
+    bytes: 10_000,
+    timeout: ms(2_000),
+    leaves_after: ms(600_000),
+};
 
 impl Link {
     fn new(round_trip: Duration) -> Self {
@@ -49,8 +56,12 @@ impl Link {
 
     async fn send(&self, load: Load) -> End {
         let (deadline, id) = (self.env.clock.now() + load.timeout, NamespaceId(load.namespace));
-        let admitted =
-            self.nodes[load.node].admit(Resource::Leader(NodeId(1)), id, load.bytes, deadline);
+        let admitted = self.nodes[load.node].admit(
+            Resource::Leader(NodeId(1)),
+            id,
+            load.bytes,
+            Requester { user: load.user, deadline },
+        );
         let Ok(permit) = admitted.await else { return End::Refused };
         let sent =
             self.free_at.get().max(Instant::now()) + Duration::from_micros(load.bytes as u64);
@@ -102,7 +113,11 @@ async fn only_a_write_without_a_chance_is_refused_before_its_body() {
     let link = Link::new(ms(1));
     let passes = |leader, namespace, timeout| {
         let deadline = link.env.clock.now() + ms(timeout);
-        !link.nodes[0].sheds(NodeId(leader), NamespaceId(namespace), deadline)
+        !link.nodes[0].sheds(
+            NodeId(leader),
+            NamespaceId(namespace),
+            Requester { user: 0, deadline },
+        )
     };
     tokio::join!(link.offer(LOAD, 3_000, ms(10_000)), async {
         sleep(ms(8_000)).await;
@@ -146,6 +161,22 @@ async fn namespaces_get_equal_bytes_and_a_quiet_one_all_it_needs() {
         assert!((if node == 0 { 90..=110 } else { 50..=200 }).contains(&percent), "{percent}");
         assert!(quiet[20..].iter().all(|it| it.0 == End::Done && it.1 < ms(400)), "{quiet:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_divide_the_share_of_their_namespace() {
+    let (link, time) = (Link::new(ms(1)), ms(30_000));
+    let (first, second, quiet, other) = tokio::join!(
+        link.offer(Load { user: 1, ..LOAD }, 9_000, time),
+        link.offer(Load { user: 2, ..LOAD }, 3_000, time),
+        link.offer(Load { user: 3, ..LOAD }, 30, time),
+        link.offer(Load { namespace: 2, ..LOAD }, 6_000, time),
+    );
+    let [first, second, quiet, other] =
+        [first, second, quiet, other].map(|ends| count(&ends, End::Done));
+    assert_eq!(quiet, 30);
+    assert!((90..=110).contains(&(100 * first / second)), "{first} and {second}");
+    assert!((90..=110).contains(&(100 * (first + second) / other)), "{first}, {second}, {other}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -196,7 +227,12 @@ async fn only_large_reads_queue_and_a_blocked_one_makes_capacity() {
             let began = env.clock.now();
             let id = || Some(NamespaceId(id));
             let permit = node
-                .admit_read(kind, id, || super::ReadPath::Local, began + ms(5_000))
+                .admit_read(
+                    kind,
+                    id,
+                    || super::ReadPath::Local,
+                    Requester { user: 0, deadline: began + ms(5_000) },
+                )
                 .await
                 .unwrap();
             let Some(bytes) = bytes else { return pending().await };

@@ -285,13 +285,14 @@ impl<'a> RetryLoop<'a> {
     ) -> Result<Option<Permit<'a>>, ServiceError> {
         let Self { coordinator, context, .. } = *self;
         let mut permit = None;
-        if let (Some(id), GroupRequest::Propose(command)) = (routed.queued_for, &routed.request)
+        if let (Some((id, kind)), GroupRequest::Propose(command)) =
+            (routed.queued_for, &routed.request)
             && !context.skips_queue
         {
             let is_stuck = coordinator.leaders.has_sick_nodes() && coordinator.lacks_leader(group);
             let resource = if is_stuck { Resource::Leaderless } else { Resource::Leader(node) };
-            let control = &coordinator.admission_control;
-            let entered = control.enter(resource, id, command.len(), context.deadline).await;
+            let cost = command.len() + coordinator.expected_work(id, kind);
+            let entered = coordinator.admission_control.enter(resource, id, cost, context).await;
             permit = Some(entered.ok_or_else(|| coordinator.not_admitted(id, [group]))?);
         }
         let newer =

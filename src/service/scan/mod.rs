@@ -147,7 +147,7 @@ impl Service {
         let path = || self.scan_path(name, read, &context);
         let permit = self
             .admission_control()
-            .admit_read(ReadKind::Page, || self.namespace_id(name), path, context.deadline)
+            .admit_read(ReadKind::Page, || self.namespace_id(name), path, &context)
             .await?;
         let page = self.read_view(cursor.is_none(), &context, attempt).await;
         permit.finish(page, |page| page.items.iter().map(Item::bytes).sum())
@@ -214,7 +214,7 @@ impl Service {
         let path = || self.scan_path(name, request.read, &context);
         let permit = self
             .admission_control()
-            .admit_read(ReadKind::Page, || self.namespace_id(name), path, context.deadline)
+            .admit_read(ReadKind::Page, || self.namespace_id(name), path, &context)
             .await?;
         let counted = self.read_view(true, &context, || self.count_once(name, &request, &context));
         permit.finish(counted.await, |it| count_cost(it.count))

@@ -11,7 +11,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::history::deadlines::Deadlines;
 use crate::limits::{MEMORY_SMALL_BYTES, RESHARDED_PAUSE, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
-use crate::overload::{AdmissionControl, ReadKind, ReadPath, STREAM_WAIT_MAX};
+use crate::overload::{AdmissionControl, ReadKind, ReadPath, Requester, STREAM_WAIT_MAX};
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
@@ -42,7 +42,7 @@ impl Service {
     ) -> Result<ScanStream, ServiceError> {
         let (control, id) = (self.admission_control(), || self.namespace_id(name));
         let path = || self.scan_path(name, request.read, &context);
-        let permit = control.admit_read(ReadKind::Page, id, path, context.deadline).await?;
+        let permit = control.admit_read(ReadKind::Page, id, path, &context).await?;
         let stream = self.read_view(true, &context, || self.begin_stream(name, &request, &context));
         permit.finish(stream.await, |it| it.ready.as_ref().map_or(0, |(_, memory)| memory.bytes()))
     }
@@ -70,6 +70,7 @@ impl Service {
                 budget,
                 admission_control: self.admission_control().clone(),
                 path: self.scan_path(name, ReadMode::Stale, context),
+                requester: context.into(),
                 memory,
             };
             let first = stream.take_items(context.deadline).await?;
@@ -95,6 +96,7 @@ pub struct ScanStream {
     admission_control: AdmissionControl,
     /// What the portions after the first one wait for.
     path: ReadPath,
+    requester: Requester,
     /// The memory of the rows that were read ahead.
     memory: Reservation,
 }
@@ -112,8 +114,8 @@ impl ScanStream {
         }
         let (control, id) = (self.admission_control.clone(), Some(self.namespace.id));
         let deadline = self.query_context.env.clock.now() + STREAM_WAIT_MAX;
-        let path = self.path;
-        let permit = control.admit_read(ReadKind::Page, || id, || path, deadline).await?;
+        let (path, requester) = (self.path, Requester { deadline, ..self.requester });
+        let permit = control.admit_read(ReadKind::Page, || id, || path, requester).await?;
         permit.finish(self.read_portion().await, |(_, memory)| memory.bytes())
     }
 

@@ -61,6 +61,10 @@ impl FakeLocalGroups {
 
 #[async_trait]
 impl LocalGroups for FakeLocalGroups {
+    fn expected_work(&self, _: NamespaceId, _: tetrarch_model::work::WorkKind) -> usize {
+        0
+    }
+
     fn process_of(&self, _node: NodeId) -> Option<u64> {
         None
     }

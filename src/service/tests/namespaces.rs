@@ -315,7 +315,13 @@ impl UsageSource for OneKeyInEachGroup {
         let data = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
         let report = |group: &GroupId| {
             let namespaces = namespaces.clone();
-            GroupUsage { group: *group, applied: 1, namespaces, history: Vec::new() }
+            GroupUsage {
+                group: *group,
+                applied: 1,
+                namespaces,
+                history: Vec::new(),
+                overhead: Vec::new(),
+            }
         };
         data.map(report).collect()
     }
@@ -345,7 +351,7 @@ async fn first_namespace_description_has_its_usage() {
         [all.into_iter().find(|view| view.name == "default").unwrap(), one]
     };
     tokio::select! {
-        () = usage::run(source, service.usage().clone()) => {}
+        () = usage::run(source, Arc::clone(&service.coordinator.shards), service.usage().clone()) => {}
         views = described => for view in views {
             assert_eq!((view.quota, view.keys, view.bytes), (None, Some(8), Some(80)));
         }

@@ -169,8 +169,8 @@ impl Transaction<'_> {
         let TxnCall { coordinator, entry, request, context, .. } = self.call;
         let primary = coordinator.leaders.known(self.primary.group).unwrap_or(coordinator.node);
         let (control, (_, bytes)) = (&coordinator.admission_control, request.size());
-        let permit =
-            control.enter(Resource::Transactions(primary), entry.id, bytes, context.deadline).await;
+        let cost = bytes + coordinator.expected_work(entry.id, Some(request.work_kind()));
+        let permit = control.enter(Resource::Transactions(primary), entry.id, cost, context).await;
         let permit = permit
             .ok_or_else(|| coordinator.not_admitted(entry.id, self.parts().map(|it| it.group)))?;
         let result = match self.attempt(self.others.len() == 1, known_index, record_index).await {

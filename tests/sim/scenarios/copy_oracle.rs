@@ -12,7 +12,8 @@ use crate::simulation::swarm::user::User;
 
 const YEAR_MS: i64 = 365 * 24 * 3_600_000;
 
-const PLAIN: Variant = Variant { layout: "spread", points: 1, erases: false, switches: false };
+const PLAIN: Variant =
+    Variant { layout: "spread", points: 1, erases: false, switches: false, imports: true };
 
 async fn check_all(user: &User, variants: impl IntoIterator<Item = Variant>) {
     for variant in variants {

@@ -83,6 +83,7 @@ impl Groups {
         let mut machine = StateMachine::open(id, state, tasks, catalog, Arc::clone(&leases))
             .map_err(|source| OpenError::Storage { group: id, source })?;
         machine.leader_changes.catalog = Some(self.catalog());
+        machine.work_meter = Some(Arc::clone(&self.work_meter));
         machine.stores_wrong_row = planted::active(Bug::WrongRow) && config.node.0 == 2;
         let leadership_checker = self.leadership_checker.get_or_init(|| {
             Arc::new(LeadershipChecker::start(

@@ -12,7 +12,7 @@ use tetrarch_model::{NamespaceId, Slot};
 use tetrarch_service::Context;
 use tetrarch_service::ReadMode;
 use tetrarch_service::memory::{MemoryBudget, Purpose, Reservation};
-use tetrarch_service::overload::{ReadKind, ReadPath, count_cost};
+use tetrarch_service::overload::{ReadKind, ReadPath, Requester, count_cost};
 
 /// The bytes of the longest page.
 const PAGE_BYTES_MAX: usize = ETCD_PAGE_BYTES + ETCD_REQUEST_BYTES_MAX;
@@ -80,15 +80,14 @@ impl Pages {
     fn read_path(&self, slot: Slot, freshness: Freshness) -> ReadPath {
         let coordinator = &self.namespace.service.coordinator;
         let group = coordinator.routing_table().and_then(|routes| routes.group(slot));
-        match freshness {
-            Freshness::Linearizable => {
-                coordinator.read_path(group.map(|group| (group, 0)), ReadMode::Linearizable)
-            }
-            Freshness::AtLeast(group, index) => {
-                coordinator.read_path([(group, index)], ReadMode::Stale)
-            }
-            Freshness::Any => coordinator.read_path(group.map(|group| (group, 0)), ReadMode::Stale),
-        }
+        let (group, index, read) = match (freshness, group) {
+            (Freshness::AtLeast(group, index), _) => (group, index, ReadMode::Stale),
+            (Freshness::Linearizable, Some(group)) => (group, 0, ReadMode::Linearizable),
+            (Freshness::Any, Some(group)) => (group, 0, ReadMode::Stale),
+            // The read waits for the catalog.
+            (Freshness::Linearizable | Freshness::Any, None) => return ReadPath::Network,
+        };
+        coordinator.read_path([(group, index)], read)
     }
 
     fn known(&self, slot: Slot) -> Option<Snapshot> {
@@ -118,7 +117,7 @@ impl Pages {
         let id = || self.queued_for().filter(|_| matches!(wanted, Wanted::Keys(_)));
         let control = namespace.service.admission_control();
         let path = || self.read_path(slot, freshness);
-        let permit = control.admit_read(ReadKind::Key, id, path, context.deadline).await?;
+        let permit = control.admit_read(ReadKind::Key, id, path, &context).await?;
         let (answer, freshness) =
             permit.finish(namespace.read(slot, wanted, freshness, &context).await, bytes_of)?;
         let snapshot = Snapshot { slot, state: answer.state, freshness };
@@ -152,9 +151,10 @@ impl Pages {
     ) -> Result<Page, EtcdError> {
         let (service, id) = (&self.namespace.service, || self.queued_for());
         let deadline = service.env().clock.now() + ETCD_READ_QUEUE_WAIT_MAX;
+        let requester = Requester { deadline, ..Requester::from(&self.context) };
         let kind = if query.span.is_single() { ReadKind::Key } else { ReadKind::Page };
         let path = || self.read_path(snapshot.slot, snapshot.freshness);
-        let permit = service.admission_control().admit_read(kind, id, path, deadline).await?;
+        let permit = service.admission_control().admit_read(kind, id, path, requester).await?;
         let memory = match query.span.is_single() {
             true => None,
             false => Some(self.reserve(Purpose::Scan, PAGE_BYTES_MAX).await?),

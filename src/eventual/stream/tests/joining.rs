@@ -62,7 +62,11 @@ fn joined_node_serves_only_after_first_sync() {
                 assert_eq!(answer.unwrap_err(), WriteError::Receiving);
                 assert!(state(&world, 4).check_read().is_err());
                 let reason = world.run(4).streams.obstacle().unwrap();
-                assert!(reason.contains("1 left, now \"space\""), "{reason}");
+                assert!(
+                    reason.contains("1 left, now the one with the id")
+                        && !reason.contains("\"space"),
+                    "{reason}"
+                );
                 refused += 1;
             }
             // The others go on meanwhile.

@@ -305,6 +305,7 @@ impl World {
         change: KeyChange,
     ) -> Result<ShardWriteResult, WriteError> {
         let request = WriteRequest {
+            quota: None,
             key: Bytes::copy_from_slice(key.as_bytes()),
             change,
             context: None,

@@ -392,7 +392,12 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
     add("Request-Id", text("Identifies the request in logs."));
     add("Cache-Control", text("`no-cache` on reads of keys, `no-store` on everything else."));
     if path.contains("/key") && matches!(status, "200" | "201" | "300" | "304") {
-        add("Content-Security-Policy", text("`sandbox`: a browser runs no stored value."));
+        add(
+            "Content-Security-Policy",
+            text(
+                "`sandbox` and more: a browser runs no stored value, and loads nothing from other hosts for it.",
+            ),
+        );
         add("Vary", text("`accept`: it selects the form of the response."));
     }
     if method == "patch" && status == "415" {

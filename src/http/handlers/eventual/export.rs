@@ -28,6 +28,7 @@ use tetrarch_eventual::export::{
 };
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_model::NodeId;
+use tetrarch_placement::Right;
 use tetrarch_service::{ErrorCode, Outcome};
 use tetrarch_wire::{COPY_TYPE, ImportView, VectorView};
 
@@ -103,7 +104,9 @@ pub(crate) async fn import(
     let (eventual, parts, body) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::IMPORT.eventual_names())?;
     // A restore fills a new namespace, which it calls `~RUN.NAME`, from a single source.
-    let is_restore = namespace_path(parts.uri.path())?.starts_with('~');
+    let name = namespace_path(parts.uri.path())?;
+    let is_restore = name.starts_with('~');
+    let may_delete = request_ctx.access.allows_namespace(Right::Delete, &name);
     let options = ImportOptions {
         as_new: query.flag(&NEW)?,
         is_different: query.flag(&DIFFERENT)?,
@@ -111,7 +114,7 @@ pub(crate) async fn import(
     };
     check_export_type(content_type(&parts.headers)?.as_deref())?;
     let permit = eventual.state.permits.import(&eventual.request_ctx.access)?;
-    let summary = import_body(&eventual, options, body).await?;
+    let summary = import_body(&eventual, options, may_delete, body).await?;
     drop(permit);
     let view = ImportView {
         applied: summary.applied,
@@ -127,10 +130,11 @@ pub(crate) async fn import(
 async fn import_body(
     eventual: &EventualRequest,
     options: ImportOptions,
+    may_delete: bool,
     body: Body,
 ) -> Result<ImportSummary, HttpError> {
     let mut chunks = std::pin::pin!(chunks(body));
-    let summary = eventual.namespace.import(options, chunks.as_mut()).await;
+    let summary = eventual.namespace.import(options, may_delete, chunks.as_mut()).await;
     let Err(error) = summary else { return summary.map_err(import_error) };
     // The client is probably still sending, and reads the error only when it has finished.
     let discard = async {
@@ -185,6 +189,9 @@ fn import_error(error: ImportError) -> HttpError {
         | ImportErrorKind::Names(_)
         | ImportErrorKind::TtlNotFinalized => ErrorCode::CopyMismatch,
         ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
+        ImportErrorKind::Deletes => ErrorCode::Forbidden,
+        ImportErrorKind::TooLarge { .. } => ErrorCode::TooLarge,
+        ImportErrorKind::Quota => ErrorCode::QuotaExceeded,
         ImportErrorKind::Reader => ErrorCode::ReadReplica,
         ImportErrorKind::Full | ImportErrorKind::Busy | ImportErrorKind::NoMemory(_) => {
             ErrorCode::Overloaded

@@ -56,9 +56,11 @@ pub(crate) fn envelope(key: &[u8], group: GroupId, row: &Row, with_value: bool) 
 }
 
 /// Keeps a browser from running a stored value as a page of the node, with the rights of its viewer:
-/// the value gets an origin of its own, and neither scripts nor forms.
+/// the value gets an origin of its own, and neither scripts nor forms. It loads nothing from other hosts, which would
+/// tell them who views it.
 pub(crate) fn sandbox(headers: &mut HeaderMap) {
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    const POLICY: &str = "sandbox; default-src 'self' data: 'unsafe-inline'";
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
 }
 
 /// Adds the headers that do not depend on the form of the value. They are also sent without a body

@@ -37,7 +37,7 @@ use crate::request::response_headers::{
 use tetrarch_model::{KeyExpiry, KeyReply, ReturnRow, Row, WriteOp};
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::result_bytes;
-use tetrarch_service::overload::check_before_body;
+use tetrarch_service::overload::{Requester, check_before_body};
 use tetrarch_service::{EntityTag, KeyRequest, WriteResult};
 use tetrarch_wire::{Changed, IDEMPOTENCY_KEY, KV_LEASE};
 
@@ -86,7 +86,8 @@ pub(crate) fn put_key(
         let limits = state.service.check_key_and_limits(&namespace, &key)?;
         let long = MEMORY_UNRESERVED_BYTES as u64..=limits.value_bytes_max;
         if long.contains(&body.size_hint().lower()) {
-            check_before_body(&state.service, &namespace, &key, request_ctx.deadline)?;
+            let requester = Requester::new(&request_ctx.access, request_ctx.deadline);
+            check_before_body(&state.service, &namespace, &key, requester)?;
         }
         let value = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
         let idempotency_key =

@@ -20,6 +20,7 @@ use tetrarch_service::token_hash;
 /// The fields of administrative bodies that are recorded: all but `token`.
 pub(super) const BODY_FIELDS: &[&str] = &[
     "address",
+    "bytes",
     "cluster",
     "copy_bytes_per_s",
     "drop_writes",
@@ -42,6 +43,7 @@ pub(super) const BODY_FIELDS: &[&str] = &[
     "new",
     "node",
     "old",
+    "pattern",
     "place",
     "quota",
     "reader",

@@ -171,6 +171,6 @@ sets! {
         "abort_restore", "add_node", "replace_node", "remove_node", "cancel_removal", "move_replica",
         "finalize_upgrade", "change_settings", "set_name", "set_groups", "require_auth", "open_auth",
         "put_user", "delete_user", "put_role", "delete_role", "create_token", "revoke_token",
-        "drain_node", "undrain_node"
+        "drain_node", "undrain_node", "set_ceiling"
         => [headers::IDEMPOTENCY_KEY];
 }

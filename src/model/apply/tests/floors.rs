@@ -107,7 +107,7 @@ fn namespace_with_a_full_history_takes_only_deletions() {
     write(&mut group, 0, space, put("a", "long value"));
     let mut run = |op| {
         let Command::RequestV2(asked) = above(0, Action::Key(space, op)) else { unreachable!() };
-        let rules = crate::RequestRules { is_history_full: true, ..asked.rules };
+        let rules = crate::RequestRules { is_quota_used_up: true, ..asked.rules };
         group.run(&Command::RequestV2(RequestV2 { rules, ..asked }))
     };
     let refused = format!("{:?}", run(put("a", "1")));

@@ -30,13 +30,14 @@ use crate::simulation::swarm::user::{User, Verdict};
 pub const LAYOUTS: [&str; 4] = ["spread", "ordered", "etcd", "kubernetes"];
 
 /// The counters of the copies that were compared with the model.
-pub const CHECKED: [&str; 5] = [BACKUPS, RESTORE_POINTS, EXPORTS, ROLLBACKS, SWITCHES];
+pub const CHECKED: [&str; 6] = [BACKUPS, RESTORE_POINTS, EXPORTS, ROLLBACKS, SWITCHES, IMPORTS];
 
 const BACKUPS: &str = "checked_backups";
 const RESTORE_POINTS: &str = "checked_restore_points";
 const EXPORTS: &str = "checked_exports";
 const ROLLBACKS: &str = "checked_rollbacks";
 const SWITCHES: &str = "checked_switches";
+const IMPORTS: &str = "checked_imports";
 
 /// Why a step ends early.
 #[derive(Debug)]
@@ -64,6 +65,8 @@ pub struct Variant {
     pub erases: bool,
     /// Whether the step ends with two mode switches, and not with a rollback.
     pub switches: bool,
+    /// Whether another namespace imports an export between the two switches.
+    pub imports: bool,
 }
 
 impl Variant {
@@ -75,6 +78,7 @@ impl Variant {
             points: rng.u8(..3),
             erases: rng.bool(),
             switches: rng.u8(..3) == 0,
+            imports: rng.bool(),
         }
     }
 
@@ -115,7 +119,7 @@ async fn copy_and_check(user: &User, writer: &Writer<'_>, variant: Variant) -> R
     if variant.is_for_etcd() {
         Ok(())
     } else if variant.switches {
-        switch::there_and_back(user, writer).await
+        switch::there_and_back(user, writer, variant.imports).await
     } else {
         rollback::write_and_undo(user, writer).await
     }

@@ -1,0 +1,50 @@
+//! Lists and sets ceilings: quotas on the sum of all namespaces whose names match a pattern.
+
+use tetrarch_placement::{Catalog, CatalogCommand, check_ceiling_pattern};
+use tetrarch_runtime::boxed;
+use tetrarch_service::error::{ErrorKind, ServiceError};
+use tetrarch_service::quota::Charge;
+use tetrarch_service::{CatalogChange, Context, Service};
+
+/// A ceiling, with what counts for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ceiling {
+    /// The names of the namespaces; `*` matches any characters.
+    pub pattern: String,
+    /// The limit.
+    pub bytes: u64,
+    /// What these namespaces store, about a second ago.
+    pub charge: Charge,
+}
+
+/// The ceilings of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Ceilings<'a>(pub &'a Service);
+
+impl Ceilings<'_> {
+    /// Returns those of a catalog.
+    pub fn of(self, catalog: &Catalog) -> Vec<Ceiling> {
+        let with_charge = |(pattern, bytes): (&String, &u64)| Ceiling {
+            pattern: pattern.clone(),
+            bytes: *bytes,
+            charge: self.0.usage().ceiling_charge(pattern),
+        };
+        catalog.ceilings.iter().map(with_charge).collect()
+    }
+
+    /// Sets a ceiling, or removes it. Repeating it is harmless.
+    ///
+    /// # Errors
+    ///
+    /// When the pattern is invalid, there are too many ceilings, or an upgrade is not finalized.
+    #[boxed]
+    pub async fn set(
+        &self,
+        pattern: String,
+        bytes: Option<u64>,
+        context: &Context,
+    ) -> Result<CatalogChange, ServiceError> {
+        check_ceiling_pattern(&pattern).map_err(|reason| ErrorKind::Invalid { reason })?;
+        self.0.change(&CatalogCommand::SetCeiling { pattern, bytes }, context).await
+    }
+}

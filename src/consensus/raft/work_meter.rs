@@ -1,0 +1,129 @@
+//! Measures how many bytes of rows the commands of a namespace read while they are applied, for admission control.
+//!
+//! Every replica applies every command, so a node learns of costly ones also if their clients use other nodes.
+//!
+//! Promises: the measure is a count, not a time, so a busy machine does not change it. It has no effect on a command's
+//! result. A patch or a range that was not measured lately is assumed to be costly, so that few of them begin at once.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::limits::{
+    WORK_AVERAGE_COMMANDS, WORK_FREE_BYTES, WORK_KINDS_MAX, WORK_OFF_WORKER_BYTES, WORK_ROW_BYTES,
+    WORK_SAMPLE_KEPT, WORK_UNKNOWN_BYTES,
+};
+use tetrarch_model::work::WorkKind;
+use tetrarch_model::{NamespaceId, View, ViewError};
+use tetrarch_runtime::{Clock, Instant};
+use tetrarch_storage::off_worker;
+
+/// The recent work of each kind of command in each namespace.
+#[derive(Debug)]
+pub struct WorkMeter {
+    clock: Arc<dyn Clock>,
+    averages: Mutex<BTreeMap<(NamespaceId, WorkKind), Average>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Average {
+    bytes: usize,
+    at: Instant,
+}
+
+impl WorkMeter {
+    /// Creates a meter that has measured nothing.
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, averages: Mutex::default() }
+    }
+
+    /// Returns as how many further bytes a command is charged.
+    pub fn estimate(&self, namespace: NamespaceId, kind: WorkKind) -> usize {
+        match (self.recent(namespace, kind), kind) {
+            (Some(bytes), _) => bytes.saturating_sub(WORK_FREE_BYTES),
+            (None, WorkKind::Keys) => 0,
+            (None, WorkKind::Patch | WorkKind::Range) => WORK_UNKNOWN_BYTES,
+        }
+    }
+
+    fn recent(&self, namespace: NamespaceId, kind: WorkKind) -> Option<usize> {
+        let average = self.averages.lock().get(&(namespace, kind)).copied()?;
+        (self.clock.now().since(average.at) < WORK_SAMPLE_KEPT).then_some(average.bytes)
+    }
+
+    /// Records that a command has read so many bytes more than it has.
+    pub fn record(&self, namespace: NamespaceId, kind: WorkKind, bytes: usize) {
+        let before = self.recent(namespace, kind).unwrap_or(bytes);
+        let bytes = (before * (WORK_AVERAGE_COMMANDS - 1) + bytes) / WORK_AVERAGE_COMMANDS;
+        let (at, mut averages) = (self.clock.now(), self.averages.lock());
+        if averages.len() >= WORK_KINDS_MAX && !averages.contains_key(&(namespace, kind)) {
+            averages.retain(|_, average| at.since(average.at) < WORK_SAMPLE_KEPT);
+        }
+        if averages.len() < WORK_KINDS_MAX || averages.contains_key(&(namespace, kind)) {
+            averages.insert((namespace, kind), Average { bytes, at });
+        }
+    }
+
+    /// Applies a command of this length, and measures it. A costly one does not keep the worker thread from its other
+    /// tasks, such as heartbeats.
+    pub(super) fn measure<T>(
+        &self,
+        (namespace, kind): (NamespaceId, WorkKind),
+        command_bytes: usize,
+        rows: &dyn View,
+        apply: impl FnOnce(&dyn View) -> T,
+    ) -> T {
+        let counted = CountedRows { rows, bytes: Cell::new(0) };
+        let is_costly = self.recent(namespace, kind) >= Some(WORK_OFF_WORKER_BYTES);
+        let result = if is_costly { off_worker(|| apply(&counted)) } else { apply(&counted) };
+        self.record(namespace, kind, counted.bytes.get().saturating_sub(command_bytes));
+        result
+    }
+}
+
+/// Rows that count the bytes which are read from them.
+struct CountedRows<'a> {
+    rows: &'a dyn View,
+    bytes: Cell<usize>,
+}
+
+impl CountedRows<'_> {
+    fn count<'r>(&self, rows: impl IntoIterator<Item = &'r (Bytes, Bytes)>) {
+        let bytes_of = |(key, row): &(Bytes, Bytes)| WORK_ROW_BYTES + key.len() + row.len();
+        self.bytes.set(self.bytes.get() + rows.into_iter().map(bytes_of).sum::<usize>());
+    }
+}
+
+impl View for CountedRows<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        let row = self.rows.get(key)?;
+        self.bytes.set(self.bytes.get() + row.as_ref().map_or(0, Bytes::len));
+        Ok(row)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
+        self.rows.scan(from, to, limit).inspect(|rows| self.count(rows))
+    }
+
+    fn scan_within(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
+        self.rows.scan_within(from, to, limit, bytes).inspect(|rows| self.count(rows))
+    }
+
+    fn only_row(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        companion: &[u8],
+    ) -> Result<Option<(Bytes, Bytes)>, ViewError> {
+        self.rows.only_row(from, to, companion).inspect(|row| self.count(row))
+    }
+}
