@@ -8,7 +8,7 @@
 use tetrarch_model::Command;
 
 use super::access_changes::AccessCommand;
-use super::catalog::{Catalog, Mode};
+use super::catalog::Catalog;
 use super::command::{CatalogCommand, PlacementCommand};
 use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
 use super::topology::Topology;
@@ -128,6 +128,8 @@ pub enum Feature {
     GroupFitness,
     /// Ceilings, quotas of eventual namespaces, and the overhead of keys and locks.
     SharedQuotas,
+    /// Manifests of version 3, with deletion vectors.
+    DeletionVectors,
 }
 
 impl Feature {
@@ -186,7 +188,8 @@ impl Feature {
             | Self::HistoryGenerations
             | Self::TtlLengths
             | Self::GroupFitness
-            | Self::SharedQuotas => 6,
+            | Self::SharedQuotas
+            | Self::DeletionVectors => 6,
         }
     }
 }
@@ -231,10 +234,7 @@ impl CatalogCommand {
     /// Returns the format of the command without one that it wraps.
     fn own_format(&self) -> u64 {
         match self {
-            Self::SetCeiling { .. }
-            | Self::CreateNamespace { mode: Mode::Eventual, quota: Some(_), .. } => {
-                Feature::SharedQuotas.min_format()
-            }
+            Self::SetCeiling { .. } => Feature::SharedQuotas.min_format(),
             Self::CreateNamespace { topology: Topology::Zones, .. }
             | Self::ChangeNamespace { topology: Some(Topology::Zones), .. }
             | Self::SwitchNamespace {

@@ -15,7 +15,7 @@ use tetrarch_model::rows::DATA;
 use tetrarch_model::{CATALOG_KEY, GroupId};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_storage::checkpoint::{
-    ExaminedCheckpoint, FileKind, SalvagedCheckpoint, manifest_of, salvage,
+    ExaminedCheckpoint, FileKind, SalvagedCheckpoint, manifest_for_salvaged, manifest_of, salvage,
 };
 use tetrarch_storage::log::OfflineLog;
 use tetrarch_storage::{Disk, DiskFile, StorageError};
@@ -69,10 +69,15 @@ pub(super) fn readable(
         return Some((group, Readable { hidden, ..found.unwrap_or_default() }));
     }
     let rows: Vec<_> = files.iter().filter(|file| file.kind == FileKind::Rows).collect();
-    let whole: Vec<_> = rows.iter().copied().take_while(|file| file.damage.is_none()).collect();
+    let is_usable = |file: &&ExaminedCheckpoint| file.damage.is_none() && !file.needs_vectors;
+    let whole: Vec<_> = rows.iter().copied().take_while(is_usable).collect();
+    let has_damaged_rows = rows.iter().any(|file| file.damage.is_some());
     let is_needed = newest.damage.is_none()
-        && (whole.len() == rows.len() || !is_logged(whole.last().map(|file| file.index)));
-    if let Some(found) = is_needed.then(|| salvage_all(disk, log, &rows)).flatten() {
+        && (!has_damaged_rows || !is_logged(whole.last().map(|file| file.index)));
+    if let Some(mut found) = is_needed.then(|| salvage_all(disk, log, &rows)).flatten()
+        && let Some(manifest) = manifest_for_salvaged(disk, newest, &found.salvaged)
+    {
+        found.replaced.push((newest.path.clone(), manifest));
         return Some((group, Readable { hidden, ..found }));
     }
     // The files before the first damaged one are an earlier checkpoint.

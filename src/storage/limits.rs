@@ -39,6 +39,9 @@ pub const INDEX_SCAN_BYTES: usize = 256 * 1024;
 /// Smallest target size of a block, which one lookup reads and checks.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 2 * 1024;
 
+/// Keys from this length on count twice for the space that a checkpoint needs, since the block index repeats many.
+pub const LONG_KEY_BYTES: usize = CHECKPOINT_BLOCK_BYTES / 4;
+
 /// Largest target size of a block. Each block has an index entry in memory, which is then about a
 /// hundredth of its bytes.
 pub const CHECKPOINT_BLOCK_BYTES_MAX: usize = 8 * 1024;

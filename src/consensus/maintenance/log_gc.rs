@@ -53,8 +53,9 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     loop {
         tick.tick().await;
         let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
-        let [allows_manifests, allows_marks] = [Feature::Manifests, Feature::LogMarks]
-            .map(|feature| catalog.as_ref().is_some_and(|catalog| catalog.allows(feature)));
+        let [allows_manifests, allows_marks, allows_vectors] =
+            [Feature::Manifests, Feature::LogMarks, Feature::DeletionVectors]
+                .map(|feature| catalog.as_ref().is_some_and(|catalog| catalog.allows(feature)));
         let budget = present_budget(state, budget);
         if catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::VersionDetails)) {
             state.allow_skipping_ttl_records();
@@ -67,6 +68,9 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
                 groups.log().allow_marks();
                 state.allow_large_reserve();
                 state.allow_history_times();
+            }
+            if allows_vectors {
+                state.allow_deletion_vectors();
             }
             let last = purgeable(&groups, system, budget / LOG_KEPT_PART);
             if purge(&groups, system, last, budget).await {

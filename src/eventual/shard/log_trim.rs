@@ -48,17 +48,16 @@ impl Shard {
         let held = self.inner.log_holds.lock().values().min().copied();
         let may_hold = bytes <= bytes_max.saturating_mul(EVENTUAL_LOG_HELD_FACTOR);
         let end = held.filter(|_| may_hold).unwrap_or(u64::MAX);
-        let Some(log_start) = self.cut(excess, end)? else { return Ok(()) };
-        let index = log_start.index;
+        let Some(mut log_start) = self.cut(excess, end)? else { return Ok(()) };
         let state = &self.inner.shard_rows.state;
         let group = self.inner.shard_rows.group;
-        let is_covered = |up_to: u64| {
-            state.current_checkpoint(group).is_some_and(|there| there.applied().index >= up_to)
-        };
-        if !is_covered(index) && !self.checkpoint_if_space()? {
-            return Ok(());
+        let covered = || state.current_checkpoint(group).map_or(0, |there| there.applied().index);
+        if covered() < log_start.index && !self.checkpoint_if_space()? {
+            // The entries of the last checkpoint may be what takes the space of the next one.
+            let Some(earlier) = self.cut(excess, end.min(covered() + 1))? else { return Ok(()) };
+            log_start = earlier;
         }
-        assert!(is_covered(index), "a log is trimmed only behind a durable checkpoint");
+        assert!(covered() >= log_start.index, "a log is trimmed only behind a durable checkpoint");
         self.inner.log_positions.lock().move_start(&log_start);
         self.inner.log.purge(group, log_start.mark(), Box::new(|_result| {}));
         Ok(())

@@ -145,3 +145,19 @@ async fn old_entries_are_cut_however_few_they_are() {
     replica.shard.trim(200, 1 << 20).unwrap();
     assert_eq!(replica.shard.base().index, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn full_disk_trims_the_log_up_to_the_last_checkpoint() {
+    let host = TestNode::new(1, DataType::Counter, 1);
+    let replica = host.open();
+    for key in 0..200 {
+        replica.write(&key.to_string(), KeyChange::Add(1)).await.unwrap();
+        if key == 40 {
+            assert!(replica.shard.checkpoint_if_space().unwrap());
+        }
+    }
+    host.disk.set_budget(Some(1_000));
+    replica.trim().unwrap();
+    let base = replica.shard.base();
+    assert!((41..60).contains(&base.index), "{base:?}");
+}

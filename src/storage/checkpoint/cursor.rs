@@ -98,6 +98,8 @@ pub(crate) struct Cursor {
     is_reverse: bool,
     /// Whether large values are returned as empty ones.
     skips_large_values: bool,
+    /// Whether a deletion vector has the row that was returned last.
+    was_deleted: bool,
 }
 
 #[derive(Debug)]
@@ -112,9 +114,40 @@ struct FilePosition {
     rows: TableCursor,
     is_increment: bool,
     next: (Bytes, Value),
+    /// `None` if the file has no deletion vector.
+    deleted: Option<Box<DeletedKeys>>,
+}
+
+/// The keys in a file's deletion vector, read for one block at a time.
+#[derive(Debug)]
+struct DeletedKeys {
+    file: RowsFile,
+    /// The number of the block that `keys` are of.
+    block: Option<usize>,
+    keys: Vec<Bytes>,
+}
+
+impl DeletedKeys {
+    fn of(file: &RowsFile) -> Box<Self> {
+        Box::new(Self { file: file.clone(), block: None, keys: Vec::new() })
+    }
+
+    fn contains(&mut self, key: &Bytes) -> Result<bool, StorageError> {
+        let number = self.file.table.block_of(key);
+        if self.block != Some(number) {
+            self.keys = self.file.deleted_keys(number)?;
+            self.block = Some(number);
+        }
+        Ok(self.keys.binary_search(key).is_ok())
+    }
 }
 
 impl FilePosition {
+    /// Returns whether the deletion vector has the next row.
+    fn is_deleted(&mut self) -> Result<bool, StorageError> {
+        self.deleted.as_mut().map_or(Ok(false), |deleted| deleted.contains(&self.next.0))
+    }
+
     /// Returns the value of the next row; `None` if the row was removed.
     fn value(&self, skips_large: bool) -> Result<Option<Bytes>, StorageError> {
         let table = &self.rows.table;
@@ -136,10 +169,17 @@ impl Cursor {
         for file in files.iter().rev() {
             let mut rows = TableCursor::new(Arc::clone(&file.table), window.clone());
             if let Some(next) = rows.next_unread()? {
-                positions.push(FilePosition { rows, is_increment: file.is_increment(), next });
+                let is_increment = file.is_increment();
+                let deleted = file.has_vector().then(|| DeletedKeys::of(file));
+                positions.push(FilePosition { rows, is_increment, next, deleted });
             }
         }
-        Ok(Self { files: positions, is_reverse: window.reverse, skips_large_values: false })
+        Ok(Self {
+            files: positions,
+            is_reverse: window.reverse,
+            skips_large_values: false,
+            was_deleted: false,
+        })
     }
 
     /// Sets whether the pass returns large values as empty ones, without reading them.
@@ -155,9 +195,11 @@ impl Cursor {
             true => files.rev().max_by_key(|(_, file)| &file.next.0),
             false => files.min_by_key(|(_, file)| &file.next.0),
         };
-        let Some((newest, file)) = first else { return Ok(None) };
+        let Some((newest, _)) = first else { return Ok(None) };
+        let file = self.files.get_mut(newest).expect("the number is that of a file");
         let key = file.next.0.clone();
-        let value = file.value(self.skips_large_values)?;
+        self.was_deleted = file.is_deleted()?;
+        let value = if self.was_deleted { None } else { file.value(self.skips_large_values)? };
         for at in (newest..self.files.len()).rev() {
             let Some(file) = self.files.get_mut(at).filter(|file| file.next.0 == key) else {
                 continue;
@@ -168,6 +210,16 @@ impl Cursor {
             }
         }
         Ok(Some((key, value)))
+    }
+
+    /// Returns the next row or tombstone that a merge of the files must keep: one that no deletion vector has.
+    pub(crate) fn next_to_merge(&mut self) -> Result<Option<Layered>, StorageError> {
+        loop {
+            let row = self.next()?;
+            if row.is_none() || !self.was_deleted {
+                return Ok(row);
+            }
+        }
     }
 
     /// Returns the next row that exists.

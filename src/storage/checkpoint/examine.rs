@@ -38,6 +38,9 @@ pub struct ExaminedCheckpoint {
     pub bytes: u64,
     /// Why it cannot be used; `None` if every checksum matches.
     pub damage: Option<StorageError>,
+    /// Whether some deletions up to its index are only in the manifest's deletion vectors. It and the files before it
+    /// are then no earlier checkpoint.
+    pub needs_vectors: bool,
 }
 
 /// Examines all checkpoints of a data directory, for each group the newest one or the manifest first.
@@ -56,7 +59,7 @@ pub fn examine(disk: &Arc<dyn Disk>) -> Result<Vec<ExaminedCheckpoint>, StorageE
                 Ok(bytes) => (bytes, None),
                 Err(error) => (0, Some(error)),
             };
-            ExaminedCheckpoint { group, kind, index, path, bytes, damage }
+            ExaminedCheckpoint { group, kind, index, path, bytes, damage, needs_vectors: false }
         };
         if names.contains(&MANIFEST.into()) {
             let (kind, path) = (FileKind::Manifest, dir.join(MANIFEST));
@@ -71,13 +74,16 @@ pub fn examine(disk: &Arc<dyn Disk>) -> Result<Vec<ExaminedCheckpoint>, StorageE
                 path,
                 bytes: 0,
                 damage,
+                needs_vectors: false,
             });
+            let vectors_since = manifest.vectors_since();
             for (kind, entries) in
                 [(FileKind::Rows, manifest.rows), (FileKind::History, manifest.history)]
             {
-                examined.extend(
-                    entries.iter().map(|entry| file(kind, entry.index, entry.name.as_ref())),
-                );
+                examined.extend(entries.iter().map(|entry| ExaminedCheckpoint {
+                    needs_vectors: vectors_since.is_some_and(|since| entry.index >= since),
+                    ..file(kind, entry.index, entry.name.as_ref())
+                }));
             }
         } else if !names.contains(&DROPPED.into()) {
             let mut whole: Vec<_> =

@@ -1,7 +1,9 @@
 //! The manifest: the list of the files of a group's checkpoint.
 //!
 //! ```text
-//! copy   version u8 | postcard of `Manifest` | in version 2: postcard of `FloorTimes` | CRC-32C of all before
+//! copy   version u8 | postcard of `Manifest` | rest | CRC-32C of all before
+//! rest   version 1: nothing; 2: postcard of `FloorTimes`; 3: these as an option, then a deletion vector or none
+//!        for each file with rows
 //! file   copy | copy
 //! ```
 //!
@@ -10,10 +12,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
+use super::deletion_vector::DeletionVector;
 use super::format::corrupt;
 use super::reader;
 use crate::limits::CHECKPOINT_PART_BYTES_MAX;
@@ -23,6 +27,7 @@ use crate::{Disk, GroupId, StorageError};
 pub(super) const MANIFEST: &str = "manifest";
 const VERSION: u8 = 1;
 const TIMED_VERSION: u8 = 2;
+const VECTORS_VERSION: u8 = 3;
 
 /// The content of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +49,9 @@ pub(super) struct FileEntry {
     /// The applied index in its header.
     pub(super) index: u64,
     pub(super) bytes: u64,
+    /// Only in version 3, and for a file with rows.
+    #[serde(skip)]
+    pub(super) vector: Option<Arc<DeletionVector>>,
 }
 
 /// Which recorded changes the history files of a checkpoint have.
@@ -118,7 +126,11 @@ impl HistoryFloors {
 impl Manifest {
     /// Returns one copy.
     pub(super) fn encode(&self) -> Vec<u8> {
+        let vectors: Vec<_> = self.rows.iter().map(|file| file.vector.as_deref()).collect();
         let encoded = match &self.floors.times {
+            times if vectors.iter().any(Option::is_some) => {
+                postcard::to_io(&(self, times, vectors), vec![VECTORS_VERSION])
+            }
             None => postcard::to_io(self, vec![VERSION]),
             Some(times) => postcard::to_io(&(self, times), vec![TIMED_VERSION]),
         };
@@ -135,11 +147,11 @@ impl Manifest {
         let Some((found, rest)) = checked.and_then(|(rest, _)| rest.split_first()) else {
             return Err(corrupt(path, 0, "the manifest's checksum does not match"));
         };
-        if ![VERSION, TIMED_VERSION].contains(found) {
+        if !(VERSION..=VECTORS_VERSION).contains(found) {
             return Err(StorageError::Version {
                 path: path.to_owned(),
                 found: *found,
-                known: TIMED_VERSION,
+                known: VECTORS_VERSION,
             });
         }
         let is_plain = |file: &FileEntry| {
@@ -147,13 +159,33 @@ impl Manifest {
         };
         let is_valid =
             |manifest: &Self| !manifest.rows.is_empty() && manifest.files().all(is_plain);
-        let decoded = postcard::take_from_bytes::<Self>(rest).and_then(|(mut manifest, rest)| {
-            if *found == TIMED_VERSION {
-                manifest.floors.times = Some(postcard::from_bytes(rest)?);
+        let decoded = Self::decode_content(*found, rest).filter(is_valid);
+        decoded.ok_or_else(|| corrupt(path, 0, "the manifest is not valid"))
+    }
+
+    /// Decodes the bytes between the version and the checksum.
+    fn decode_content(version: u8, content: &[u8]) -> Option<Self> {
+        let (mut manifest, rest) = postcard::take_from_bytes::<Self>(content).ok()?;
+        if version == TIMED_VERSION {
+            manifest.floors.times = Some(postcard::from_bytes(rest).ok()?);
+        }
+        if version == VECTORS_VERSION {
+            let (times, vectors): (_, Vec<Option<DeletionVector>>) =
+                postcard::from_bytes(rest).ok()?;
+            if vectors.len() != manifest.rows.len() {
+                return None;
             }
-            Ok(manifest)
-        });
-        decoded.ok().filter(is_valid).ok_or_else(|| corrupt(path, 0, "the manifest is not valid"))
+            manifest.floors.times = times;
+            for (file, vector) in manifest.rows.iter_mut().zip(vectors) {
+                file.vector = vector.map(Arc::new);
+            }
+        }
+        Some(manifest)
+    }
+
+    /// Returns the applied index of the first checkpoint that had any of the deletion vectors.
+    pub(super) fn vectors_since(&self) -> Option<u64> {
+        self.rows.iter().filter_map(|file| file.vector.as_ref()).map(|vector| vector.since).min()
     }
 
     /// Reads the manifest of a group from either copy.
@@ -181,10 +213,11 @@ mod tests {
 
     use super::*;
     use crate::OpenMode;
+    use crate::checkpoint::deletion_vector::RowPosition;
     use crate::disk::SimDisk;
 
     fn naming(name: &str) -> Manifest {
-        let file = FileEntry { name: name.to_owned(), index: 9, bytes: 100 };
+        let file = FileEntry { name: name.to_owned(), index: 9, bytes: 100, vector: None };
         Manifest { group: 3, index: 9, rows: vec![file], ..Manifest::default() }
     }
 
@@ -218,6 +251,20 @@ mod tests {
     }
 
     #[test]
+    fn deletion_vectors_follow_the_bytes_of_version_1() {
+        let mut vector = DeletionVector::new(7);
+        vector.insert(RowPosition { block_offset: 40, row: 0 });
+        vector.insert(RowPosition { block_offset: 40, row: 9 });
+        let mut manifest = naming("r");
+        manifest.rows[0].vector = Some(Arc::new(vector));
+        let bytes = manifest.encode();
+        let version_1: &[u8] = &[3, 9, 0, 1, 1, b'r', 9, 100, 0, 0, 0, 0];
+        let (times, vectors): (&[u8], &[u8]) = (&[0], &[1, 1, 7, 7, 1, 40, 2, 0b01, 0b10]);
+        assert_eq!(bytes[..bytes.len() - 4], [&[3][..], version_1, times, vectors].concat());
+        assert_eq!(Manifest::decode(Path::new(MANIFEST), &bytes).unwrap(), manifest);
+    }
+
+    #[test]
     fn names_stay_in_the_directory() {
         for name in ["../identity", "/etc/passwd", "..", "", "a/b"] {
             Manifest::decode(Path::new(MANIFEST), &naming(name).encode()).unwrap_err();
@@ -226,8 +273,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_content_with_a_checksum_causes_no_panic(content: Vec<u8>) {
-            let mut bytes = [&[VERSION][..], &content].concat();
+        fn any_content_with_a_checksum_causes_no_panic(version in 1..=3u8, content: Vec<u8>) {
+            let mut bytes = [&[version][..], &content].concat();
             bytes.put_u32_le(crc32c::crc32c(&bytes));
             if let Ok(manifest) = Manifest::decode(Path::new(MANIFEST), &bytes) {
                 prop_assert!(!manifest.rows.is_empty());

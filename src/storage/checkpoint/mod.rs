@@ -15,6 +15,7 @@ mod block_search;
 mod bundle;
 mod change_page;
 mod cursor;
+mod deletion_vector;
 mod directory;
 mod examine;
 mod filter;
@@ -53,6 +54,7 @@ use crate::limits::{METADATA_ROW_BYTES_MAX, METADATA_ROWS};
 pub use bundle::CheckpointReader;
 pub use change_page::{ChangePage, KeyChange, decode_changes, encode_change};
 pub(crate) use cursor::{Cursor, TableCursor};
+pub(crate) use deletion_vector::VectorUpdate;
 pub use directory::has_checkpoints;
 pub use examine::{ExaminedCheckpoint, FileKind, examine};
 pub(crate) use format::HISTORY;
@@ -64,7 +66,7 @@ pub(crate) use manifest::HistoryFloors;
 pub use receive::CheckpointReceiver;
 pub use row_stream::{RowPart, RowReader, RowStream, RowStreamError, decode_rows, encode_row};
 pub(crate) use rows_file::{NextRow, RowsFile, write_base};
-pub use salvage::{SalvagedCheckpoint, manifest_of, salvage};
+pub use salvage::{SalvagedCheckpoint, manifest_for_salvaged, manifest_of, salvage};
 pub(crate) use store::CheckpointStore;
 pub(crate) use table::Table;
 pub(crate) use writer::Writer;
@@ -128,10 +130,12 @@ impl Parts {
     fn manifest(&self) -> Manifest {
         let entry = |file: &StoredFile, index, bytes| {
             let name = file.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
-            FileEntry { name, index, bytes }
+            FileEntry { name, index, bytes, vector: None }
         };
-        let of_rows =
-            |file: &RowsFile| entry(&file.stored, file.table.applied().index, file.table.bytes());
+        let of_rows = |file: &RowsFile| FileEntry {
+            vector: file.vector.clone(),
+            ..entry(&file.stored, file.table.applied().index, file.table.bytes())
+        };
         Manifest {
             group: self.group,
             index: self.applied.index,
@@ -190,6 +194,15 @@ impl Checkpoint {
         *self.1.history_bytes.get_or_init(|| self.0.history.iter().map(|file| file.bytes).sum())
     }
 
+    pub(crate) fn has_deletion_vectors(&self) -> bool {
+        self.0.rows.iter().any(RowsFile::has_vector)
+    }
+
+    /// Returns at most how many bytes the deletion vectors take in the manifest, which has them twice.
+    pub(crate) fn deletion_vector_bytes(&self) -> u64 {
+        2 * self.0.rows.iter().map(RowsFile::vector_bytes).sum::<usize>() as u64
+    }
+
     /// Returns the number of rows. A row that is in several files counts for each.
     pub fn rows(&self) -> u64 {
         self.0.rows.iter().map(|file| file.table.totals().rows).sum()
@@ -239,7 +252,9 @@ impl Checkpoint {
     /// Returns the files that may have a change of a key, oldest first.
     pub(crate) fn files_with(&self, key: &[u8]) -> impl Iterator<Item = RowsFile> {
         let hash = KeyHash::of(key);
-        self.0.rows.iter().filter(move |file| file.may_have(hash)).cloned()
+        // A deletion in a vector is in no filter.
+        let takes_all = self.has_deletion_vectors();
+        self.0.rows.iter().filter(move |file| takes_all || file.may_have(hash)).cloned()
     }
 
     /// Returns the table that a lookup of a key reads first. It is nearly always the only one.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::deletion_vector::{DeletionVector, RowPosition};
 use super::filter::{BASE_FILTER, Filter, FilterBuilder, KeyHash};
 use super::stored_file::StoredFile;
 use super::{HISTORY, Table, Writer};
@@ -22,6 +23,8 @@ pub(crate) struct RowsFile {
     pub(crate) table: Arc<Table>,
     is_increment: bool,
     filter: Option<Filter>,
+    /// The rows that later checkpoints have deleted without a tombstone.
+    pub(super) vector: Option<Arc<DeletionVector>>,
 }
 
 impl RowsFile {
@@ -32,7 +35,7 @@ impl RowsFile {
     ) -> Result<Self, StorageError> {
         let has_filter = is_increment || table.first_key_of(table.blocks()) == BASE_FILTER;
         let filter = has_filter.then(|| Filter::read(&table)).transpose()?;
-        Ok(Self { stored, table: Arc::new(table), is_increment, filter })
+        Ok(Self { stored, table: Arc::new(table), is_increment, filter, vector: None })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -57,8 +60,71 @@ impl RowsFile {
         self.filter.as_ref().is_none_or(|filter| filter.may_have(hash))
     }
 
+    pub(crate) const fn has_vector(&self) -> bool {
+        self.vector.is_some()
+    }
+
+    /// Returns whether another handle of this file has the same deletion vector.
+    pub(crate) fn has_vector_of(&self, other: &Self) -> bool {
+        self.vector == other.vector
+    }
+
+    /// Returns this file as the output of a merge of these.
+    pub(crate) fn merged_from(self, inputs: &[Self]) -> Self {
+        let vector = DeletionVector::after_merge(inputs, self.table.applied().index);
+        Self { vector: vector.map(Arc::new), ..self }
+    }
+
+    /// Returns about how many bytes the file would have without the rows of its deletion vector.
+    pub(crate) fn remaining_bytes(&self) -> u64 {
+        let Some(vector) = &self.vector else { return self.table.bytes() };
+        let row_bytes = self.table.bytes() - self.history_bytes();
+        let deleted = row_bytes / self.table.totals().rows.max(1) * vector.rows();
+        self.table.bytes().saturating_sub(deleted)
+    }
+
+    pub(super) fn vector_bytes(&self) -> usize {
+        self.vector.as_ref().map_or(0, |vector| vector.bytes())
+    }
+
+    /// Returns where the file has the row or the tombstone of a key.
+    pub(super) fn position_of(&self, key: &[u8]) -> Result<Option<RowPosition>, StorageError> {
+        let number = self.table.block_of(key);
+        if number >= self.table.blocks() {
+            return Ok(None);
+        }
+        let block_offset = self.table.offset_of(number);
+        let row = self.table.keys_of(number)?.iter().position(|found| found == key);
+        Ok(row.map(|row| RowPosition { block_offset, row }))
+    }
+
+    /// Returns the keys of a block that the deletion vector has, in their order.
+    pub(super) fn deleted_keys(&self, number: usize) -> Result<Vec<Bytes>, StorageError> {
+        let Some(vector) = &self.vector else { return Ok(Vec::new()) };
+        let block_offset = self.table.offset_of(number);
+        if !vector.has_block(block_offset) {
+            return Ok(Vec::new());
+        }
+        let keys = self.table.keys_of(number)?.into_iter().enumerate();
+        let deleted =
+            keys.filter(|(row, _)| vector.contains(RowPosition { block_offset, row: *row }));
+        Ok(deleted.map(|(_, key)| key).collect())
+    }
+
+    /// Returns whether the deletion vector has the row of a key.
+    pub(crate) fn is_deleted(&self, key: &[u8]) -> Result<bool, StorageError> {
+        if !self.has_vector() {
+            return Ok(false);
+        }
+        let deleted = self.deleted_keys(self.table.block_of(key))?;
+        Ok(deleted.iter().any(|found| found == key))
+    }
+
     /// Returns the row of a key; `Some(None)` if this file removes it.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, StorageError> {
+        if self.is_deleted(key)? {
+            return Ok(Some(None));
+        }
         let found = self.table.get(key)?;
         found
             .map(|value| if self.is_increment() { untag(&value) } else { Ok(Some(value)) })

@@ -34,6 +34,8 @@ pub struct SalvagedCheckpoint {
     pub lost: Vec<Range<Bytes>>,
     /// The filter of an increment, if it is readable.
     filter: Filter,
+    /// For the offset of each readable block in the damaged file, its offset in `file`.
+    moved: BTreeMap<u64, u64>,
 }
 
 impl SalvagedCheckpoint {
@@ -57,13 +59,34 @@ pub fn manifest_of(disk: &dyn Disk, rows: &[&ExaminedCheckpoint]) -> Option<Arc<
     let Applied { index, metadata } = reader::read_header(&*file, &last.path).ok()?.applied;
     let entry = |file: &&ExaminedCheckpoint| {
         let name = file.path.file_name()?.to_str()?.to_owned();
-        Some(FileEntry { name, index: file.index, bytes: file.bytes })
+        Some(FileEntry { name, index: file.index, bytes: file.bytes, vector: None })
     };
     let rows = rows.iter().map(entry).collect::<Option<_>>()?;
     let floors = HistoryFloors { all: index, ..HistoryFloors::default() };
     let manifest =
         Manifest { group: last.group, index, metadata, rows, history: Vec::new(), floors };
-    let mut file = PatchedFile::new(reader::open(disk, &last.path).ok()?);
+    manifest_file(disk, &last.path, &manifest)
+}
+
+/// Returns a group's manifest, with deletion vectors that fit the files that were salvaged. These are given with their
+/// numbers among the files with rows.
+pub fn manifest_for_salvaged(
+    disk: &dyn Disk,
+    manifest: &ExaminedCheckpoint,
+    salvaged: &[(usize, SalvagedCheckpoint)],
+) -> Option<Arc<dyn DiskFile>> {
+    let mut content = Manifest::read(disk, &manifest.path, manifest.group).ok()?;
+    for (number, file) in salvaged {
+        if let Some(vector) = &mut content.rows.get_mut(*number)?.vector {
+            *vector = Arc::new(vector.with_moved_blocks(&file.moved));
+        }
+    }
+    manifest_file(disk, &manifest.path, &content)
+}
+
+/// Returns a file in memory with a manifest. It takes no bytes of the file `any`.
+fn manifest_file(disk: &dyn Disk, any: &Path, manifest: &Manifest) -> Option<Arc<dyn DiskFile>> {
+    let mut file = PatchedFile::new(reader::open(disk, any).ok()?);
     file.push_bytes(manifest.encode().repeat(2).into());
     Some(Arc::new(file))
 }
@@ -270,12 +293,21 @@ struct Found {
     lost: Vec<Range<Bytes>>,
     /// The beginning of a lost range whose end is not known yet.
     lost_from: Option<Bytes>,
+    moved: BTreeMap<u64, u64>,
 }
 
 impl Found {
     fn new(file: PatchedFile) -> Self {
         let (index, totals) = (BytesMut::new(), RowTotals::default());
-        Self { file, index, totals, last_key: None, lost: Vec::new(), lost_from: None }
+        Self {
+            file,
+            index,
+            totals,
+            last_key: None,
+            lost: Vec::new(),
+            lost_from: None,
+            moved: BTreeMap::new(),
+        }
     }
 
     fn add(&mut self, at: u64, block: &Block) -> Option<()> {
@@ -286,6 +318,7 @@ impl Found {
             self.totals.add(key, value);
         }
         self.lose_to(&block.first_key);
+        self.moved.insert(at, self.file.end());
         self.index.put_u64_le(self.file.end());
         self.index.put_u32_le(format::length(block.first_key.len()));
         self.index.put_slice(&block.first_key);
@@ -311,7 +344,12 @@ impl Found {
         let footer = Footer { index_offset: self.file.end(), totals: self.totals, index_crc };
         self.file.push_bytes(self.index.freeze());
         self.file.push_bytes(format::encode_footer(&footer));
-        SalvagedCheckpoint { file: Arc::new(self.file), lost: self.lost, filter: Filter::default() }
+        SalvagedCheckpoint {
+            file: Arc::new(self.file),
+            lost: self.lost,
+            filter: Filter::default(),
+            moved: self.moved,
+        }
     }
 }
 

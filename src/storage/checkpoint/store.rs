@@ -88,7 +88,8 @@ impl Files {
         };
         let (mut rows, mut history) = (Vec::new(), Vec::new());
         for entry in &manifest.rows {
-            let opened = self.open_rows(file(entry.name.as_ref()), !rows.is_empty())?;
+            let mut opened = self.open_rows(file(entry.name.as_ref()), !rows.is_empty())?;
+            opened.vector.clone_from(&entry.vector);
             check(entry, &opened.stored, (opened.table.group(), opened.table.applied().index))?;
             rows.push(opened);
         }

@@ -159,6 +159,19 @@ impl Table {
         self.index.get(number).map_or(&[], |start| self.first_key(start))
     }
 
+    /// Returns the offset of a block in the file.
+    pub(super) fn offset_of(&self, number: usize) -> u64 {
+        self.bounds(number).0
+    }
+
+    /// Returns the keys of a block, without reading a large row.
+    pub(super) fn keys_of(&self, number: usize) -> Result<Vec<Bytes>, StorageError> {
+        if self.has_one_large_row(number) {
+            return Ok(vec![Bytes::copy_from_slice(self.first_key_of(number))]);
+        }
+        Ok(self.block(number)?.into_iter().map(|(key, _)| key).collect())
+    }
+
     /// Returns the offset at which the blocks of rows end.
     pub(crate) fn rows_end(&self) -> u64 {
         self.index

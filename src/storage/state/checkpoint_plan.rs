@@ -4,14 +4,16 @@
 //! row, which is as large as the row's key. On a full disk, the tombstones of a large deletion would use up the reserve
 //! before any group is compacted. So a checkpoint that would take the reserve for its tombstones is a compaction itself:
 //! it merges the changes in memory with all files into a new *base*, which has neither the tombstones nor their rows.
+//! Until the remaining rows fit into the reserve, it sets bits in the *deletion vectors* of the older files instead.
 //!
-//! Promises: the tombstones of memtables take the reserve only if they are negligible, or the group's remaining rows do
-//! not fit into it.
+//! Promises: once deletion vectors are allowed, tombstones of stored rows take the reserve only while they are negligible
+//! and their group's base is being written.
 
 use super::Inner;
 use super::group::Group;
 use super::space::file_bytes;
 use crate::budget::DiskPressure;
+use crate::checkpoint::Checkpoint;
 use crate::limits::{GARBAGE_ERROR_PART, TOMBSTONES_NEGLIGIBLE_PART};
 
 /// The form of a checkpoint.
@@ -23,6 +25,8 @@ pub(super) enum CheckpointForm {
     Increment,
     /// An increment with many tombstones on a full disk. It must leave space for the log.
     CheckedIncrement,
+    /// An increment whose deletions are in the deletion vectors of the older files.
+    VectorIncrement,
     /// A file with all rows, in place of the base and the increments.
     Base,
 }
@@ -39,7 +43,9 @@ impl CheckpointPlan {
     /// Returns the space that a compaction to a base of this size needs, with the checkpoint before it.
     pub(super) const fn bytes_with_base(self, base_bytes: u64) -> u64 {
         match self.form {
-            CheckpointForm::Increment | CheckpointForm::CheckedIncrement => self.bytes + base_bytes,
+            CheckpointForm::Increment
+            | CheckpointForm::CheckedIncrement
+            | CheckpointForm::VectorIncrement => self.bytes + base_bytes,
             CheckpointForm::Whole | CheckpointForm::Base => self.bytes,
         }
     }
@@ -55,16 +61,24 @@ impl Inner {
         }
         let changed = layers.increment_bytes();
         let tombstones = layers.tombstone_bytes();
+        // The working index does not count its tombstones.
+        let may_delete = tombstones > 0 || layers.delta.rows > 0;
         let stored = layers.base.clone();
         drop(layers);
 
         let increment =
             CheckpointPlan { form: CheckpointForm::Increment, bytes: file_bytes(changed) };
         let Some(stored) = stored else { return increment };
+        if !may_delete || self.pressure() < DiskPressure::Full {
+            return increment;
+        }
         let files = stored.rows_files_bytes();
         let negligible = self.negligible_bytes().min(files / TOMBSTONES_NEGLIGIBLE_PART);
-        if tombstones <= negligible || self.pressure() < DiskPressure::Full {
-            return increment;
+        if tombstones <= negligible {
+            // Many small checkpoints would use up the reserve too. But none waits for a base because of few tombstones.
+            let takes_vectors =
+                self.allows_deletion_vectors() && !group.compaction.lock().is_writing_base;
+            return if takes_vectors { self.plan_small_increment(group) } else { increment };
         }
         // The periodic estimate lags behind a deletion. It also reports a file that cannot be read.
         let garbage = self.garbage_bytes(group, &stored).unwrap_or(0).min(files);
@@ -75,7 +89,21 @@ impl Inner {
         if takes_reserve && self.check_space(bytes).is_ok() {
             return CheckpointPlan { form: CheckpointForm::Base, bytes };
         }
-        CheckpointPlan { form: CheckpointForm::CheckedIncrement, ..increment }
+        self.plan_small_increment(group)
+    }
+
+    /// Plans the increment that takes the least space on a full disk.
+    pub(super) fn plan_small_increment(&self, group: &Group) -> CheckpointPlan {
+        let layers = group.layers.read();
+        let changed = layers.increment_bytes();
+        if !self.allows_deletion_vectors() {
+            let bytes = file_bytes(changed);
+            return CheckpointPlan { form: CheckpointForm::CheckedIncrement, bytes };
+        }
+        let rows = file_bytes(changed.saturating_sub(layers.tombstone_bytes()));
+        // The new manifest is written beside the old one.
+        let manifest = layers.base.as_ref().map_or(0, Checkpoint::deletion_vector_bytes);
+        CheckpointPlan { form: CheckpointForm::VectorIncrement, bytes: rows + manifest }
     }
 
     /// Returns about how many bytes a new checkpoint of a group writes.

@@ -1,26 +1,25 @@
 //! Merges the files of checkpoints in the background, and frees the space of garbage.
 //!
-//! [`MERGE_FILES`] neighbouring files of a similar size become one, so that reads search few files. All
+//! Several neighbouring files of a similar size become one, so that reads search few files. All
 //! files of a group become one base when half of their bytes are garbage (less on a short disk), or scans have skipped so many
 //! removed rows that this is cheaper. Two threads merge, so that a long merge does not hold up short ones.
 //!
 //! Promises: a merge changes no row and no applied index, and holds `Group::moving` only to replace the
 //! manifest. A merge that finds no space, or whose files were replaced meanwhile, leaves nothing behind.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::empty_ranges::EmptyRanges;
 use super::group::Group;
+use super::merge_choice::next_merge;
 use super::{Inner, State};
 use crate::budget::DiskPressure;
 use crate::checkpoint::{Applied, Checkpoint, Cursor, NextRow, Parts, RowsFile};
 use crate::limits::{
     GARBAGE_BYTES_MIN, GARBAGE_CHECK_EVERY, GARBAGE_CHECK_PER_GROUP, GARBAGE_PERCENT,
-    GARBAGE_SHORT_PERCENT, INDEX_EMPTY_BYTES_MAX, MERGE_FILES, MERGE_SHORT_BYTES,
-    MERGE_SIMILAR_BYTES, MERGE_SPACE_CHECK_BYTES, MERGE_SPACE_RETRY, MERGE_SPREAD, MERGE_TICK,
-    SKIPPED_ROW_BYTES,
+    GARBAGE_SHORT_PERCENT, INDEX_EMPTY_BYTES_MAX, MERGE_SHORT_BYTES, MERGE_SPACE_CHECK_BYTES,
+    MERGE_SPACE_RETRY, MERGE_TICK, SKIPPED_ROW_BYTES,
 };
 use crate::window::Window;
 use crate::{GroupId, StorageError};
@@ -31,6 +30,8 @@ use tetrarch_runtime::Instant;
 pub(super) struct Compaction {
     /// The newest input of each running merge. Only files after all of them can be merged.
     merging: Vec<RowsFile>,
+    /// Whether a running merge writes a base that frees garbage.
+    pub(super) is_writing_base: bool,
     /// The bytes that a new base would have, if it is due.
     base_due: Option<u64>,
     /// When the garbage was estimated, and the applied index, the sizes and the threshold at that time.
@@ -224,7 +225,11 @@ impl Inner {
             compaction.estimated = Some((now, sizes));
         }
         let garbage = self.garbage_bytes(group, &checkpoint)?;
-        let is_due = slows_scans || garbage >= total / 100 * percent;
+        // Each manifest repeats the deletion vectors, so they go as soon as the disk has space again.
+        let drops_vectors = checkpoint.has_deletion_vectors()
+            && self.pressure() == DiskPressure::None
+            && self.check_space(total).is_ok();
+        let is_due = slows_scans || drops_vectors || garbage >= total / 100 * percent;
         let mut compaction = group.compaction.lock();
         // A merge that has ended meanwhile may have removed this garbage.
         let is_current =
@@ -290,16 +295,20 @@ impl Inner {
                 return Ok(true);
             }
         }
-        let Some((inputs, is_base)) = claim(group, base_bytes.is_some(), bytes_max) else {
+        let has_vectors =
+            group.layers.read().base.as_ref().is_some_and(Checkpoint::has_deletion_vectors);
+        let free_space = if has_vectors { self.free_bytes() } else { 0 };
+        let Some((inputs, is_base)) = claim(group, base_bytes.is_some(), bytes_max, free_space)
+        else {
             return Ok(false);
         };
         let bytes =
-            base_bytes.unwrap_or_else(|| inputs.iter().map(|file| file.table.bytes()).sum());
+            base_bytes.unwrap_or_else(|| inputs.iter().map(RowsFile::remaining_bytes).sum());
         let merged =
             self.check_space(bytes).and_then(|()| self.merge_files(group, &inputs, is_base));
         let mut compaction = group.compaction.lock();
         if base_bytes.is_some() {
-            compaction.has_base_failed = merged.is_err();
+            (compaction.has_base_failed, compaction.is_writing_base) = (merged.is_err(), false);
         }
         compaction.merging.retain(|claimed| !inputs.iter().any(|file| file.is(claimed)));
         merged.map(|()| true)
@@ -333,7 +342,8 @@ impl Inner {
         let rows_max = inputs.iter().map(|file| file.table.totals().rows).sum();
         let output =
             MergeOutput { group: group.id, applied: last.table.applied(), rows_max, is_base };
-        let (output, _counted) = self.write_merged(output, &mut || rows.next())?;
+        let (output, _counted) = self.write_merged(output, &mut || rows.next_to_merge())?;
+        let output = output.merged_from(inputs);
         let _moving = group.moving.lock();
         self.check()?;
         let Some(old) = group.layers.read().base.clone() else { return Ok(()) };
@@ -345,6 +355,10 @@ impl Inner {
             replaced.iter().zip(inputs).all(|(one, other)| one.is(other)),
             "a merge replaces its inputs"
         );
+        // The output would bring back the rows that a checkpoint has deleted from the inputs meanwhile.
+        if !replaced.iter().zip(inputs).all(|(now, read)| now.has_vector_of(read)) {
+            return Ok(());
+        }
         let checkpoint = self.checkpoints.commit(Parts { rows: files, ..old.parts().clone() })?;
         let mut compaction = group.compaction.lock();
         let mut layers = group.layers.write();
@@ -397,84 +411,24 @@ impl Inner {
 
 /// Chooses the files of a group's next merge and keeps other merges from them. Also returns whether they
 /// begin with the base.
-fn claim(group: &Group, takes_all: bool, bytes_max: u64) -> Option<(Vec<RowsFile>, bool)> {
+fn claim(
+    group: &Group,
+    takes_all: bool,
+    bytes_max: u64,
+    free_space: u64,
+) -> Option<(Vec<RowsFile>, bool)> {
     let mut compaction = group.compaction.lock();
     let checkpoint =
         group.layers.read().base.clone().filter(|base| !base.parts().floors.is_in_base)?;
     let files = &checkpoint.parts().rows;
     let is_claimed = |file: &RowsFile| compaction.merging.iter().any(|claimed| claimed.is(file));
     let free = files.iter().rposition(is_claimed).map_or(0, |at| at + 1);
-    let sizes: Vec<u64> = files.iter().skip(free).map(|file| file.table.bytes()).collect();
-    // Groups grow in step, and should not all merge at once.
-    let least = MERGE_FILES + usize::try_from(group.id.wrapping_sub(1) % MERGE_SPREAD).unwrap_or(0);
     let run = match takes_all && free == 0 {
         true => 0..files.len(),
-        false => similar_files(&sizes, least, bytes_max)?,
+        false => next_merge(group.id, files.get(free..)?, bytes_max, free_space)?,
     };
     let inputs = files.get(free + run.start..free + run.end)?.to_vec();
     compaction.merging.extend(inputs.last().cloned());
+    compaction.is_writing_base |= takes_all;
     Some((inputs, free + run.start == 0))
-}
-
-/// Returns the newest run of at least `least` files of a similar size that has at most so many bytes.
-/// Sizes are given from the oldest file on. A file counts as at least as large as every newer one, so that
-/// a small file between large ones does not stay.
-fn similar_files(sizes: &[u64], least: usize, bytes_max: u64) -> Option<Range<usize>> {
-    let class = |bytes: u64| {
-        (bytes / MERGE_SIMILAR_BYTES).checked_ilog(MERGE_FILES as u64).map_or(0, |log| log + 1)
-    };
-    let mut end = sizes.len();
-    while end > 0 {
-        let older = sizes.get(..end)?;
-        let newest = class(*older.last()?);
-        let start = older.iter().rposition(|bytes| class(*bytes) > newest).map_or(0, |at| at + 1);
-        if end - start >= least && older.iter().skip(start).sum::<u64>() <= bytes_max {
-            return Some(start..end);
-        }
-        end = start;
-    }
-    None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    #[test]
-    fn newest_run_of_similar_files_is_merged() {
-        let sizes = |parts: &[(usize, u64)]| -> Vec<u64> {
-            parts.iter().flat_map(|(count, mib)| vec![mib * MIB; *count]).collect()
-        };
-        assert_eq!(similar_files(&sizes(&[(1, 500), (7, 5)]), MERGE_FILES, u64::MAX), None);
-        assert_eq!(
-            similar_files(&sizes(&[(1, 500), (8, 5), (3, 1)]), MERGE_FILES, u64::MAX),
-            Some(1..9)
-        );
-        assert_eq!(
-            similar_files(&sizes(&[(4, 5), (1, 0), (3, 5)]), MERGE_FILES, u64::MAX),
-            Some(0..8)
-        );
-        assert_eq!(similar_files(&sizes(&[(8, 40), (8, 5)]), MERGE_FILES, u64::MAX), Some(8..16));
-        assert_eq!(similar_files(&sizes(&[(8, 40), (7, 5)]), MERGE_FILES, 100 * MIB), None);
-    }
-
-    #[test]
-    fn files_stay_few_and_a_row_is_written_a_few_times() {
-        let mut rng = fastrand::Rng::with_seed(3);
-        let (mut sizes, mut added, mut merged) = (Vec::new(), 0, 0);
-        for _ in 0..5_000 {
-            let bytes = rng.u64(1..10 * MIB) >> rng.choice([0, 0, 0, 8]).unwrap();
-            added += bytes;
-            sizes.push(bytes);
-            while let Some(run) = similar_files(&sizes, MERGE_FILES, u64::MAX) {
-                let bytes = sizes[run.clone()].iter().sum();
-                merged += bytes;
-                sizes.splice(run, [bytes]);
-            }
-            assert!(sizes.len() < 5 * MERGE_FILES, "{sizes:?}");
-        }
-        assert!(merged < 5 * added, "{merged} bytes were merged for {added}");
-    }
 }

@@ -190,6 +190,7 @@ impl Inner {
     /// holds `moving`.
     pub(super) fn flush(&self, group: &Group, is_for_history: bool) -> Result<bool, StorageError> {
         let CheckpointPlan { form, bytes } = self.plan_checkpoint(group);
+        let frees_space = matches!(form, CheckpointForm::Base | CheckpointForm::VectorIncrement);
         let least = INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2);
         // The working index takes several times the disk space of a checkpoint.
         let is_due =
@@ -199,8 +200,7 @@ impl Inner {
                 Ok(_) => return Ok(true),
                 // The index would take the disk space that deletions are freeing for the checkpoint.
                 Err(StorageError::NoSpace { .. })
-                    if (self.has_waiting_rows() || form == CheckpointForm::Base)
-                        && self.can_keep_rows() =>
+                    if (self.has_waiting_rows() || frees_space) && self.can_keep_rows() =>
                 {
                     return Ok(false);
                 }

@@ -7,7 +7,7 @@
 use super::Inner;
 use super::group::Group;
 use crate::StorageError;
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::{Checkpoint, RowsFile};
 use crate::limits::GARBAGE_SAMPLES;
 
 impl Inner {
@@ -25,7 +25,7 @@ impl Inner {
             while offset < file.table.rows_end() {
                 let key = file.table.first_key_of(file.table.block_at(offset));
                 if self.is_garbage(group, checkpoint, number, key)? {
-                    garbage += step;
+                    garbage += with_index(file, step);
                 }
                 offset += step;
             }
@@ -33,7 +33,8 @@ impl Inner {
         }
         let is_in_base = checkpoint.parts().floors.is_in_base;
         let kept = if is_in_base { group.layers.read().history.bytes() as u64 } else { 0 };
-        Ok(garbage.min(total) + checkpoint.base().history_bytes().saturating_sub(kept))
+        let history = checkpoint.base().history_bytes();
+        Ok(garbage.min(checkpoint.rows_files_bytes() - history) + history.saturating_sub(kept))
     }
 
     /// Returns whether the row of a key in the file with this number is not needed.
@@ -47,11 +48,20 @@ impl Inner {
         let Some(file) = checkpoint.parts().rows.get(number) else { return Ok(false) };
         let Some(bytes) = file.table.value_bytes(key)? else { return Ok(false) };
         // The value of a removed row in an increment is only its tag.
-        if (number > 0 && bytes <= 1) || checkpoint.is_changed_after(number, key)? {
+        let is_tombstone = number > 0 && bytes <= 1;
+        if is_tombstone || file.is_deleted(key)? || checkpoint.is_changed_after(number, key)? {
             return Ok(true);
         }
         // A row that a similar one replaces frees nothing until that one is in a file too.
         let changed = group.layers.read().get_changed(&*self.engine, group.id, key)?;
         Ok(changed.is_some_and(|value| value.is_none_or(|value| value.len() < bytes / 2)))
     }
+}
+
+/// Returns so many bytes of a file's rows with their share of its index and filter. The index has the first key of each
+/// block, so with long keys it takes up to half of the file.
+fn with_index(file: &RowsFile, row_bytes: u64) -> u64 {
+    let file_bytes = file.table.bytes() - file.history_bytes();
+    let scaled = u128::from(row_bytes) * u128::from(file_bytes) / u128::from(file.table.rows_end());
+    u64::try_from(scaled).unwrap_or(file_bytes)
 }

@@ -109,6 +109,12 @@ impl Layers {
         (self.active.tombstone_bytes() + frozen) as u64
     }
 
+    /// Returns the bytes of the memtables' long keys, which a file has twice.
+    pub(super) fn long_key_bytes(&self) -> u64 {
+        let frozen: usize = self.frozen.iter().map(|table| table.long_key_bytes()).sum();
+        (self.active.long_key_bytes() + frozen) as u64
+    }
+
     pub(super) fn base_row_bytes(&self) -> u64 {
         self.base.as_ref().map_or(0, Checkpoint::row_bytes)
     }

@@ -22,7 +22,7 @@ use indexmap::map::raw_entry_v1::{RawEntryApiV1, RawEntryMut};
 
 use crate::changed_row::Layered;
 use crate::limits::{
-    MEMTABLE_BLOCK_BYTES, MEMTABLE_CAPACITY_ROWS_MAX, MEMTABLE_PACKED_BYTES_MAX,
+    LONG_KEY_BYTES, MEMTABLE_BLOCK_BYTES, MEMTABLE_CAPACITY_ROWS_MAX, MEMTABLE_PACKED_BYTES_MAX,
     MEMTABLE_ROW_OVERHEAD, MEMTABLE_UNSORTED_ROWS_MAX,
 };
 use crate::window::{Window, long_key_head};
@@ -83,6 +83,8 @@ pub(super) struct Memtable {
     bytes: usize,
     /// The bytes of the keys of removed rows.
     tombstone_bytes: usize,
+    /// See [`Memtable::long_key_bytes`].
+    long_key_bytes: usize,
     /// The free part of the block that [`pack`] fills.
     block: BytesMut,
 }
@@ -116,6 +118,11 @@ impl Memtable {
         self.tombstone_bytes
     }
 
+    /// Returns the bytes of the keys that are so long that the block index of a file may repeat most of them.
+    pub(super) const fn long_key_bytes(&self) -> usize {
+        self.long_key_bytes
+    }
+
     /// Returns the changed row of a key; `Some(None)` if the row was removed.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         self.rows.get(key)
@@ -140,6 +147,9 @@ impl Memtable {
             }
             RawEntryMut::Vacant(row) => {
                 self.bytes += key.len() + MEMTABLE_ROW_OVERHEAD;
+                if key.len() >= LONG_KEY_BYTES {
+                    self.long_key_bytes += key.len();
+                }
                 let key = pack(&mut self.block, key);
                 let value = value.map(|value| pack(&mut self.block, value));
                 let (section, number) = (key.first().copied(), row.index());

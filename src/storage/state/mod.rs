@@ -19,6 +19,7 @@
 
 mod applying;
 mod changes;
+mod checkpoint_files;
 mod checkpoint_plan;
 mod checkpoint_policy;
 mod chunk;
@@ -36,6 +37,7 @@ mod key_changes;
 mod logged_values;
 mod memtable;
 mod merge;
+mod merge_choice;
 mod metrics;
 mod open;
 mod options;

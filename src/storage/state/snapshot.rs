@@ -6,78 +6,19 @@
 //! the new one, because at open another checkpoint invalidates the working index. Relies on:
 //! `Group::moving`, which excludes the flusher and these operations from each other.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::checkpoint_plan::CheckpointForm;
-use super::compaction::MergeOutput;
+use super::checkpoint_files::FrozenView;
 use super::group::{Group, Layers};
 use super::history::History;
-use super::history_format::{self, FrozenHistory};
-use super::memtable::Memtable;
-use super::merge::{Merge, Source};
-use super::space::file_bytes;
+use super::history_format;
+use super::merge::Merge;
 use super::{Inner, State};
-use crate::checkpoint::{
-    Applied, Checkpoint, CheckpointRows, HistoryFloors, Parts, RowTotals, RowsFile, write_base,
-};
+use crate::checkpoint::{Checkpoint, CheckpointRows, RowTotals};
 use crate::limits::{INCREMENTS_LONG_MAX, INCREMENTS_MAX, MERGE_SHORT_BYTES};
 use crate::window::Window;
 use crate::{GroupId, StorageError};
 use tetrarch_runtime::planted::{self, Bug};
-
-/// The layers of a group at one applied index. They do not change while `moving` is held.
-struct FrozenView {
-    applied: Applied,
-    frozen: Vec<Arc<Memtable>>,
-    delta: RowTotals,
-    base: Option<Checkpoint>,
-    history: FrozenHistory,
-}
-
-impl FrozenView {
-    /// Freezes the layers of a group. The caller holds `moving`.
-    fn of(group: &Group, has_times: bool) -> Result<Self, StorageError> {
-        let mut layers = group.layers.write();
-        layers.freeze();
-        Ok(Self {
-            applied: layers.applied.clone().ok_or(StorageError::NoGroup)?,
-            frozen: layers.frozen.iter().cloned().collect(),
-            delta: layers.delta,
-            base: layers.base.clone(),
-            history: FrozenHistory::of(&mut layers.history, has_times),
-        })
-    }
-
-    /// Returns the sources of the rows that have changed since the checkpoint.
-    fn changes<'a>(&'a self, inner: &'a Inner, group: GroupId) -> Vec<Source<'a>> {
-        let all = Window::all();
-        let mut sources: Vec<_> =
-            self.frozen.iter().rev().map(|table| Source::memtable(table, &all)).collect();
-        if self.delta.rows > 0 {
-            sources.push(Source::index(&*inner.engine, group, &all));
-        }
-        sources
-    }
-
-    /// Returns at most how many rows have changed since the checkpoint.
-    fn changed_rows(&self) -> u64 {
-        self.delta.rows + self.frozen.iter().map(|table| table.len() as u64).sum::<u64>()
-    }
-
-    fn stored_files(&self) -> &[RowsFile] {
-        self.base.as_ref().map_or(&[], |base| &base.parts().rows)
-    }
-
-    /// Starts a pass over the rows of all layers.
-    fn all_rows<'a>(&'a self, inner: &'a Inner, group: GroupId) -> Result<Merge<'a>, StorageError> {
-        let mut sources = self.changes(inner, group);
-        if let Some(base) = &self.base {
-            sources.push(Source::checkpoint(base, &Window::all())?);
-        }
-        Merge::new(sources, Window::all())
-    }
-}
 
 impl State {
     /// Lets new checkpoints be incremental, which releases 0.1.0 and 0.2.0 cannot read. A directory
@@ -248,12 +189,7 @@ impl Inner {
             let later = group.layers.read().applied.clone();
             view.applied = later.expect("an entry was applied to the group");
         }
-        let written = match self.plan_checkpoint(group).form {
-            CheckpointForm::Whole => self.write_whole(group.id, &view),
-            CheckpointForm::Increment => self.write_increment(group, &view),
-            CheckpointForm::CheckedIncrement => self.write_increment_if_space(group, &view),
-            CheckpointForm::Base => self.write_new_base(group, &view),
-        };
+        let written = self.write_checkpoint(group, &view);
         if let Err(error @ StorageError::NoSpace { .. }) = written {
             return Err(error);
         }
@@ -272,109 +208,6 @@ impl Inner {
         self.metrics.checkpoint_seconds.observe(self.env.clock.now().since(started).as_secs_f64());
         self.wake_mergers();
         Ok(checkpoint)
-    }
-
-    fn write_whole(&self, group: GroupId, view: &FrozenView) -> Result<Checkpoint, StorageError> {
-        let mut rows = view.all_rows(self, group)?;
-        // The copy of an incremental checkpoint does without its history files.
-        let stored = view.base.as_ref().map_or(0, Checkpoint::history_stored_up_to);
-        let history = FrozenHistory {
-            floor: view.history.floor.max(stored),
-            floor_ms: view.history.floor_ms.filter(|_| view.history.floor >= stored),
-            chunks: view.history.chunks.clone(),
-        };
-        let checkpoint = self.checkpoints.write_whole(group, view.applied.clone(), |writer| {
-            write_base(writer, &mut || rows.visit())?;
-            history.write(writer, &[], 0, view.applied.index)
-        })?;
-        self.metrics.checkpoint_written_bytes.inc_by(checkpoint.bytes());
-        Ok(checkpoint)
-    }
-
-    /// Adds a file with the changed rows to those of the last checkpoint.
-    fn write_increment(
-        &self,
-        group: &Group,
-        view: &FrozenView,
-    ) -> Result<Checkpoint, StorageError> {
-        let mut rows = view.stored_files().to_vec();
-        if view.changed_rows() > 0 || rows.is_empty() {
-            let mut changes = Merge::new(view.changes(self, group.id), Window::all())?;
-            let file = self.checkpoints.write_rows(
-                (group.id, &view.applied),
-                view.changed_rows(),
-                rows.is_empty(),
-                &mut || changes.visit(),
-            )?;
-            self.metrics.checkpoint_written_bytes.inc_by(file.table.bytes());
-            rows.push(file);
-        }
-        self.commit_rows(group, view, rows)
-    }
-
-    fn write_increment_if_space(
-        &self,
-        group: &Group,
-        view: &FrozenView,
-    ) -> Result<Checkpoint, StorageError> {
-        let changed = group.layers.read().increment_bytes();
-        self.check_space(file_bytes(changed))?;
-        self.write_increment(group, view)
-    }
-
-    /// Writes all rows into one file. Writes an increment instead if they turn out not to fit, or the state is closed.
-    fn write_new_base(&self, group: &Group, view: &FrozenView) -> Result<Checkpoint, StorageError> {
-        // The holder of the turn may be waiting for `moving`.
-        let Some(_turn) = self.space.base_turn.try_lock() else {
-            let (needed, free) = (self.reserved_base(), self.free_bytes());
-            return Err(StorageError::NoSpace { needed, free });
-        };
-        let mut rows = view.all_rows(self, group.id)?;
-        let stored: u64 = view.stored_files().iter().map(|file| file.table.totals().rows).sum();
-        let output = MergeOutput {
-            group: group.id,
-            applied: &view.applied,
-            rows_max: stored + view.changed_rows(),
-            is_base: true,
-        };
-        match self.write_merged(output, &mut || rows.visit()) {
-            Ok((file, _counted)) => self.commit_rows(group, view, vec![file]),
-            Err(StorageError::NoSpace { .. } | StorageError::NoGroup) => {
-                self.write_increment_if_space(group, view)
-            }
-            Err(error) if error.is_refused_write() => self.write_increment_if_space(group, view),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Makes a checkpoint of these files, the history files of the last one, and the history in memory.
-    fn commit_rows(
-        &self,
-        group: &Group,
-        view: &FrozenView,
-        rows: Vec<RowsFile>,
-    ) -> Result<Checkpoint, StorageError> {
-        let old = view.base.as_ref().map(Checkpoint::parts);
-        let (mut history, floors) =
-            old.map_or_else(Default::default, |old| (old.history.clone(), old.floors.clone()));
-        let (floor, now_ms) = (view.history.floor, self.env.cluster_time().ms);
-        let changes = view.history.chunks.iter().flat_map(|chunk| chunk.since(floor));
-        let expiry = self.expiry(group, floor);
-        let added = self.store_history(group.id, changes, &expiry, view.applied.index, now_ms)?;
-        let written = added.iter().map(|file| file.written_bytes()).sum::<u64>();
-        history.extend(added);
-        self.metrics.checkpoint_written_bytes.inc_by(written);
-        let mut floors = HistoryFloors { all: floor, is_in_base: false, ..floors };
-        self.date_floors(&mut floors, view.history.floor_ms);
-        let applied = view.applied.clone();
-        self.checkpoints.commit(Parts {
-            group: group.id,
-            applied,
-            rows,
-            history,
-            floors,
-            is_whole: false,
-        })
     }
 
     /// Makes a new checkpoint the lowest layer, in place of the working index and the `covered` oldest

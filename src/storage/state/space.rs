@@ -23,6 +23,7 @@ pub(super) struct Space {
     pressure: Mutex<DiskPressure>,
     has_copy: AtomicBool,
     has_large_reserve: AtomicBool,
+    has_deletion_vectors: AtomicBool,
     /// The bytes of rows that were applied since the last measurement.
     pub(super) applied: AtomicU64,
     /// The number of these bytes at which the next one is due.
@@ -50,6 +51,11 @@ impl State {
     /// Lets the reserve take space that releases up to 0.3.0 give to writes.
     pub fn allow_large_reserve(&self) {
         self.0.inner.space.has_large_reserve.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets manifests have deletion vectors, which releases up to 0.5.0 cannot read.
+    pub fn allow_deletion_vectors(&self) {
+        self.0.inner.space.has_deletion_vectors.store(true, Ordering::Relaxed);
     }
 
     /// Measures the disk.
@@ -141,7 +147,7 @@ impl Inner {
             let garbage = compaction.garbage.saturating_sub(files / GARBAGE_ERROR_PART);
             let base = files.saturating_sub(garbage) + layers.changed_bytes();
             budget.largest_base = budget.largest_base.max(base);
-            budget.unwritten_rows += file_bytes(layers.changed_bytes());
+            budget.unwritten_rows += file_bytes(layers.changed_bytes()) + layers.long_key_bytes();
             budget.unwritten_history += file_bytes(layers.history.file_bytes() as u64);
             budget.reclaimable += history.saturating_sub(HISTORY_KEPT_BYTES_MIN);
             budget.refused_base =
@@ -190,6 +196,16 @@ impl Inner {
             true => DiskPressure::Full,
             false => DiskPressure::Exhausted,
         }
+    }
+
+    /// Sets the pressure until the next measurement.
+    #[cfg(test)]
+    pub(super) fn set_pressure(&self, pressure: DiskPressure) {
+        *self.space.pressure.lock() = pressure;
+    }
+
+    pub(super) fn allows_deletion_vectors(&self) -> bool {
+        self.space.has_deletion_vectors.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes that the last measurement has reserved for a compaction.

@@ -43,6 +43,7 @@ fn salvaged(bytes: &[u8]) -> Option<SalvagedCheckpoint> {
         path: "file".into(),
         bytes: 0,
         damage: None,
+        needs_vectors: false,
     };
     salvage(&disk, &file, Bytes::from_static(b"mark"))
 }

@@ -116,7 +116,7 @@ pub(super) fn check(disk: &SimDisk, allowed: &[&Whole], case: &str) -> Whole {
 }
 
 /// Runs `act` once for each of its syncs and each fault. A complete run changes `old` to `new`.
-fn at_every_sync(
+pub(super) fn at_every_sync(
     prepare: fn(&SimDisk) -> State,
     old: &Whole,
     new: &Whole,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::budget::DiskPressure;
 use crate::checkpoint::{Applied, Checkpoint, CheckpointReceiver};
 use crate::disk::RealDisk;
 use crate::state::{HistoryTrimmed, Page, State, StateMetrics, StateOptions};
@@ -92,6 +93,18 @@ pub(super) fn value_of(state: &State, group: u64, key: &str) -> Option<Bytes> {
 pub(super) fn flush_all(state: &State) {
     let inner = &*state.0.inner;
     while inner.flush_largest().unwrap() {}
+}
+
+/// Writes a checkpoint as on a full disk, with its deletions in deletion vectors.
+pub(super) fn checkpoint_on_full_disk(
+    state: &State,
+    group: u64,
+) -> Result<Checkpoint, StorageError> {
+    state.allow_deletion_vectors();
+    state.0.inner.set_pressure(DiskPressure::Full);
+    let written = state.checkpoint(group);
+    state.0.inner.set_pressure(DiskPressure::None);
+    written
 }
 
 /// Merges a part of a group's files; the numbers say where it begins and how long it is, modulo what is there.

@@ -5,6 +5,7 @@
 
 mod costs;
 mod crash;
+mod deletion_vectors;
 mod digest;
 mod fixture;
 mod history;

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use proptest::prelude::*;
 
-use super::fixture::{Fixture, flush_all, merge, put, send};
+use super::fixture::{Fixture, checkpoint_on_full_disk, flush_all, merge, put, send};
 use crate::State;
 
 #[derive(Clone, Debug)]
@@ -15,7 +15,8 @@ enum Step {
     Put(u64, u8, u16),
     Remove(u64, u8),
     Flush,
-    Checkpoint(u64),
+    /// Also whether the disk is full, so that deletions go into deletion vectors.
+    Checkpoint(u64, bool),
     /// Installs the group's own checkpoint again.
     Reinstall(u64),
     Merge(u64, usize, usize),
@@ -31,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (group.clone(), 0..40u8, any::<u16>()).prop_map(|(g, k, v)| Step::Put(g, k, v)),
         4 => (group.clone(), 0..40u8).prop_map(|(g, k)| Step::Remove(g, k)),
         2 => Just(Step::Flush),
-        5 => group.clone().prop_map(Step::Checkpoint),
+        5 => (group.clone(), any::<bool>()).prop_map(|(g, is_full)| Step::Checkpoint(g, is_full)),
         2 => (group.clone(), 0..3usize, 2..5usize).prop_map(|(g, from, count)| Step::Merge(g, from, count)),
         1 => Just(Step::AllowIncrements),
         1 => group.prop_map(Step::Reinstall),
@@ -48,6 +49,11 @@ struct Expected {
     index: u64,
     rows: Rows,
     durable: (u64, Rows),
+}
+
+/// Returns a value that shares its block with many rows, with few, or with none.
+fn value_text(number: u16) -> String {
+    number.to_string().repeat([1, 1, 150, 3_000][usize::from(number % 4)])
 }
 
 fn compare(state: &State, expected: &BTreeMap<u64, Expected>) {
@@ -69,7 +75,7 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
     for step in steps {
         match step {
             Step::Put(group, key, value) => {
-                let (key, value) = (format!("key {key}"), value.to_string());
+                let (key, value) = (format!("key {key}"), value_text(value));
                 let group_rows = expected.entry(group).or_default();
                 group_rows.index += 1;
                 put(&state, group, group_rows.index, &key, Some(&value));
@@ -85,9 +91,14 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
             Step::Flush => flush_all(&state),
             Step::Merge(group, from, count) => merge(&state, group, (from, count)).unwrap(),
             Step::AllowIncrements => state.allow_increments(),
-            Step::Checkpoint(group) => {
+            Step::Checkpoint(group, is_full) => {
                 if let Some(e) = expected.get_mut(&group).filter(|e| e.index > 0) {
-                    let checkpoint = state.checkpoint(group).unwrap();
+                    let written = if is_full {
+                        checkpoint_on_full_disk(&state, group)
+                    } else {
+                        state.checkpoint(group)
+                    };
+                    let checkpoint = written.unwrap();
                     assert!(
                         !checkpoint.parts().is_whole || checkpoint.rows() == e.rows.len() as u64
                     );
