@@ -261,6 +261,8 @@ cluster_steps() {
     -n packet:lost-replies -n packet:lost-relays -n packet:late-replies -n packet:lost-replies,kill
   wants harness && once "lost replies around a broken link" matrix detours --nodes 3 --jobs "$jobs" -w register,set \
     -n gray:link,packet:lost-replies
+  wants harness && once "refused writes" "$HARNESS" test --store "$state/overload" --seed "$seed" -w set -n gray --nodes 3 \
+    --overload --concurrency 100n --rate 0 --request-timeout 1s --until-ok 1000 --time-limit 10m
   wants harness && once "near reads of etcd's API" matrix near-reads --nodes 5 --jobs "$jobs" -w etcd-register \
     --serve-flag=--zone=north,south -n partition,pause -n packet
   wants sites && site_steps

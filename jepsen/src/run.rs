@@ -242,6 +242,7 @@ fn evidence(
         moves: moves.count(),
         nodes: cluster.nodes().len(),
         needed: workload.needed(),
+        needs_refused_writes: options.overload,
         ok_during_faults: options.until_ok.unwrap_or(0),
         missing: cluster.missing().to_vec(),
         resolved: workload

@@ -332,6 +332,7 @@ impl SelfTest {
             budget: Budget::default(),
             keep_data: false,
             steady: false,
+            overload: false,
             http2: false,
             availability: case.nemesis.starts_with(GRAY).then_some(SLACK),
             stops_early: true,

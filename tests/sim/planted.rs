@@ -92,6 +92,11 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "goodput: ",
     },
     Detection {
+        bug: "admission-ignores-work",
+        scenario: "overload::costly_patches_do_not_queue_ahead_of_another_namespace",
+        message: "patches were applied first",
+    },
+    Detection {
         bug: "shorter-log-campaigns",
         scenario: "failover::longer_log_takes_over",
         message: "a client has waited",

@@ -60,6 +60,8 @@ pub struct Evidence {
     pub cases: BTreeMap<String, u64>,
     /// How many operations must have succeeded during faults; in a run without faults, at any time.
     pub ok_during_faults: u64,
+    /// Whether writes must have been refused as overloaded, so that the checkers show that these had no effect.
+    pub needs_refused_writes: bool,
     /// Faults that this machine cannot inject, with the reason.
     pub missing: Vec<String>,
     /// Counters of what clients did besides plain requests.
@@ -117,6 +119,12 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
         gaps.push(format!("only {count} of at least {least} operations were ok{when}"));
     }
     check_observations(evidence, &installed, &mut gaps);
+    if evidence.needs_refused_writes && !has_refused_write(history) {
+        gaps.push(
+            "no write was refused as overloaded: use more clients, or a shorter --request-timeout"
+                .to_owned(),
+        );
+    }
     let by_f: BTreeMap<&str, _> = ok
         .iter()
         .map(|(f, (all, within))| (*f, json!({"ok": all, "while_broken": within})))
@@ -155,6 +163,11 @@ fn ok_after_last_fault(history: &History, windows: &[Window], spans: &[(u64, u64
     let regular = operations.filter(|operation| !operation.invoke.extra.contains_key("final"));
     let completed = regular.filter_map(|operation| operation.complete);
     completed.filter(|event| event.kind == Kind::Ok && event.time > end).count() as u64
+}
+
+fn has_refused_write(history: &History) -> bool {
+    let mut failed = history.events.iter().filter(|event| event.kind == Kind::Fail);
+    failed.any(|event| event.f != "read" && event.error.as_deref() == Some("overloaded"))
 }
 
 /// Checks what the run observed besides the history.

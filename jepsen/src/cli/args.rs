@@ -100,6 +100,10 @@ pub(super) struct RunArgs {
     /// nodes
     #[arg(long)]
     steady: bool,
+    /// Require that the nodes refuse writes of the workload as overloaded. That takes many clients, such as
+    /// --concurrency 100n --rate 0 --request-timeout 1s
+    #[arg(long)]
+    overload: bool,
     /// Send the requests of the clients over HTTP/2, through one connection to each node
     #[arg(long)]
     http2: bool,
@@ -168,6 +172,7 @@ impl RunArgs {
             budget: Budget { time: self.check_time },
             keep_data: self.keep_data,
             steady: self.steady,
+            overload: self.overload,
             http2: self.http2,
             availability: self.availability.then_some(self.slack),
             stops_early: false,

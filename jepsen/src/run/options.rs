@@ -133,6 +133,8 @@ pub struct TestOptions {
     /// Whether clients send plain requests at an even rate, without pauses, bursts and slow nodes
     /// that the nemesis does not name.
     pub steady: bool,
+    /// Whether the coverage needs writes of the workload that were refused as overloaded.
+    pub overload: bool,
     /// Whether clients send their requests over HTTP/2.
     pub http2: bool,
     /// The slack of the bounds, if the run checks availability: each gray failure then comes alone,
@@ -239,6 +241,9 @@ impl TestOptions {
         if self.steady {
             words.push("--steady".to_owned());
         }
+        if self.overload {
+            words.push("--overload".to_owned());
+        }
         if self.http2 {
             words.push("--http2".to_owned());
         }
@@ -318,6 +323,7 @@ mod tests {
             budget: Budget::default(),
             keep_data: false,
             steady: true,
+            overload: true,
             http2: true,
             availability: Some(Duration::from_secs(2)),
             stops_early: false,
@@ -327,7 +333,7 @@ mod tests {
             "tetrarch-jepsen test -w register -n partition,kill --binary target/release/tetrarch \
              --older-binary old/tetrarch --nodes 5 --backend proxy --link-delay 0.04s --serve-flag=--groups=8 --serve-env A=b \
              --secure --time-limit 1.5s --concurrency 20 --rate 500 --seed 7 --interval 5s --request-timeout 5s --recovery 60s \
-             --until-ok 300 --steady --http2 --availability --slack 2s"
+             --until-ok 300 --steady --overload --http2 --availability --slack 2s"
         );
     }
 }

@@ -115,6 +115,37 @@ fn burst_within_its_deadlines_is_not_refused() {
     });
 }
 
+/// Applying takes no simulated time, so this counts the entries that a write would wait for.
+#[test]
+fn costly_patches_do_not_queue_ahead_of_another_namespace() {
+    run_with(near(), async |cluster| {
+        let noisy = json!({"name": "noisy", "history": "0s"});
+        cluster.expect(201, &Call::post("/v1/namespaces", &noisy)).await;
+        let (path, document) = ("/v1/ns/noisy/keys/document", json!({"text": "x".repeat(200_000)}));
+        let created = cluster.expect(201, &Call::put(path, &document.to_string())).await;
+        let group = created.header("kv-group").unwrap().parse().unwrap();
+        let quiet_key = cluster.key_in(group, "quiet").await;
+        let patch = Call::new(Method::PATCH, path, r#"{"n":1}"#)
+            .header("content-type", "application/merge-patch+json")
+            .header("prefer", "return=minimal")
+            .timeout(seconds(30));
+        let index_of = async |call: &Call| {
+            let response = exchange(&cluster.world, 1, call.request()).await.unwrap();
+            assert!(response.status < 300, "{response:?}");
+            response.header("kv-index").unwrap().parse::<u64>().unwrap()
+        };
+        index_of(&patch).await;
+
+        let quiet = async {
+            sleep(Duration::from_millis(5)).await;
+            index_of(&Call::put(&key_path(&quiet_key), "v")).await
+        };
+        let (patches, quiet) = tokio::join!(join_all((0..60).map(|_| index_of(&patch))), quiet);
+        let ahead = patches.iter().filter(|index| **index <= quiet).count();
+        assert!(ahead <= 6, "{ahead} patches were applied first");
+    });
+}
+
 #[test]
 fn overload_of_one_leader_through_etcd_makes_no_node_sick() {
     run_with(near(), async |cluster| {

@@ -18,6 +18,7 @@ mod hot_keys;
 mod large_keys;
 mod locks;
 mod overload;
+mod quotas;
 mod resharding;
 mod scans;
 pub mod siblings;
@@ -49,6 +50,9 @@ pub const COPIES: &str = "copies";
 
 /// The feature that compares backups, exports and rollbacks with a model. It needs a majority of right clocks.
 pub const COPY_ORACLE: &str = "copy_oracle";
+
+/// The feature with a ceiling over two namespaces.
+pub const QUOTAS: &str = "quotas";
 
 /// The feature that drains nodes.
 pub const DRAINS: &str = "drains";
@@ -108,7 +112,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     drains,
     overload,
     copies,
-    copy_oracle
+    copy_oracle,
+    quotas
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.
