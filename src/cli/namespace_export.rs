@@ -66,7 +66,7 @@ pub(super) struct ExportArgs {
     /// same name.
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
-    /// Writes a file that `ns import` of release 0.5.0 or older can read. A TTL that `ttl=keep` has kept is then
+    /// Writes a file that `ns import` of an older release can read. A TTL that `ttl=keep` has kept is then
     /// shorter in the copy.
     #[arg(long)]
     omit_ttl_lengths: bool,

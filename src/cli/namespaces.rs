@@ -30,7 +30,7 @@ pub(super) struct ClusterArgs {
 /// The settings of a namespace.
 #[derive(Debug, Args)]
 pub(super) struct NamespaceSettingsArgs {
-    /// The maximum size of all keys and values; writes beyond it fail.
+    /// The maximum size of all keys and values; writes beyond it fail. It also limits the metadata of keys, and locks.
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     quota: Option<u64>,
     /// How long changes are kept for watches, scans and rollbacks, such as `5m`, and at most `90d`; `0s` for not at all.

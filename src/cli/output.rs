@@ -108,6 +108,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("cluster explain", Purpose::Read),
     ("cluster check-scale", Purpose::Read),
     ("cluster set", Purpose::Change),
+    ("cluster ceiling", Purpose::Change),
     ("cluster finalize", Purpose::Change),
     ("bench kv", Purpose::Read),
     ("bench load", Purpose::Read),
@@ -146,6 +147,7 @@ impl Purpose {
             "kv rollback" if is_set("dry_run") => Self::Read,
             "ns switch" if is_set("check") => Self::Read,
             "ns switch" if !chosen.contains_id("to") && !is_set("cancel") => Self::Read,
+            "cluster ceiling" if !chosen.contains_id("bytes") && !is_set("remove") => Self::Read,
             "cluster set" if !super::cluster::is_change(chosen) => Self::Read,
             name => PURPOSES.iter().find(|(known, _)| *known == name).map_or(Self::Read, |p| p.1),
         }

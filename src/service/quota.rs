@@ -13,7 +13,7 @@ use crate::error::{ErrorCode, ErrorKind};
 use crate::limits::HISTORY_FREE_BYTES;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::usage::overhead_limit;
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 
 /// What one or more namespaces store, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,6 +51,8 @@ struct Limit<'a> {
     pattern: Option<&'a str>,
     bytes: u64,
     charge: Charge,
+    /// False until the upgrade is finalized: the overhead is then only shown.
+    limits_overhead: bool,
 }
 
 impl Limit<'_> {
@@ -59,7 +61,7 @@ impl Limit<'_> {
     }
 
     fn is_full_of_overhead(&self) -> bool {
-        self.charge.overhead >= overhead_limit(self.bytes)
+        self.limits_overhead && self.charge.overhead >= overhead_limit(self.bytes)
     }
 
     fn is_reached(&self) -> bool {
@@ -78,12 +80,13 @@ impl Limit<'_> {
             None if !is_overhead => return ErrorKind::Quota { name, used, limit },
             None => format!(
                 "namespace {name:?} has {overhead} bytes of overhead (metadata of keys, locks, lost writes), and its \
-                 quota allows {overhead_max}: delete keys, release locks, or raise the quota"
+                 quota allows {overhead_max}: raise the quota, or in a linearizable namespace delete keys, release locks \
+                 or shorten the history"
             ),
             Some(pattern) if is_overhead => format!(
                 "the namespaces {pattern:?} have {overhead} bytes of overhead (metadata of keys, locks, lost writes), \
-                 and their ceiling allows {overhead_max}: delete keys or namespaces, release locks, or ask an \
-                 administrator of the cluster to raise the ceiling"
+                 and their ceiling allows {overhead_max}: ask an administrator of the cluster to raise it, or delete \
+                 namespaces; in linearizable ones, deleting keys, releasing locks or a shorter history helps too"
             ),
             Some(pattern) => format!(
                 "the write would exceed a ceiling: the namespaces {pattern:?} use {used} of {limit} bytes; delete \
@@ -181,6 +184,12 @@ impl Charges {
         allowance
     }
 
+    /// Returns by how many bytes a namespace may still grow; `None` if it has no limit, or is not summed up yet.
+    pub(crate) fn bytes_left(&self, catalog: &Catalog, id: NamespaceId) -> Option<u64> {
+        let limits = self.limits(catalog, self.namespaces.get(&id)?);
+        limits.map(|limit| limit.bytes.saturating_sub(limit.charge.used())).min()
+    }
+
     /// Returns the error of a write that a group or shard has refused for its quota. `known` is what that one stores.
     pub(crate) fn error(
         &self,
@@ -204,15 +213,16 @@ impl Charges {
         namespace: &'a ChargedNamespace,
     ) -> impl Iterator<Item = Limit<'a>> {
         let quota = catalog.namespaces.get(&namespace.name).and_then(|entry| entry.quota);
-        let quota = quota.map(|bytes| Limit { pattern: None, bytes, charge: namespace.charge });
+        let (charge, limits_overhead) = (namespace.charge, catalog.allows(Feature::SharedQuotas));
+        let quota = quota.map(|bytes| Limit { pattern: None, bytes, charge, limits_overhead });
         let is_restoring = catalog.restore_of(&namespace.name).is_some();
         let patterns = namespace.ceilings.iter().filter(move |_| !is_restoring);
-        let ceilings = patterns.filter_map(|pattern| {
+        let ceilings = patterns.filter_map(move |pattern| {
             let bytes = *catalog.ceilings.get(pattern)?;
             let mut charge = self.of_ceiling(pattern);
             charge.data = charge.data.max(namespace.charge.data);
             charge.overhead = charge.overhead.max(namespace.charge.overhead);
-            Some(Limit { pattern: Some(pattern), bytes, charge })
+            Some(Limit { pattern: Some(pattern), bytes, charge, limits_overhead })
         });
         quota.into_iter().chain(ceilings)
     }
@@ -229,11 +239,13 @@ fn look_up(catalog: &Catalog, id: NamespaceId, charge: Charge) -> Option<Charged
 mod tests {
     use super::*;
     use tetrarch_model::limits::OVERHEAD_LIMIT_MIN;
-    use tetrarch_placement::NamespaceEntry;
+    use tetrarch_placement::{NamespaceEntry, PlacementState};
 
     /// Returns a catalog with namespaces from the id 1 on, and a ceiling of 100 bytes over `team-*`.
     fn catalog(names: &[&str]) -> Catalog {
-        let mut catalog = Catalog::default();
+        let mut catalog =
+            Catalog { placement: Some(PlacementState::default()), ..Catalog::default() };
+        catalog.finalized_format = Feature::SharedQuotas.min_format().try_into().unwrap();
         for (id, name) in (1..).zip(names) {
             let entry = NamespaceEntry { id: NamespaceId(id), ..NamespaceEntry::default_at(1) };
             catalog.namespaces.insert((*name).to_owned(), entry);
@@ -269,6 +281,15 @@ mod tests {
         assert_eq!(quota_of(&reached, &later)[0], Some(0), "a quota does not lift the ceiling");
         later.ceilings.insert("team-*".to_owned(), 101);
         assert_eq!(quota_of(&reached, &later)[0], Some(101));
+    }
+
+    #[test]
+    fn overhead_refuses_nothing_before_the_upgrade_is_finalized() {
+        let mut catalog = catalog(&["team-a"]);
+        catalog.finalized_format -= 1;
+        let of_locks = charges(&catalog, &[Charge { overhead: OVERHEAD_LIMIT_MIN, ..data(0) }]);
+        let allowance = of_locks.allowance(&catalog, NamespaceId(1));
+        assert_eq!(allowance, Allowance { limit: Some(100), ..Allowance::default() });
     }
 
     #[test]

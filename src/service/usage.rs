@@ -109,7 +109,12 @@ impl Usage {
         allowance
     }
 
-    /// The same by the sums alone.
+    /// Returns by how many bytes a namespace may still grow under its quota and its ceilings, if that is known.
+    pub fn bytes_left(&self, catalog: &Catalog, namespace: NamespaceId) -> Option<u64> {
+        self.charges.read().bytes_left(catalog, namespace)
+    }
+
+    /// Returns what they allow by the sums alone.
     pub(crate) fn allowance_by_id(&self, catalog: &Catalog, namespace: NamespaceId) -> Allowance {
         self.charges.read().allowance(catalog, namespace)
     }

@@ -59,6 +59,14 @@ async fn fill_namespace(cluster: &Cluster, settings: Value) {
 async fn fill_namespaces(cluster: &Cluster) {
     fill_namespace(cluster, json!({"name": "ev", "mode": "eventual", "type": "lww"})).await;
     fill_namespace(cluster, json!({"name": "small", "quota": 100_000})).await;
+    let ceiling =
+        cluster.api.request(Method::POST, &format!("{}/v1/cluster/ceilings", cluster.url(1)));
+    let body = json!({"pattern": "sm*", "bytes": 1_000_000}).to_string();
+    let set = cluster
+        .api
+        .send_surely(ceiling.header("content-type", "application/json").body(body))
+        .await;
+    assert_eq!(set.status, 200, "{}", set.text());
     wait_until("node 1 has the metrics of the namespaces", async || {
         let scrape = Scrape::of(cluster, 1).await?;
         scrape.sum("tetrarch_convergence_lag_seconds")?;

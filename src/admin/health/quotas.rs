@@ -34,6 +34,11 @@ impl Level {
         u128::from(self.used) * 100 / u128::from(self.limit.max(1))
     }
 
+    /// Returns a limit that leaves room also if the usage is far above the present one.
+    fn suggested_limit(self) -> u64 {
+        self.limit.max(self.used).saturating_mul(2)
+    }
+
     const fn severity(self) -> Severity {
         if self.used >= self.limit { Severity::Critical } else { Severity::Warning }
     }
@@ -77,7 +82,7 @@ fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
         since_ms: None,
         effect: level.effect(),
         remedy,
-        command: Some(format!("tetrarch ns set {name} --quota {}", level.limit.saturating_mul(2))),
+        command: Some(format!("tetrarch ns set {name} --quota {}", level.suggested_limit())),
     })
 }
 
@@ -109,7 +114,7 @@ fn ceiling(facts: &Facts, Ceiling { pattern, bytes, charge }: &Ceiling) -> Optio
     };
     let covered = facts.namespaces.iter().filter(|one| matches_pattern(pattern, &one.name));
     let largest = &covered.max_by_key(stored)?.name;
-    let raised = level.limit.saturating_mul(2);
+    let raised = level.suggested_limit();
     Some(Problem {
         code: "ceiling",
         severity: level.severity(),

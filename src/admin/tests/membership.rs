@@ -89,7 +89,8 @@ async fn joining_and_leaving_nodes_refuse_clients() {
     let readiness = joined.readiness();
     assert!(!readiness.eventual);
     let reason = readiness.obstacles.last().unwrap();
-    assert!(reason.contains("\"visits\"") && reason.contains("none answers"), "{reason}");
+    assert!(reason.contains("with the id 2") && reason.contains("none answers"), "{reason}");
+    assert!(!reason.contains(NAME), "`/readyz` needs no token");
     assert!(members[0].readiness().eventual, "the others are not affected");
 
     network.heal_all();

@@ -66,18 +66,21 @@ impl EtcdNamespace {
     ///
     /// # Errors
     ///
-    /// When it has a quota, and a group does not report its usage in time.
+    /// When it has a quota or a ceiling, and a group does not report its usage in time.
     pub async fn is_full(&self, context: &Context) -> Result<bool, EtcdError> {
         if self.has_full_disks().await {
             return Ok(true);
         }
-        let quota =
-            self.service.with_catalog(|catalog| catalog.namespace(&self.name)?.quota).flatten();
-        let Some(quota) = quota else { return Ok(false) };
+        let Some(catalog) = self.service.catalog() else { return Ok(false) };
+        let entry = catalog.namespace(&self.name);
+        let Some(entry) = entry.filter(|entry| catalog.is_limited(&self.name, entry)) else {
+            return Ok(false);
+        };
         self.service.wait_for_usage(&[self.id], context).await;
         let reason = "a group has not reported its usage, so the quota may be used up".to_owned();
         let unknown = || ServiceError::from(ErrorKind::Unavailable { reason });
-        Ok(self.service.usage().of(self.id).ok_or_else(unknown)?.0 >= quota)
+        self.service.usage().of(self.id).ok_or_else(unknown)?;
+        Ok(self.service.usage().allowance(&catalog, entry).is_reached)
     }
 
     /// Makes the shortest read of the home partition, for a health check.

@@ -1,7 +1,7 @@
 //! Checks that a section of an import does only what its client could do by single writes.
 //!
-//! Promises: writes that this replica has already are never refused, so an import can be repeated. Deletions pass the
-//! limits and the quota. Only registers and counters need the permission to delete: the permission to write is enough to
+//! Promises: writes that this replica has already are never refused, so an import can be repeated. A section with only
+//! deletions passes the limits and the quota. Only registers and counters need the permission to delete: the permission to write is enough to
 //! empty a set or a map.
 
 use std::collections::BTreeMap;

@@ -10,8 +10,8 @@
 //!
 //! Promises: the number of connections is limited, and idle clients cannot keep other clients out.
 //! A connection is closed when its client is too slow with a request's head or does not read its
-//! response. Under backpressure, new connections wait in the
-//! backlog. When the node stops, requests in progress are answered and no new ones are accepted.
+//! response. Under backpressure, new connections wait in the backlog for at most one pause.
+//! When the node stops, requests in progress are answered and no new ones are accepted.
 //! Upgraded connections are outside these limits: the peer transport has its own. A connection of an
 //! HTTP/2 client begins here too; `http2` continues it.
 
@@ -21,6 +21,7 @@ mod frame_filter;
 mod http2;
 mod http2_socket;
 mod linger;
+mod paced_listener;
 mod pings;
 mod stream_set;
 mod tls;
@@ -57,6 +58,7 @@ use crate::limits::{
 use crate::request::client_certificate::ClientIdentity;
 use connection_limits::ConnectionLimits;
 use linger::linger;
+use paced_listener::PacedListener;
 use tetrarch_admin::Admin;
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
 use tetrarch_runtime::{Env, Tasks, WhenWoken, boxed};
@@ -166,11 +168,12 @@ pub async fn serve_sharing(
 ) {
     let ClientConnections { limits, permits, spare_permits, tracker } = connections;
     let tls = tls.map(|tls| TlsListener::new(tls, env));
+    let mut listener = PacedListener::new(listener, service.clone());
     loop {
         let accepted = tokio::select! {
             biased;
             () = closing.cancelled() => break,
-            accepted = accept(&listener, &permits, &tracker) => accepted,
+            accepted = accept(&mut listener, &permits, &tracker) => accepted,
         };
         match accepted {
             Ok((stream, from, permit)) => {
@@ -216,7 +219,6 @@ pub async fn serve_sharing(
             }
             Err(error) => recover_from_failed_accept(&error, &tracker).await,
         }
-        service.pace_connections().await;
     }
     drop(listener);
     let all = u32::try_from(limits.connections).unwrap_or(u32::MAX);
@@ -241,7 +243,7 @@ async fn recover_from_failed_accept(error: &io::Error, tracker: &ConnectionTrack
 
 /// Returns the next connection, with a permit unless all are in use by busy connections.
 async fn accept(
-    listener: &TcpListener,
+    listener: &mut PacedListener,
     permits: &Arc<Semaphore>,
     tracker: &ConnectionTracker,
 ) -> io::Result<(TcpStream, SocketAddr, Option<OwnedSemaphorePermit>)> {

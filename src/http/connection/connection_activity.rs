@@ -15,9 +15,9 @@ mod http2_upload;
 mod long_heads;
 mod protocol;
 mod request;
+mod tracker;
 mod transfer_coding;
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -32,9 +32,7 @@ use axum::extract::ConnectInfo;
 use axum::http::{Request, Response};
 use futures_util::task::AtomicWaker;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
-use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_util::sync::CancellationToken;
 
 use super::client_stream::{ClientStream, write_parts};
 use super::dispatch::HttpService;
@@ -42,12 +40,13 @@ use crate::limits::HTTP_FIRST_REQUEST_MIN;
 use crate::request::client_certificate::ClientIdentity;
 use crate::request::error::HttpError;
 use crate::request::{audit, trace};
-use long_heads::{HeadLength, LongHeads};
+use long_heads::HeadLength;
 use protocol::FirstBytes;
 use tetrarch_peer::PEER_PATH;
 use tetrarch_runtime::{Clock, Instant};
 
 pub(crate) use protocol::{BegunStream, Http2Start};
+pub(crate) use tracker::{ConnectionTracker, TrackedConnection};
 
 /// The phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -223,84 +222,6 @@ impl ConnectionActivity {
         }
         let phase = self.phase.load(Ordering::Relaxed);
         (!Phase::of(phase).is_busy()).then_some(phase >> 2)
-    }
-}
-
-/// The registry of all connections.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ConnectionTracker(Arc<Mutex<TrackerState>>);
-
-#[derive(Debug, Default)]
-struct TrackerState {
-    next: u64,
-    connections: BTreeMap<u64, (Arc<ConnectionActivity>, CancellationToken)>,
-    long_heads: LongHeads,
-}
-
-/// A connection in the registry; dropping it removes the connection.
-#[derive(Debug)]
-pub(crate) struct TrackedConnection {
-    id: u64,
-    activity: Arc<ConnectionActivity>,
-    must_close: CancellationToken,
-    all: ConnectionTracker,
-}
-
-impl ConnectionTracker {
-    /// Registers a new connection.
-    pub(crate) fn track(&self, clock: Arc<dyn Clock>) -> TrackedConnection {
-        let (activity, must_close) =
-            (Arc::new(ConnectionActivity::new(clock)), CancellationToken::new());
-        let mut all = self.0.lock();
-        all.next += 1;
-        let id = all.next;
-        all.connections.insert(id, (Arc::clone(&activity), must_close.clone()));
-        TrackedConnection { id, activity, must_close, all: self.clone() }
-    }
-
-    /// Closes the connections that have been idle for longest, at most `count`. Returns whether any
-    /// is closing now, or may turn out to be idle in a moment.
-    pub(crate) fn close_idlest(&self, count: usize) -> bool {
-        let all = self.0.lock();
-        let ending = all
-            .connections
-            .values()
-            .any(|(activity, must_close)| must_close.is_cancelled() || activity.is_new());
-        let mut idle: Vec<(u64, &CancellationToken)> = all
-            .connections
-            .values()
-            .filter(|(activity, must_close)| !must_close.is_cancelled() && !activity.is_new())
-            .filter_map(|(activity, must_close)| Some((activity.idle_since()?, must_close)))
-            .collect();
-        idle.sort_unstable_by_key(|(since, _)| *since);
-        let found = ending || !idle.is_empty();
-        for (_, must_close) in idle.into_iter().take(count) {
-            must_close.cancel();
-        }
-        found
-    }
-}
-
-impl TrackedConnection {
-    pub(crate) fn activity(&self) -> &Arc<ConnectionActivity> {
-        &self.activity
-    }
-
-    /// Returns whether this connection has to close.
-    #[cfg(test)]
-    pub(crate) fn is_closing(&self) -> bool {
-        self.must_close.is_cancelled()
-    }
-
-    /// Waits until this connection has to close.
-    pub(crate) async fn must_close(&self) {
-        self.must_close.cancelled().await;
-    }
-}
-
-impl Drop for TrackedConnection {
-    fn drop(&mut self) {
-        self.all.0.lock().connections.remove(&self.id);
     }
 }
 

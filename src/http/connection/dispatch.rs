@@ -161,32 +161,31 @@ impl HttpService {
                     scan(state, entry, request).await
                 }
                 Some((state, entry)) => {
-                    let (mut handling, admitted) =
+                    let (mut handling, mut begun) =
                         RequestInProgress::begin(state, Some(entry), &mut request);
-                    let response = match admitted {
+                    let response = match begun {
                         Err(refusal) => refusal,
-                        Ok(mut request_ctx) => {
+                        Ok(ref mut request_ctx) => {
+                            let authorized =
+                                authorize(state, Some(entry), (&request).into(), request_ctx).await;
+                            handling.identify(request_ctx, authorized.is_ok(), &mut request);
                             let admitted =
-                                authorize(state, Some(entry), (&request).into(), &mut request_ctx)
-                                    .await;
-                            handling.identify(&request_ctx, admitted.is_ok(), &mut request);
-                            let admitted =
-                                admitted.and_then(|()| handling.confirm_permit(&request_ctx));
+                                authorized.and_then(|()| handling.confirm_permit(request_ctx));
                             let result = match admitted {
                                 Err(refusal) => Err(refusal),
                                 Ok(()) if request.method() == Method::GET => {
-                                    let read = read::get_key(state, &request_ctx, request).await;
-                                    if_still_allowed(read, state, &request_ctx)
+                                    let read = read::get_key(state, request_ctx, request).await;
+                                    if_still_allowed(read, state, request_ctx)
                                 }
                                 Ok(()) if entry.path == RENEW_ROUTE => {
-                                    Box::pin(renew(state, &request_ctx, request)).await
+                                    Box::pin(renew(state, request_ctx, request)).await
                                 }
                                 Ok(()) if request.method() == Method::POST => {
-                                    Box::pin(txn(state, &request_ctx, request)).await
+                                    Box::pin(txn(state, request_ctx, request)).await
                                 }
-                                Ok(()) => write::put_key(state, &request_ctx, request).await,
+                                Ok(()) => write::put_key(state, request_ctx, request).await,
                             };
-                            rendered(result, state, &request_ctx)
+                            rendered(result, state, request_ctx)
                         }
                     };
                     handling.finish(response)
@@ -210,11 +209,10 @@ impl HttpService {
         }
     }
 
-    /// Waits until backpressure lets the listener accept the next connection.
-    pub(crate) async fn pace_connections(&self) {
-        if let Some(state) = self.reporting_state() {
-            state.service.admission_control().backpressure().pace_connections().await;
-        }
+    /// Waits until backpressure lets the listener accept the next connection. Returns whether it has waited.
+    pub(crate) async fn pace_connections(&self) -> bool {
+        let Some(state) = self.reporting_state() else { return false };
+        state.service.admission_control().backpressure().pace_connections().await
     }
 
     /// Refuses a request before any handler sees it.

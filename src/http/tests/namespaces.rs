@@ -41,7 +41,6 @@ async fn invalid_namespaces_are_refused() {
         (json!({"name": "a", "mode": "eventual", "type": "text"}), 400),
         (json!({"name": "a", "type": "lww"}), 400),
         (json!({"name": "a", "mode": "eventual", "type": "lww", "topology": {"hub": 99}}), 400),
-        (json!({"name": "a", "mode": "eventual", "type": "lww", "quota": 5}), 400),
         (json!(["a"]), 400),
         (json!({"name": "a", "layout": "heap"}), 400),
         (json!({"name": "a", "history": "long"}), 400),

@@ -9,7 +9,7 @@ use crate::connection::openapi::document;
 use crate::request::parameters::sets::BY_OPERATION;
 
 /// Creates an API with the linearizable namespace `default` and the eventual namespace `e`.
-async fn api_with_both_modes() -> TestApi {
+pub(super) async fn api_with_both_modes() -> TestApi {
     let api = TestApi::of_both();
     let namespace = r#"{"name":"e","mode":"eventual","type":"lww"}"#;
     assert_eq!(api.request("POST", "/v1/namespaces", namespace).await.status, 201);

@@ -173,9 +173,7 @@ impl Rollback<'_> {
 
     /// Returns by how many bytes the namespace may still grow, as far as this node knows.
     fn quota_left(&self) -> Option<u64> {
-        let (id, usage) = (self.namespace.id, &self.service.coordinator.usage);
-        let quota = self.catalog.namespace(&self.namespace.name)?.quota?;
-        Some(quota.saturating_sub(usage.of(id)?.0 + usage.history_bytes(id).unwrap_or(0)))
+        self.service.coordinator.usage.bytes_left(self.catalog, self.namespace.id)
     }
 
     async fn late_keys(

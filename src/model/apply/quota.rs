@@ -45,6 +45,16 @@ pub(super) fn check_growth(
     if after.bytes > before.bytes && after.bytes > limit {
         return Err(WriteRejection::Quota { used: before.bytes, limit });
     }
+    check_overhead(quota, before, after)
+}
+
+/// Rejects a change after which the overhead has grown, and is above its limit.
+pub(super) fn check_overhead(
+    quota: Option<u64>,
+    before: NamespaceUsage,
+    after: NamespaceUsage,
+) -> Result<(), WriteRejection> {
+    let Some(limit) = quota else { return Ok(()) };
     if after.overhead > before.overhead && after.overhead > overhead_limit(limit) {
         return Err(WriteRejection::Overhead);
     }

@@ -9,6 +9,7 @@ mod leases;
 mod load;
 mod model;
 mod prefetch;
+mod quota;
 mod scenarios;
 mod time_control_records;
 pub(super) mod ttl_index;

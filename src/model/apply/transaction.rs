@@ -10,6 +10,7 @@ mod control_records;
 
 use bytes::Bytes;
 
+use super::quota::check_overhead;
 use super::txn::{self, Branch};
 use super::write_batch::{Changes, EntryWriteBatch};
 use super::{ApplyError, MetadataCache, View, key, lock, records};
@@ -194,7 +195,8 @@ fn uses_ending_lease(
     Ok(is_used)
 }
 
-/// Does the steps of a part's branch, whatever the quota is. The caller undoes them if one has failed.
+/// Does the steps of a part's branch. Of the quota it checks only the overhead, since the bytes are checked for all
+/// parts together. The caller undoes the steps if one has failed.
 fn run_branch(
     batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
@@ -207,9 +209,14 @@ fn run_branch(
     // Each run of a branch gets the same budget.
     batch.patching = Budget::default();
     let position = |at: usize| positions.get(at).map_or(at, |position| usize::from(*position));
-    let (steps, before) = (part.txn.steps(succeeded), batch.usage(space.id)?.bytes);
+    let (steps, before) = (part.txn.steps(succeeded), batch.usage(space.id)?);
     let unlimited = NamespaceSpec { quota: None, ..*space };
     let Branch { results, failed } = txn::run_branch(batch, &unlimited, steps, result_bytes_max)?;
+    let after = batch.usage(space.id)?;
+    let writes = |step: &TxnOp| matches!(step, TxnOp::Write(op) if op.op != WriteOp::Delete);
+    let last_write = steps.iter().rposition(writes);
+    let over_limit = check_overhead(space.quota, before, after).err();
+    let failed = failed.or_else(|| last_write.zip(over_limit));
     let failed = failed.map(|(at, mut rejection)| {
         records::shorten_reason(&mut rejection);
         if let WriteRejection::ResultTooLarge { limit } = &mut rejection {
@@ -217,13 +224,12 @@ fn run_branch(
         }
         (position(at), rejection)
     });
-    let writes = |step: &TxnOp| matches!(step, TxnOp::Write(op) if op.op != WriteOp::Delete);
     let trial = Trial {
         failed,
         result_bytes: results.iter().map(KeyReply::value_bytes).sum(),
-        growth: batch.usage(space.id)?.bytes.wrapping_sub(before).cast_signed(),
+        growth: after.bytes.wrapping_sub(before.bytes).cast_signed(),
         last_result: results.iter().rposition(|it| it.value_bytes() > 0).map_or(0, position),
-        last_write: steps.iter().rposition(writes).map_or(0, position),
+        last_write: last_write.map_or(0, position),
     };
     Ok((results, trial))
 }
@@ -354,8 +360,9 @@ fn finish(
     batch.rules.is_time_unknown |= rules.is_time_unknown;
     (batch.at_ms, batch.limits_leases) = (request.at_ms, false);
     // A step fails only where `recover` replays the log over rows of which some are lost.
+    let unlimited = NamespaceSpec { quota: None, ..*space };
     let (results, Trial { failed, .. }) =
-        run_branch(batch, space, &asked.part, succeeded, usize::MAX)?;
+        run_branch(batch, &unlimited, &asked.part, succeeded, usize::MAX)?;
     Ok(Reply::Txn(TxnReply { succeeded, results, at: batch.index, revision: batch.number, failed }))
 }
 

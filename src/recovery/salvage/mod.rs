@@ -258,6 +258,8 @@ pub(crate) fn finish(
         renumber(group, context, doubts, *namespace)?;
     }
     let highest = recount(group, context, doubts)?;
+    // Rows that are lost must not count, and a lower overhead is harmless once the log is replayed.
+    group.remove(&of_kind(keys::OVERHEAD))?;
     let applied = group.state.applied_index(group.group.0);
     let offset = group.decoded(keys::OFFSET_KEY, IndexOffset::decode)?.unwrap_or_default();
     if highest >= FLOOR_MIN && offset.number(applied) < highest {

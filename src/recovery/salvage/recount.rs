@@ -87,8 +87,6 @@ impl Recount<'_> {
             usage.extend(rows::split_usage_key(&key).map(|namespace| (namespace, empty)));
             Ok(())
         })?;
-        // Rows that are lost must not count, and a lower overhead is harmless.
-        group.for_each(&of_kind(rows::OVERHEAD), &mut |key, _| group.put(&key, None))?;
         let (ordered, mut partitions) = (context.ordered(), BTreeMap::<PartitionId, u64>::new());
         let etcd: BTreeMap<NamespaceId, Layout> = context.etcd_layouts();
         group.for_each(&of_kind(rows::DATA), &mut |row_key, row| {

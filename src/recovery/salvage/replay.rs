@@ -198,7 +198,9 @@ impl<'a> Replay<'a> {
             }
             Action::Lock(space, op) => {
                 let (name, lease) = match op {
-                    LockOp::Acquire { name, lease, .. } => (name, self.lease(*lease)),
+                    LockOp::Acquire { name, lease, .. } => {
+                        (name, self.lease(*lease).max(self.quota(space)))
+                    }
                     LockOp::Release { name, .. } => (name, Known),
                 };
                 let key = rows::lock_key(space.id, name);
@@ -263,6 +265,16 @@ impl<'a> Replay<'a> {
         if is_local { self.doubts.of(&rows::lease_key(id)) } else { Known }
     }
 
+    /// Returns whether the quota decides as it did in the group.
+    fn quota(&self, space: &NamespaceSpec) -> Certainty {
+        let is_exact = || {
+            !self.doubts.inexact.contains(&space.id)
+                && self.doubts.is_known(&rows::overhead_key(space.id))
+                && !self.doubts.touches(&of_kind(rows::LOCK))
+        };
+        if space.quota.is_none() || is_exact() { Known } else { Uncertain }
+    }
+
     fn write(&self, space: &NamespaceSpec, op: &KeyOp) -> Certainty {
         let key = self.doubts.of(&rows::data_key(space.id, &op.key));
         let reads = op.precondition != Precondition::None || op.op.patch().is_some();
@@ -273,9 +285,7 @@ impl<'a> Replay<'a> {
             KeyExpiry::Keep => key,
             KeyExpiry::None => Known,
         };
-        let is_limited = space.quota.is_some() && op.op != WriteOp::Delete;
-        let quota =
-            if is_limited && self.doubts.inexact.contains(&space.id) { Uncertain } else { Known };
+        let quota = if op.op == WriteOp::Delete { Known } else { self.quota(space) };
         (if reads { key } else { Known }).max(lease.min(Uncertain)).max(quota)
     }
 

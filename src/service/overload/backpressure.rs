@@ -6,8 +6,8 @@
 //! So under backpressure, served requests earn *credit*, which refusals and new connections take. Without credit, new
 //! connections wait in the kernel's backlog, and a refusal is delayed, which keeps its client from sending the next request.
 //!
-//! Promises: it refuses nothing itself. A refusal is sent before its deadline. Connections are accepted at a lowest rate in
-//! any case. Without a standing queue, a request costs two atomic reads here.
+//! Promises: it refuses nothing itself. A refusal is sent before its deadline. A pause of the listener is shorter than the
+//! timeouts of probes and other nodes. Without a standing queue, a request costs two atomic reads here.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,9 +16,8 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use super::limits::{
-    BACKPRESSURE_INTERVAL, BACKPRESSURE_KEPT, CONNECTION_PAUSE_MAX, CREDIT_MAX,
-    CREDIT_OF_CONNECTION, CREDIT_OF_REFUSAL, CREDIT_OF_SERVED, REFUSAL_DELAY_MAX, STANDING_TASKS,
-    STANDING_WAIT,
+    BACKPRESSURE_INTERVAL, BACKPRESSURE_KEPT, CONNECTION_PAUSE, CREDIT_MAX, CREDIT_OF_CONNECTION,
+    CREDIT_OF_REFUSAL, CREDIT_OF_SERVED, REFUSAL_DELAY_MAX, STANDING_TASKS, STANDING_WAIT,
 };
 use tetrarch_runtime::{Env, Instant};
 
@@ -110,15 +109,14 @@ impl Backpressure {
         }
     }
 
-    /// Waits until the next connection may be accepted.
-    pub async fn pace_connections(&self) {
-        if !self.applies(self.env.clock.now()) {
-            return;
+    /// Waits until the next connection may be accepted. Returns whether it has paused.
+    pub async fn pace_connections(&self) -> bool {
+        let must_pause =
+            self.applies(self.env.clock.now()) && self.add_credit(-CREDIT_OF_CONNECTION) < 0;
+        if must_pause {
+            sleep(CONNECTION_PAUSE).await;
         }
-        if self.credit.load(Ordering::Relaxed) < CREDIT_OF_CONNECTION {
-            sleep(CONNECTION_PAUSE_MAX).await;
-        }
-        self.add_credit(-CREDIT_OF_CONNECTION);
+        must_pause
     }
 }
 
@@ -128,37 +126,26 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns the number of connections that are accepted in a second, in which a queue stands and so many requests
-    /// are served every 10 ms.
-    async fn accepted(backpressure: &Backpressure, served: usize) -> usize {
-        let clock = &backpressure.env.clock;
-        let serve = async {
-            for _ in 0..100 {
-                backpressure.note_wait(clock.now(), STANDING_WAIT);
-                (0..served).for_each(|_| backpressure.note_served(clock.now()));
-                sleep(SECOND / 100).await;
-            }
-        };
+    /// Returns the number of connections that are accepted before the next pause, while a queue stands.
+    async fn accepted_at_once(backpressure: &Backpressure) -> i64 {
+        backpressure.note_wait(backpressure.env.clock.now(), STANDING_WAIT);
         let mut accepted = 0;
-        let accept = async {
-            while accepted < 100_000 {
-                backpressure.pace_connections().await;
-                accepted += 1;
-            }
-        };
-        tokio::select! { biased; () = serve => {}, () = accept => {} }
+        while accepted < 1_000 && !backpressure.pace_connections().await {
+            accepted += 1;
+        }
         accepted
     }
 
     #[tokio::test(start_paused = true)]
     async fn connections_follow_the_served_requests_only_if_the_cpu_is_short() {
         let backpressure = Backpressure::new(&Env::tokio());
-        accepted(&backpressure, 0).await;
-        assert!((45..=55).contains(&accepted(&backpressure, 0).await));
-        assert!((2_000..=2_600).contains(&accepted(&backpressure, 100).await));
+        let clock = &backpressure.env.clock;
+        assert_eq!(accepted_at_once(&backpressure).await, CREDIT_MAX / CREDIT_OF_CONNECTION);
+        backpressure.note_wait(clock.now(), STANDING_WAIT);
+        (0..404).for_each(|_| backpressure.note_served(clock.now()));
+        assert_eq!(accepted_at_once(&backpressure).await, 100);
         backpressure.env.tasks.cpu_load().set_short(false);
-        sleep(BACKPRESSURE_INTERVAL).await;
-        assert_eq!(accepted(&backpressure, 0).await, 100_000);
+        assert_eq!(accepted_at_once(&backpressure).await, 1_000);
     }
 
     #[tokio::test(start_paused = true)]

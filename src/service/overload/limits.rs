@@ -132,8 +132,8 @@ pub(super) const CREDIT_OF_CONNECTION: i64 = 12;
 /// The most credit, and the most debt: that of 256 connections.
 pub(super) const CREDIT_MAX: i64 = 256 * CREDIT_OF_CONNECTION;
 
-/// The longest pause between two accepted connections, which slow requests or a debt would otherwise stop.
-pub(super) const CONNECTION_PAUSE_MAX: Duration = Duration::from_millis(20);
+/// How long a listener without credit accepts no connection: a quarter of the time in which another node must connect.
+pub(super) const CONNECTION_PAUSE: Duration = Duration::from_millis(500);
 
 /// The longest delay of a refusal: its `Retry-After`.
 pub(super) const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(1);

@@ -214,21 +214,7 @@ impl AdmissionControl {
         bytes: usize,
         requester: impl Into<Requester>,
     ) -> Option<Permit<'_>> {
-        let Requester { user, deadline } = requester.into();
-        let flow = FlowId { namespace, user };
-        let cost =
-            if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
-        let admitted = self.with_queue(resource, |queue, at| {
-            let arrival = Arrival { flow, cost, at, deadline };
-            let mut distance = self.0.distance.lock();
-            if resource != Resource::Reads(ReadPath::Local) {
-                queue.window.set_distance(distance.get(at, &self.0.measure_distance));
-            }
-            queue.try_admit(arrival).ok_or_else(|| {
-                distance.record_wait(at);
-                queue.push(arrival)
-            })
-        });
+        let admitted = self.arrive(resource, namespace, bytes, requester.into());
         let (flight, has_waited) = match admitted {
             Ok(flight) => (Some(flight), false),
             Err(None) => (None, false),
@@ -239,6 +225,31 @@ impl AdmissionControl {
             }
         };
         Some(Permit { control: self, resource, flight: Some(flight?), has_waited })
+    }
+
+    /// Admits a request at once, or queues it. The error has its ticket, or none if it is refused on arrival.
+    fn arrive(
+        &self,
+        resource: Resource,
+        namespace: NamespaceId,
+        bytes: usize,
+        requester: Requester,
+    ) -> Result<Flight, Option<Ticket>> {
+        let Requester { user, deadline } = requester;
+        let flow = FlowId { namespace, user };
+        let cost =
+            if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
+        self.with_queue(resource, |queue, at| {
+            let arrival = Arrival { flow, cost, at, deadline };
+            let mut distance = self.0.distance.lock();
+            if resource != Resource::Reads(ReadPath::Local) {
+                queue.window.set_distance(distance.get(at, &self.0.measure_distance));
+            }
+            queue.try_admit(arrival).ok_or_else(|| {
+                distance.record_wait(at);
+                queue.push(arrival)
+            })
+        })
     }
 
     /// Returns whether the queue for a leader would refuse a write on arrival.

@@ -149,7 +149,8 @@ impl AdmissionControl {
             let path =
                 if planted::active(Bug::ReadsShareOneWindow) { ReadPath::Network } else { path() };
             let admitted = self.admit(Resource::Reads(path), id, bytes, requester.into());
-            permit = Some(Box::new(admitted.await?));
+            // Boxed, because most reads are not queued.
+            permit = Some(Box::new(Box::pin(admitted).await?));
             // A read that never waits would hide its queue in the scheduler.
             tokio::task::yield_now().await;
         }

@@ -45,7 +45,10 @@ const SECTIONS: [(&str, &[&str]); 9] = [
             "overviews",
         ],
     ),
-    ("Namespaces, leases and transactions", &["namespace", "purged_", "lease", "once_", "txn_"]),
+    (
+        "Namespaces, leases and transactions",
+        &["namespace", "ceiling_", "purged_", "lease", "once_", "txn_"],
+    ),
     (
         "Groups",
         &[

@@ -181,6 +181,15 @@ async fn listing_and_revoking_need_permissions_for_the_attached_keys() {
             assert!(reason.contains("all attached keys") && !reason.contains("secret"), "{reason}");
         }
         namespace.revoke(5, &ann).await.unwrap();
+        let read = etcd.service.get(
+            TestEtcd::NAME,
+            "/registry/pods/secret".into(),
+            ReadMode::Linearizable,
+            etcd.context(),
+        );
+        let native_id = read.await.unwrap().row.unwrap().lease.unwrap();
+        let refused = etcd.service.lease_revoke(native_id, ann.clone()).await.unwrap_err();
+        assert!(refused.to_string().contains("all attached keys"), "{refused}");
         assert_eq!(namespace.leases(&reader).await.unwrap().1, [6]);
     }
 }

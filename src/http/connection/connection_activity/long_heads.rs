@@ -9,7 +9,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use super::{ConnectionActivity, ConnectionTracker, Phase, TrackedConnection, TrackerState};
+use super::tracker::TrackerState;
+use super::{ConnectionActivity, ConnectionTracker, Phase, TrackedConnection};
 use crate::limits::{HTTP_LONG_HEAD_BYTES, HTTP_LONG_HEADS_MAX};
 
 /// The connections that had a long unfinished head, the oldest first, each with the phase word of that head.

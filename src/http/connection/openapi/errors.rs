@@ -71,6 +71,8 @@ pub(crate) const LINK: &[Code] = &[Code::LinkNotFound, Code::LinkNotManual];
 /// Errors of imports.
 pub(crate) const IMPORT: &[Code] = &[
     Code::RequestTimeout,
+    Code::TooLarge,
+    Code::QuotaExceeded,
     Code::CopyGap,
     Code::CopyMismatch,
     Code::ReadReplica,

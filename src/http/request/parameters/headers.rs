@@ -10,31 +10,29 @@ const fn header(name: &'static str) -> Parameter {
     Parameter::new(Location::Header, name, ())
 }
 
-pub(super) const IF_MATCH: Parameter = header("If-Match")
-    .describe("Only if the key's ETag is one of these; `*`: if the key exists.")
-    .max(1024);
+pub(super) const IF_MATCH: Parameter =
+    header("If-Match").describe("Only if the key's ETag is one of these; `*`: if the key exists.");
 pub(super) const IF_NONE_MATCH: Parameter = header("If-None-Match")
-    .describe("Only if the key's ETag is none of these; `*`: if the key does not exist.")
-    .max(1024);
-pub(super) const IF_MODIFIED_SINCE: Parameter = header("If-Modified-Since")
-    .describe("Only if it was written later; otherwise 304. Ignored if `If-None-Match` is present.")
-    .max(64);
+    .describe("Only if the key's ETag is none of these; `*`: if the key does not exist.");
+pub(super) const IF_MODIFIED_SINCE: Parameter = header("If-Modified-Since").describe(
+    "Only if it was written later; otherwise 304. Ignored if `If-None-Match` is present.",
+);
 pub(super) const SESSION: Parameter = header("KV-Session")
     .describe("The session from an earlier response: what the client has seen.")
     .max(24_576);
 pub(super) const LEASE: Parameter =
     header("KV-Lease").describe("The lease to attach the key to.").pattern(LEASE_PATTERN);
 pub(super) const PREFER: Parameter =
-    header("Prefer").describe("`return=representation`: returns the new value.").max(255);
+    header("Prefer").describe("`return=representation`: returns the new value.");
 pub(super) const PREFER_MINIMAL: Parameter = PREFER
     .describe("Eventual namespaces: with `return=minimal`, a patch does not return the new value.");
 pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
     .describe("Allows the client to retry the request without applying it twice.")
     .min(1)
     .max(IDEMPOTENCY_KEY_BYTES_MAX as u64);
-pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere")
-    .describe("`?1`: another node may have executed it; eventual namespaces replay a PATCH, or return 504.")
-    .max(2);
+pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere").describe(
+    "`?1`: another node may have executed it; eventual namespaces replay a PATCH, or return 504.",
+);
 pub(super) const CONTEXT: Parameter = header("KV-Context")
     .describe(
         "Eventual namespaces: the context of a read; the write replaces what that read showed.",

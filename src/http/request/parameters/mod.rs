@@ -5,8 +5,8 @@
 //!                                             '-----> /openapi.json, together with `path`
 //! ```
 //!
-//! Promises: a value of a query is read only by the parser of its declaration. Every limit declared
-//! here is enforced: the tests of the description send what it allows.
+//! Promises: a value of a query is read only by the parser of its declaration. Every maximum declared
+//! here is enforced, which one test checks for all operations.
 
 #![cfg_attr(not(test), expect(dead_code, reason = "only tests generate `/openapi.json`"))]
 

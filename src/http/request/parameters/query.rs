@@ -21,6 +21,9 @@ use tetrarch_service::limits::SCAN_LIMIT_MAX;
 /// The longest cursor that is described.
 pub(super) const CURSOR_LENGTH_MAX: u64 = 32_768;
 
+/// The longest bound of a range. One byte more than a key names the next key.
+pub(super) const BOUND_BYTES_MAX: usize = KEY_BYTES_MAX + 1;
+
 // Keys and ranges.
 pub(crate) const KEY: QueryParameter<Bytes> =
     key("key").describe("The key, percent-encoded.").min(1);
@@ -153,7 +156,6 @@ pub(crate) const RECORDS: QueryParameter<u64> =
 pub(crate) const SALT: QueryParameter<String> = text("salt")
     .describe("Replaces keys, clients and tags by hashes, which are salted with this text.")
     .min(1)
-    .max(64)
     .pattern("^[A-Za-z0-9]+$");
 pub(crate) const TTL_LENGTHS: QueryParameter<bool> = flag("ttl_lengths").describe(
     "`1`: values have the length of their TTL beside their deadline. Older releases cannot import that.",
@@ -225,7 +227,7 @@ const fn key64(name: &'static str) -> QueryParameter<Bytes> {
 /// Declares a bound of a range of keys, percent-encoded.
 const fn bound(name: &'static str) -> QueryParameter<Bytes> {
     let parser: Parser<Bytes> = |name, raw| checked_bound(name, form_decoded(raw)?);
-    Parameter { parser, ..key(name) }
+    Parameter { parser, ..key(name) }.max(BOUND_BYTES_MAX as u64)
 }
 
 /// Declares a bound of a range of keys in base64url.
@@ -254,9 +256,9 @@ const fn vector(name: &'static str) -> QueryParameter<Vector> {
     custom(name, parse_vector).max(65_536)
 }
 
-/// Refuses a bound that is longer than any key: streams keep copies of it. One more byte names the next key.
+/// Refuses a bound that is longer than any key: streams keep copies of it.
 pub(crate) fn checked_bound(name: &str, bound: Bytes) -> Result<Bytes, HttpError> {
-    if bound.len() > KEY_BYTES_MAX + 1 {
+    if bound.len() > BOUND_BYTES_MAX {
         let length = bound.len();
         let detail = format!(
             "{name} has {length} bytes, and no key has more than {KEY_BYTES_MAX}: shorten it"

@@ -92,7 +92,7 @@ sets! {
         headers::TRIED_ELSEWHERE,
     ];
     WATCH for "watch" => [
-        query::KEY.describe("Only this key; not together with `prefix`, `start` and `end`."),
+        query::KEY.max(query::BOUND_BYTES_MAX as u64).describe("Only this key; not together with `prefix`, `start` and `end`."),
         query::KEY64
             .describe("The key in base64url, instead of `key`.")
             .pattern("^[A-Za-z0-9_-]+$"),

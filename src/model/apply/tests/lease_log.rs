@@ -8,7 +8,7 @@ use crate::lease_log::{CHANGE_LEASE_CONTROL, LeaseChanges, LeaseEnd, LeaseLogSta
 use crate::rows::{LEASE_CLOCK_KEY, LEASE_LOG_KEY, lease_key};
 use crate::{LeaseOp, LeaseRow, Maintenance};
 
-fn in_format_6(action: Action) -> Command {
+pub(super) fn in_format_6(action: Action) -> Command {
     let Command::RequestV2(mut asked) = floors::above(0, action) else { panic!("version 1") };
     asked.rules.has_lease_reserve = true;
     asked.rules.has_lease_log = true;
