@@ -136,7 +136,9 @@ pub(crate) async fn handle(listener: Arc<Listener>, mut request: Request) -> Res
     };
     if failure.kind == FailureKind::Overloaded {
         let backpressure = listener.api.service().admission_control().backpressure();
-        Box::pin(backpressure.delay_refusal(deadline)).await;
+        if let Some(delay) = backpressure.refusal_delay(deadline) {
+            Box::pin(tokio::time::sleep(delay)).await;
+        }
     }
     protocol.refuse(&failure)
 }

@@ -98,6 +98,21 @@ pub const HTTP_BODY_STALL_MAX: Duration = Duration::from_secs(5);
 /// queue.
 pub const HTTP_BACKLOG_MAX: u32 = 4 * 1024;
 
+/// Connections that wait unread under backpressure. Beyond them, the oldest is read.
+pub const HTTP_WAITING_CONNECTIONS_MAX: usize = 8 * 1024;
+
+/// How long such a connection waits at most: longer than the default timeout of clients, who mostly leave before.
+pub const HTTP_CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The interval at which the listener looks for new connections and for credit while connections wait.
+pub const HTTP_PACING_ROUND: Duration = Duration::from_millis(20);
+
+/// Waiting connections that are admitted together, before backpressure can see their requests.
+pub const HTTP_PACING_BATCH: usize = 16;
+
+/// The first bytes of a waiting connection that tell what it asks for: a method, a namespace and the next path segment.
+pub const HTTP_PEEK_BYTES: usize = 128;
+
 /// Idle connections that are closed together when no permit is free: finding them scans all
 /// connections.
 pub const HTTP_EVICT_AT_ONCE: usize = 128;

@@ -110,6 +110,7 @@ use keys::idempotency::repeats::KnownIndexes;
 use locks::lease_access::LeaseApprovals;
 use memory::MemoryBudget;
 use overload::AdmissionControl;
+pub use overload::Handshake;
 use request_counts::{CountedNamespace, RequestCounts};
 use routing::catalog_refresh::CatalogRefresher;
 use routing::current_table::CurrentTable;

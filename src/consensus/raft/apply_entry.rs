@@ -72,9 +72,9 @@ impl EntryPosition<'_> {
         command_bytes: usize,
     ) -> Result<Outcome, StorageError> {
         let mut apply = |rows: &dyn View| model::apply(cache, rows, self.index, command);
-        let kind = command.request().and_then(|request| request.action.work_kind());
-        let outcome = match self.work_meter.zip(kind) {
-            Some((meter, kind)) => meter.measure(kind, command_bytes, rows, apply),
+        let work = command.request().and_then(|request| request.action.work());
+        let outcome = match self.work_meter.zip(work) {
+            Some((meter, work)) => meter.measure(work, command_bytes, rows, apply),
             None => apply(rows),
         };
         outcome.map_err(|error| self.stop(&error))

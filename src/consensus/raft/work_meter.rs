@@ -16,7 +16,7 @@ use crate::limits::{
     WORK_AVERAGE_COMMANDS, WORK_FREE_BYTES, WORK_KINDS_MAX, WORK_OFF_WORKER_BYTES, WORK_ROW_BYTES,
     WORK_SAMPLE_KEPT, WORK_UNKNOWN_BYTES,
 };
-use tetrarch_model::work::WorkKind;
+use tetrarch_model::work::{Work, WorkKind};
 use tetrarch_model::{NamespaceId, View, ViewError};
 use tetrarch_runtime::{Clock, Instant};
 use tetrarch_storage::off_worker;
@@ -40,7 +40,7 @@ impl WorkMeter {
         Self { clock, averages: Mutex::default() }
     }
 
-    /// Returns as how many further bytes a command is charged.
+    /// Returns as how many further bytes a command is charged, or each patch of a command.
     pub fn estimate(&self, namespace: NamespaceId, kind: WorkKind) -> usize {
         match (self.recent(namespace, kind), kind) {
             (Some(bytes), _) => bytes.saturating_sub(WORK_FREE_BYTES),
@@ -54,7 +54,7 @@ impl WorkMeter {
         (self.clock.now().since(average.at) < WORK_SAMPLE_KEPT).then_some(average.bytes)
     }
 
-    /// Records that a command has read so many bytes more than it has.
+    /// Records that a command, or each patch of one, has read so many bytes more than it has.
     pub fn record(&self, namespace: NamespaceId, kind: WorkKind, bytes: usize) {
         let before = self.recent(namespace, kind).unwrap_or(bytes);
         let bytes = (before * (WORK_AVERAGE_COMMANDS - 1) + bytes) / WORK_AVERAGE_COMMANDS;
@@ -71,15 +71,18 @@ impl WorkMeter {
     /// tasks, such as heartbeats.
     pub(super) fn measure<T>(
         &self,
-        (namespace, kind): (NamespaceId, WorkKind),
+        (namespace, work): (NamespaceId, Work),
         command_bytes: usize,
         rows: &dyn View,
         apply: impl FnOnce(&dyn View) -> T,
     ) -> T {
         let counted = CountedRows { rows, bytes: Cell::new(0) };
-        let is_costly = self.recent(namespace, kind) >= Some(WORK_OFF_WORKER_BYTES);
+        let times = usize::from(work.times.get());
+        let expected = self.recent(namespace, work.kind).unwrap_or(0) * times;
+        let is_costly = expected >= WORK_OFF_WORKER_BYTES;
         let result = if is_costly { off_worker(|| apply(&counted)) } else { apply(&counted) };
-        self.record(namespace, kind, counted.bytes.get().saturating_sub(command_bytes));
+        let extra_bytes = counted.bytes.get().saturating_sub(command_bytes);
+        self.record(namespace, work.kind, extra_bytes / times);
         result
     }
 }
@@ -125,5 +128,38 @@ impl View for CountedRows<'_> {
         companion: &[u8],
     ) -> Result<Option<(Bytes, Bytes)>, ViewError> {
         self.rows.only_row(from, to, companion).inspect(|row| self.count(row))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU16;
+
+    use super::*;
+    use tetrarch_runtime::clock::ManualClock;
+
+    /// Rows that all have the same length.
+    struct Documents(usize);
+
+    impl View for Documents {
+        fn get(&self, _: &[u8]) -> Result<Option<Bytes>, ViewError> {
+            Ok(Some(vec![0; self.0].into()))
+        }
+
+        fn scan(&self, _: &[u8], _: &[u8], _: usize) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
+            Ok(Vec::new())
+        }
+    }
+
+    #[test]
+    fn patch_costs_the_same_alone_and_in_a_batch() {
+        for patches in [1, 100] {
+            let meter = WorkMeter::new(Arc::new(ManualClock::default()));
+            let work = Work { kind: WorkKind::Patch, times: NonZeroU16::new(patches).unwrap() };
+            meter.measure((NamespaceId(1), work), 0, &Documents(10_000), |rows| {
+                (0..patches).for_each(|_| drop(rows.get(b"key")));
+            });
+            assert_eq!(meter.estimate(NamespaceId(1), WorkKind::Patch), 10_000 - WORK_FREE_BYTES);
+        }
     }
 }

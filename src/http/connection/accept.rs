@@ -10,7 +10,7 @@
 //!
 //! Promises: the number of connections is limited, and idle clients cannot keep other clients out.
 //! A connection is closed when its client is too slow with a request's head or does not read its
-//! response. Under backpressure, new connections wait in the backlog for at most one pause.
+//! response. Under backpressure, new connections wait unread (`paced_listener`).
 //! When the node stops, requests in progress are answered and no new ones are accepted.
 //! Upgraded connections are outside these limits: the peer transport has its own. A connection of an
 //! HTTP/2 client begins here too; `http2` continues it.
@@ -25,6 +25,7 @@ mod paced_listener;
 mod pings;
 mod stream_set;
 mod tls;
+mod waiting_connections;
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -62,7 +63,7 @@ use paced_listener::PacedListener;
 use tetrarch_admin::Admin;
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
 use tetrarch_runtime::{Env, Tasks, WhenWoken, boxed};
-use tetrarch_service::LimitUsage;
+use tetrarch_service::{Handshake, LimitUsage};
 use tls::TlsListener;
 
 pub use tls::ServerTls;
@@ -168,7 +169,11 @@ pub async fn serve_sharing(
 ) {
     let ClientConnections { limits, permits, spare_permits, tracker } = connections;
     let tls = tls.map(|tls| TlsListener::new(tls, env));
-    let mut listener = PacedListener::new(listener, service.clone());
+    let handshake = if tls.is_some() { Handshake::Tls } else { Handshake::Tcp };
+    let paced_service = service.clone();
+    let admits = move || paced_service.admits_connection(handshake);
+    let mut listener =
+        PacedListener::new(listener, admits, Arc::clone(&permits), Arc::clone(&env.clock));
     loop {
         let accepted = tokio::select! {
             biased;

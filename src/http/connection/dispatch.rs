@@ -24,7 +24,7 @@ use tokio::sync::SetOnce;
 use tower::ServiceExt;
 
 use super::grpc_rules::GrpcRules;
-use super::middleware::{self, RequestInProgress, refusal_delay};
+use super::middleware::{self, RequestInProgress, slow_down};
 use crate::connection::routes::entry;
 use crate::handlers::keys::{read, write};
 use crate::handlers::leases::renew;
@@ -42,6 +42,7 @@ use crate::request::response_head::{Proxy, adapt};
 use crate::request::route::{KEY_ROUTE, KEYS_ROUTE, RENEW_ROUTE, RouteEntry, TXN_ROUTE};
 use crate::{ApiState, OtherApi};
 use tetrarch_runtime::boxed;
+use tetrarch_service::Handshake;
 
 /// The HTTP service that answers the requests of a listener. Cheap to clone, since each request
 /// does.
@@ -192,7 +193,7 @@ impl HttpService {
                 }
             };
             adapt(response.headers_mut(), &proxy);
-            if let Some(delay) = refusal_delay(self.0.state.as_ref(), &response) {
+            if let Some(delay) = slow_down(self.0.state.as_ref(), &mut response) {
                 delay.await;
             }
             response
@@ -209,10 +210,10 @@ impl HttpService {
         }
     }
 
-    /// Waits until backpressure lets the listener accept the next connection. Returns whether it has waited.
-    pub(crate) async fn pace_connections(&self) -> bool {
-        let Some(state) = self.reporting_state() else { return false };
-        state.service.admission_control().backpressure().pace_connections().await
+    /// Returns whether backpressure lets the listener read one more connection now.
+    pub(crate) fn admits_connection(&self, handshake: Handshake) -> bool {
+        self.reporting_state()
+            .is_none_or(|state| state.service.admission_control().admits_connection(handshake))
     }
 
     /// Refuses a request before any handler sees it.

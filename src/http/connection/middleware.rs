@@ -161,14 +161,19 @@ struct OverloadRefusal {
     deadline: Instant,
 }
 
-/// Returns the wait before a response is sent, if it is a refusal that backpressure may delay. It holds no permit.
-pub(crate) fn refusal_delay<'a>(
-    state: Option<&'a ApiState>,
-    response: &Response,
-) -> Option<BoxFuture<'a, ()>> {
+/// Slows down the client of a refusal for which backpressure has no credit. Returns the wait before the response is sent,
+/// which holds no permit. The response ends an HTTP/1.1 connection, so that the next request waits to be read.
+pub(crate) fn slow_down(
+    state: Option<&ApiState>,
+    response: &mut Response,
+) -> Option<BoxFuture<'static, ()>> {
     let state = state.filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE)?;
     let OverloadRefusal { deadline } = *response.extensions().get()?;
-    Some(Box::pin(state.service.admission_control().backpressure().delay_refusal(deadline)))
+    let delay = state.service.admission_control().backpressure().refusal_delay(deadline)?;
+    response
+        .headers_mut()
+        .insert(axum::http::header::CONNECTION, HeaderValue::from_static("close"));
+    Some(Box::pin(tokio::time::sleep(delay)))
 }
 
 /// A request that is being handled, and what its response needs.

@@ -33,7 +33,7 @@ use crate::response::{BatchOpResult, BatchResult, ReadResult};
 use crate::routing::full_disk::FullDiskWaits;
 use crate::routing::route::RoutingTable;
 use crate::{Service, check_key};
-use tetrarch_model::work::WorkKind;
+use tetrarch_model::work::Work;
 use tetrarch_model::{
     Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
     Slot, WriteOp,
@@ -272,7 +272,7 @@ impl Batch {
             group.filter(|it| !node.lacks_leader(*it)).and_then(|it| node.leaders.known(it));
         let resource = leader.map_or(Resource::Leaderless, Resource::Leader);
         let cost_of = |write: &IndexedWrite| {
-            let work = node.expected_work(entry.id, WorkKind::of_write(&write.request.op));
+            let work = node.expected_work(entry.id, Work::of_write(&write.request.op));
             write.key.len() + write.request.op.bytes() + work
         };
         let cost = writes.iter().map(cost_of).sum();

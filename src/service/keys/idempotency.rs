@@ -155,8 +155,8 @@ impl Coordinator {
             && matches!(&action, Action::Key(..));
         // Such writes have keys of their own, and take only the user from this one.
         let own_key = idempotency_key.filter(|_| !matches!(action, Action::KeyedMany(..)));
-        let work_kind = action.work_kind().map(|(_, kind)| kind);
-        let queued_for = crate::overload::is_queued(&action).then_some((scope, work_kind));
+        let work = action.work().map(|(_, work)| work);
+        let queued_for = crate::overload::is_queued(&action).then_some((scope, work));
         let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: time.ms,

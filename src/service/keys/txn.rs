@@ -23,7 +23,7 @@ use crate::transactions::plan;
 use crate::transactions::replay::{Answer, TxnCall};
 use crate::{Coordinator, Service, across_resharding, check_key, internal};
 use tetrarch_model::txn_outcome::{StepKind, TxnShape};
-use tetrarch_model::work::WorkKind;
+use tetrarch_model::work::Work;
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp, WriteOp};
 use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
 use tetrarch_runtime::boxed;
@@ -231,12 +231,12 @@ impl TxnRequest {
     }
 
     /// Returns why it may read more than it has.
-    pub(crate) fn work_kind(&self) -> WorkKind {
+    pub(crate) fn work(&self) -> Work {
         let writes = self.then.iter().chain(&self.or_else).filter_map(|step| match &step.step {
             Step::Write(write) => Some(&write.op),
             Step::Get => None,
         });
-        WorkKind::of_writes(writes)
+        Work::of_writes(writes)
     }
 
     pub(crate) fn only_reads(&self) -> bool {

@@ -3,23 +3,32 @@
 //! Why it exists: refusing a small request costs a quarter of serving it, and a new connection more. At three times its
 //! capacity, a node that answers all clients at once has no CPU left for the requests that it has admitted, or for Raft.
 //!
-//! So under backpressure, served requests earn *credit*, which refusals and new connections take. Without credit, new
-//! connections wait in the kernel's backlog, and a refusal is delayed, which keeps its client from sending the next request.
+//! So under backpressure, served requests earn *credit*, which refusals and new connections take. Without credit, a new
+//! connection is not read yet, and a refusal is delayed, which keeps its client from sending the next request. That bounds
+//! the number of requests in the node, as if it had a fixed number of clients.
 //!
-//! Promises: it refuses nothing itself. A refusal is sent before its deadline. A pause of the listener is shorter than the
-//! timeouts of probes and other nodes. Without a standing queue, a request costs two atomic reads here.
+//! Promises: it refuses nothing itself. A refusal is sent before its deadline. Some connections are admitted even if
+//! nothing is served. Without a standing queue, a request costs two atomic reads here.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::time::sleep;
 
 use super::limits::{
-    BACKPRESSURE_INTERVAL, BACKPRESSURE_KEPT, CONNECTION_PAUSE, CREDIT_MAX, CREDIT_OF_CONNECTION,
-    CREDIT_OF_REFUSAL, CREDIT_OF_SERVED, REFUSAL_DELAY_MAX, STANDING_TASKS, STANDING_WAIT,
+    BACKPRESSURE_INTERVAL, BACKPRESSURE_KEPT, CREDIT_MAX, CREDIT_OF_REFUSAL, CREDIT_OF_SERVED,
+    FREE_CONNECTION_EVERY, REFUSAL_DELAY_MAX, STANDING_TASKS, STANDING_WAIT,
 };
 use tetrarch_runtime::{Env, Instant};
+
+/// What a new connection needs before its first request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handshake {
+    /// Only that of TCP.
+    Tcp,
+    /// Also that of TLS.
+    Tls,
+}
 
 /// The backpressure of a node.
 #[derive(Debug)]
@@ -30,6 +39,12 @@ pub struct Backpressure {
     decide_at: AtomicU64,
     /// Until when a queue counts as standing, in nanoseconds.
     stands_until: AtomicU64,
+    /// Until when the CPU counts as short, in nanoseconds.
+    short_until: AtomicU64,
+    /// Until when the last delayed refusal counts, in nanoseconds.
+    delays_until: AtomicU64,
+    /// When the next connection is admitted without credit, in nanoseconds.
+    free_connection_at: AtomicU64,
     credit: AtomicI64,
 }
 
@@ -40,6 +55,9 @@ impl Backpressure {
             is_active: AtomicBool::new(false),
             decide_at: AtomicU64::new(0),
             stands_until: AtomicU64::new(0),
+            short_until: AtomicU64::new(0),
+            delays_until: AtomicU64::new(0),
+            free_connection_at: AtomicU64::new(0),
             credit: AtomicI64::new(CREDIT_MAX),
         }
     }
@@ -65,7 +83,10 @@ impl Backpressure {
             self.note_standing_queue(now);
         }
         let stands = now.0 < self.stands_until.load(Ordering::Relaxed);
-        let is_active = stands && self.env.is_short_of_cpu();
+        if stands && self.env.is_short_of_cpu() {
+            self.short_until.store((now + BACKPRESSURE_KEPT).0, Ordering::Relaxed);
+        }
+        let is_active = stands && now.0 < self.short_until.load(Ordering::Relaxed);
         self.is_active.store(is_active, Ordering::Relaxed);
         if !is_active {
             self.credit.store(CREDIT_MAX, Ordering::Relaxed);
@@ -86,84 +107,89 @@ impl Backpressure {
     /// Notes that a request was served.
     pub fn note_served(&self, now: Instant) {
         if self.applies(now) {
-            self.add_credit(CREDIT_OF_SERVED);
+            self.change_credit(CREDIT_OF_SERVED);
         }
     }
 
-    /// Changes the credit within its bounds, and returns it.
-    fn add_credit(&self, change: i64) -> i64 {
-        let changed = |credit: i64| (credit + change).clamp(-CREDIT_MAX, CREDIT_MAX);
-        let (Ok(before) | Err(before)) =
-            self.credit
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |credit| Some(changed(credit)));
-        changed(before)
+    /// Changes the credit. Returns false, and changes nothing, if it is too low for that.
+    fn change_credit(&self, change: i64) -> bool {
+        let changed = |credit: i64| {
+            let after = credit + change;
+            (after >= 0).then_some(after.min(CREDIT_MAX))
+        };
+        self.credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed).is_ok()
     }
 
-    /// Waits until a request that is refused for overload may be answered.
-    pub async fn delay_refusal(&self, deadline: Instant) {
+    /// Notes a request that is refused for overload. Returns by how long its response must be delayed, if at all.
+    pub fn refusal_delay(&self, deadline: Instant) -> Option<Duration> {
         let now = self.env.clock.now();
         self.note_standing_queue(now);
-        if self.applies(now) && self.add_credit(-CREDIT_OF_REFUSAL) < 0 {
-            // The other half is for the way to the client.
-            sleep(REFUSAL_DELAY_MAX.min(deadline.since(now) / 2)).await;
+        if !self.applies(now) || self.change_credit(-CREDIT_OF_REFUSAL) {
+            return None;
         }
+        self.delays_until.store((now + REFUSAL_DELAY_MAX).0, Ordering::Relaxed);
+        // The other half is for the way to the client.
+        Some(REFUSAL_DELAY_MAX.min(deadline.since(now) / 2))
     }
 
-    /// Waits until the next connection may be accepted. Returns whether it has paused.
-    pub async fn pace_connections(&self) -> bool {
-        let must_pause =
-            self.applies(self.env.clock.now()) && self.add_credit(-CREDIT_OF_CONNECTION) < 0;
-        if must_pause {
-            sleep(CONNECTION_PAUSE).await;
+    /// Returns whether a refusal has lately found no credit.
+    pub(super) fn delays_refusals(&self, now: Instant) -> bool {
+        now.0 < self.delays_until.load(Ordering::Relaxed)
+    }
+
+    /// Takes the credit for a new connection. Returns false if it must wait.
+    pub(super) fn charge_connection(&self, now: Instant, cost: i64) -> bool {
+        let is_free = now.0 >= self.free_connection_at.load(Ordering::Relaxed);
+        let is_admitted = self.change_credit(-cost) || is_free;
+        if is_admitted {
+            self.free_connection_at.store((now + FREE_CONNECTION_EVERY).0, Ordering::Relaxed);
         }
-        must_pause
+        is_admitted
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep;
+
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns the number of connections that are accepted before the next pause, while a queue stands.
-    async fn accepted_at_once(backpressure: &Backpressure) -> i64 {
-        backpressure.note_wait(backpressure.env.clock.now(), STANDING_WAIT);
-        let mut accepted = 0;
-        while accepted < 1_000 && !backpressure.pace_connections().await {
-            accepted += 1;
-        }
-        accepted
-    }
-
     #[tokio::test(start_paused = true)]
-    async fn connections_follow_the_served_requests_only_if_the_cpu_is_short() {
+    async fn connections_follow_the_served_requests_and_never_stop() {
         let backpressure = Backpressure::new(&Env::tokio());
         let clock = &backpressure.env.clock;
-        assert_eq!(accepted_at_once(&backpressure).await, CREDIT_MAX / CREDIT_OF_CONNECTION);
+        let admitted =
+            |cost| (0_i64..).find(|_| !backpressure.charge_connection(clock.now(), cost)).unwrap();
         backpressure.note_wait(clock.now(), STANDING_WAIT);
-        (0..404).for_each(|_| backpressure.note_served(clock.now()));
-        assert_eq!(accepted_at_once(&backpressure).await, 100);
-        backpressure.env.tasks.cpu_load().set_short(false);
-        assert_eq!(accepted_at_once(&backpressure).await, 1_000);
+        assert_eq!(admitted(8), CREDIT_MAX / 8);
+        (0..80).for_each(|_| backpressure.note_served(clock.now()));
+        assert_eq!(admitted(8), 10);
+        sleep(FREE_CONNECTION_EVERY).await;
+        assert_eq!(admitted(8), 1);
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_refusals_beyond_the_credit_are_delayed_within_their_deadlines() {
         let backpressure = Backpressure::new(&Env::tokio());
         let clock = &backpressure.env.clock;
-        let delay = async |timeout| {
-            let began = clock.now();
-            backpressure.delay_refusal(began + timeout).await;
-            clock.now().since(began)
-        };
+        let delay = |timeout| backpressure.refusal_delay(clock.now() + timeout);
         for _ in 0..CREDIT_MAX / CREDIT_OF_REFUSAL {
-            assert_eq!(delay(5 * SECOND).await, Duration::ZERO);
+            assert_eq!(delay(5 * SECOND), None);
         }
-        assert_eq!(delay(5 * SECOND).await, REFUSAL_DELAY_MAX);
-        assert_eq!(delay(SECOND).await, SECOND / 2);
+        assert_eq!(delay(5 * SECOND), Some(REFUSAL_DELAY_MAX));
+        assert_eq!(delay(SECOND), Some(SECOND / 2));
         sleep(BACKPRESSURE_KEPT).await;
         assert!(!backpressure.applies(clock.now()));
-        assert_eq!(delay(5 * SECOND).await, Duration::ZERO);
+        assert_eq!(delay(5 * SECOND), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_refusal_is_delayed_while_the_cpu_is_not_short() {
+        let backpressure = Backpressure::new(&Env::tokio());
+        backpressure.env.tasks.cpu_load().set_short(false);
+        let deadline = backpressure.env.clock.now() + SECOND;
+        assert!((0..CREDIT_MAX).all(|_| backpressure.refusal_delay(deadline).is_none()));
     }
 }

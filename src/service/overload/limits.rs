@@ -114,26 +114,29 @@ pub(super) const STANDING_WAIT: Duration = Duration::from_millis(100);
 /// The same for the tasks that are ready to run, and have no place in the queue of a worker thread.
 pub(super) const STANDING_TASKS: usize = 64;
 
-/// How long backpressure lasts after a queue was last seen standing.
+/// How long backpressure lasts after a queue was last seen standing, and the CPU short.
 pub(super) const BACKPRESSURE_KEPT: Duration = Duration::from_millis(500);
 
 /// The interval at which the node decides whether it applies backpressure.
 pub(super) const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The credit that a served request earns under backpressure. The next two take about a fifth of the CPU with it.
-pub(super) const CREDIT_OF_SERVED: i64 = 3;
+/// The credit that a served request earns under backpressure.
+pub(super) const CREDIT_OF_SERVED: i64 = 1;
 
-/// The credit that a refusal takes: it costs a quarter of a small write.
-pub(super) const CREDIT_OF_REFUSAL: i64 = 4;
+/// The credit that a refusal takes: it costs a quarter of a small write, and as much as a small read.
+pub(super) const CREDIT_OF_REFUSAL: i64 = 8;
 
-/// The credit that a new connection takes.
-pub(super) const CREDIT_OF_CONNECTION: i64 = 12;
+/// The credit that a new connection takes while deadlines are missed. It then leads to a refusal, and costs several itself.
+pub(super) const CREDIT_OF_CONNECTION: i64 = 24;
 
-/// The most credit, and the most debt: that of 256 connections.
-pub(super) const CREDIT_MAX: i64 = 256 * CREDIT_OF_CONNECTION;
+/// The same with a TLS handshake.
+pub(super) const CREDIT_OF_TLS_CONNECTION: i64 = 4 * CREDIT_OF_CONNECTION;
 
-/// How long a listener without credit accepts no connection: a quarter of the time in which another node must connect.
-pub(super) const CONNECTION_PAUSE: Duration = Duration::from_millis(500);
+/// The most credit: that of 64 connections.
+pub(super) const CREDIT_MAX: i64 = 64 * CREDIT_OF_CONNECTION;
+
+/// The interval at which a connection is admitted without credit.
+pub(super) const FREE_CONNECTION_EVERY: Duration = Duration::from_millis(200);
 
 /// The longest delay of a refusal: its `Retry-After`.
 pub(super) const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(1);

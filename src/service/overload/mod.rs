@@ -36,17 +36,20 @@ use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use tetrarch_model::etcd::EtcdOp;
-use tetrarch_model::work::WorkKind;
+use tetrarch_model::work::Work;
 use tetrarch_model::{Action, GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Instant};
 
 use crate::routing::forward::describe;
 use crate::{Access, Context, Coordinator, ErrorKind, Service, ServiceError};
-pub use backpressure::Backpressure;
+pub use backpressure::{Backpressure, Handshake};
 use distance::DistanceEstimate;
 pub use limits::STREAM_WAIT_MAX;
-use limits::{READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
+use limits::{
+    CREDIT_OF_CONNECTION, CREDIT_OF_SERVED, CREDIT_OF_TLS_CONNECTION, READ_DELAY_TARGET,
+    REQUEST_COST, WRITE_DELAY_TARGET,
+};
 use queue::{Arrival, FairQueue, FlowId, Ticket};
 pub use reads::{ReadKind, ReadPath, ReadPermit, count_cost};
 pub use refusals::SustainedRefusals;
@@ -98,9 +101,10 @@ impl From<&Context> for Requester {
 
 impl Coordinator {
     /// Returns as how many further bytes a write is charged for the rows that it will probably read.
-    pub(crate) fn expected_work(&self, namespace: NamespaceId, kind: Option<WorkKind>) -> usize {
-        let kind = kind.filter(|_| !planted::active(Bug::AdmissionIgnoresWork));
-        kind.map_or(0, |kind| self.groups.expected_work(namespace, kind))
+    pub(crate) fn expected_work(&self, namespace: NamespaceId, work: Option<Work>) -> usize {
+        let work = work.filter(|_| !planted::active(Bug::AdmissionIgnoresWork));
+        let Some(Work { kind, times }) = work else { return 0 };
+        self.groups.expected_work(namespace, kind) * usize::from(times.get())
     }
 
     /// Returns the error of a write to these groups that was not admitted. Without a quorum, less load would not help.
@@ -263,6 +267,24 @@ impl AdmissionControl {
     /// Returns what slows down the clients while the CPU is short.
     pub fn backpressure(&self) -> &Backpressure {
         &self.0.backpressure
+    }
+
+    /// Returns whether one more connection may be read now. It needs much credit only while requests miss their deadlines
+    /// or come near them, so that many clients connect within seconds if the node can serve them all in time.
+    pub fn admits_connection(&self, handshake: Handshake) -> bool {
+        let Shared { env, backpressure, queues, .. } = &*self.0;
+        let now = env.clock.now();
+        if !backpressure.applies(now) {
+            return true;
+        }
+        let is_overloaded = backpressure.delays_refusals(now)
+            || queues.lock().values_mut().any(|queue| queue.has_long_wait(now));
+        let cost = match handshake {
+            _ if !is_overloaded => CREDIT_OF_SERVED,
+            Handshake::Tcp => CREDIT_OF_CONNECTION,
+            Handshake::Tls => CREDIT_OF_TLS_CONNECTION,
+        };
+        backpressure.charge_connection(now, cost)
     }
 
     /// Counts a request that is refused for overload.

@@ -95,19 +95,22 @@ impl Flow {
 
     /// Returns whether a request that can spare this time would only lengthen a standing queue.
     fn sheds(&mut self, now: Instant, spare: Duration, window: usize) -> bool {
+        let would_wait_long = self.waits_longer_than(spare / 2, now, window);
+        if now >= self.overloaded_until {
+            self.missed_timeout = Duration::ZERO;
+        }
+        spare < self.missed_timeout && would_wait_long
+    }
+
+    /// Returns whether its waiters need more than this time, at its recent throughput.
+    fn waits_longer_than(&mut self, time: Duration, now: Instant, window: usize) -> bool {
         while now.since(self.since) > THROUGHPUT_PERIOD {
             self.served /= 2;
             self.since = self.since + now.since(self.since) / 2;
         }
-        if now >= self.overloaded_until {
-            self.missed_timeout = Duration::ZERO;
-        }
-        if spare >= self.missed_timeout {
-            return false;
-        }
         let period = now.since(self.since);
         let expected = period.as_micros() * self.queued as u128 / self.served.max(window) as u128;
-        period >= THROUGHPUT_PERIOD_MIN && expected > spare.as_micros() / 2
+        period >= THROUGHPUT_PERIOD_MIN && expected > time.as_micros()
     }
 }
 
@@ -144,6 +147,16 @@ impl FairQueue {
 
     pub(super) fn has_waiters(&self) -> bool {
         !self.turns.is_empty()
+    }
+
+    /// Returns whether the last waiter of a flow will probably wait for more than half of its timeout.
+    pub(super) fn has_long_wait(&mut self, now: Instant) -> bool {
+        let window = self.window.size();
+        self.flows.values_mut().any(|flow| {
+            let Some(&(last, _)) = flow.waiters.values().next_back() else { return false };
+            let timeout = last.deadline.since(last.at);
+            flow.waits_longer_than(timeout / 2, now, window)
+        })
     }
 
     /// Returns the number of waiters of one namespace, or of all.

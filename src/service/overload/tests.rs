@@ -6,7 +6,9 @@ use std::time::Duration;
 use futures_util::future::{join_all, pending};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{AdmissionControl, Env, NamespaceId, NodeId, ReadKind, Requester, Resource, Sample};
+use super::{
+    AdmissionControl, Env, Handshake, NamespaceId, NodeId, ReadKind, Requester, Resource, Sample,
+};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -244,5 +246,29 @@ async fn only_large_reads_queue_and_a_blocked_one_makes_capacity() {
         let (_, large, small) =
             tokio::join!(biased; timeout(ms(5_000), read(1, None)), read(1, large), read(2, small));
         assert_eq!((large, small), (ms(100), ms(0)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_are_scarce_only_while_refusals_are_delayed() {
+    use super::limits::{
+        CREDIT_MAX, CREDIT_OF_CONNECTION, CREDIT_OF_TLS_CONNECTION, STANDING_WAIT,
+    };
+    let served = 960;
+    for (is_refusing, handshake, expected) in [
+        (false, Handshake::Tls, served),
+        (true, Handshake::Tcp, served / CREDIT_OF_CONNECTION),
+        (true, Handshake::Tls, served / CREDIT_OF_TLS_CONNECTION),
+    ] {
+        let Link { env, nodes: [node, _], .. } = Link::new(Duration::ZERO);
+        let (now, backpressure) = (env.clock.now(), node.backpressure());
+        let admitted = || (0_i64..).find(|_| !node.admits_connection(handshake)).unwrap();
+        backpressure.note_wait(now, STANDING_WAIT);
+        assert_eq!(admitted(), CREDIT_MAX);
+        if is_refusing {
+            assert!(backpressure.refusal_delay(now + ms(2_000)).is_some());
+        }
+        (0..served).for_each(|_| backpressure.note_served(now));
+        assert_eq!(admitted(), expected);
     }
 }

@@ -285,13 +285,13 @@ impl<'a> RetryLoop<'a> {
     ) -> Result<Option<Permit<'a>>, ServiceError> {
         let Self { coordinator, context, .. } = *self;
         let mut permit = None;
-        if let (Some((id, kind)), GroupRequest::Propose(command)) =
+        if let (Some((id, work)), GroupRequest::Propose(command)) =
             (routed.queued_for, &routed.request)
             && !context.skips_queue
         {
             let is_stuck = coordinator.leaders.has_sick_nodes() && coordinator.lacks_leader(group);
             let resource = if is_stuck { Resource::Leaderless } else { Resource::Leader(node) };
-            let cost = command.len() + coordinator.expected_work(id, kind);
+            let cost = command.len() + coordinator.expected_work(id, work);
             let entered = coordinator.admission_control.enter(resource, id, cost, context).await;
             permit = Some(entered.ok_or_else(|| coordinator.not_admitted(id, [group]))?);
         }

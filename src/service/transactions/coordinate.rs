@@ -169,7 +169,7 @@ impl Transaction<'_> {
         let TxnCall { coordinator, entry, request, context, .. } = self.call;
         let primary = coordinator.leaders.known(self.primary.group).unwrap_or(coordinator.node);
         let (control, (_, bytes)) = (&coordinator.admission_control, request.size());
-        let cost = bytes + coordinator.expected_work(entry.id, Some(request.work_kind()));
+        let cost = bytes + coordinator.expected_work(entry.id, Some(request.work()));
         let permit = control.enter(Resource::Transactions(primary), entry.id, cost, context).await;
         let permit = permit
             .ok_or_else(|| coordinator.not_admitted(entry.id, self.parts().map(|it| it.group)))?;

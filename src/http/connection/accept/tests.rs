@@ -58,7 +58,8 @@ async fn a_stop_completes_the_requests_in_progress() {
 async fn an_accepted_socket_has_tcp_keepalive() {
     let (listener, all) = (sockets::listen(), ClientConnections::default());
     let _client = sockets::connect(listener.local_addr().unwrap()).await;
-    let mut listener = PacedListener::new(listener, Router::new().into());
+    let clock = Arc::new(ManualClock::default());
+    let mut listener = PacedListener::new(listener, || true, Arc::clone(&all.permits), clock);
     let (stream, ..) = accept(&mut listener, &all.permits, &all.tracker).await.unwrap();
     assert!(SockRef::from(&stream).keepalive().unwrap());
     assert_eq!(SockRef::from(&stream).tcp_keepalive_time().unwrap(), TCP_KEEPALIVE_AFTER);

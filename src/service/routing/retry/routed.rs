@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tetrarch_model::work::WorkKind;
+use tetrarch_model::work::Work;
 use tetrarch_model::{GroupId, NamespaceId, NodeId, Reply};
 
 use crate::error::ServiceError;
@@ -35,7 +35,7 @@ pub struct RoutedRequest {
     /// Set for a write with an idempotency key until the upgrade is finalized.
     pub earlier: Option<Box<Version1Write>>,
     /// The namespace of a write that needs admission, and why it may read more than it has.
-    pub queued_for: Option<(NamespaceId, Option<WorkKind>)>,
+    pub queued_for: Option<(NamespaceId, Option<Work>)>,
 }
 
 impl RoutedRequest {
