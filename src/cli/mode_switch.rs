@@ -60,6 +60,9 @@ pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError>
         siblings: args.latest.then(|| "latest".to_owned()),
         ..SwitchRequest::default()
     });
+    if request.is_some() {
+        warn_of_quota(&client, name).await;
+    }
     if let (true, Some(request)) = (args.check, &request) {
         return check(&client, name, request, as_json).await;
     }
@@ -79,6 +82,17 @@ pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError>
         Err(CommandError::failed("the switch was stopped before it was done"))
     } else {
         Ok(())
+    }
+}
+
+/// Warns that a switch removes the quota. If the namespace cannot be read, the next request reports that.
+async fn warn_of_quota(client: &Client, name: &str) {
+    if let Ok(namespace) = client.namespace(name).await
+        && let Some(quota) = namespace.quota
+    {
+        print::note(format!(
+            "warning: the switch removes the quota; set it again with `tetrarch ns set {name} --quota {quota}`"
+        ));
     }
 }
 

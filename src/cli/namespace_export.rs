@@ -152,6 +152,11 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         print::note(json!({"bytes": bytes}));
     } else {
         print::note(format!("{bytes} bytes"));
+        if has_ttl_lengths && args.since_of.is_none() {
+            print::note(
+                "to import it with an older release of `tetrarch`, export it with --omit-ttl-lengths",
+            );
+        }
     }
     Ok(())
 }

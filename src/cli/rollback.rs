@@ -108,8 +108,9 @@ impl Summary {
     fn quota_warning(&self) -> Option<String> {
         let (left, bytes) = (self.quota_left.filter(|left| self.bytes > *left)?, self.bytes);
         Some(format!(
-            "warning: the rollback writes {bytes} bytes, and the quota leaves {left}, since replaced values count on in \
-             the history: raise it first (`tetrarch ns set --quota`), or keys and later writes may be refused"
+            "warning: the rollback writes {bytes} bytes, and the quota or a ceiling leaves {left}, since replaced values \
+             count on in the history: raise it first (`tetrarch ns set --quota`, `tetrarch cluster ceiling`), or keys and \
+             later writes may be refused"
         ))
     }
 

@@ -66,7 +66,7 @@ pub use feature::{CATALOG_FORMAT, Feature, min_format_of, not_finalized};
 pub use floors::Floor;
 pub use history_times::HistoryTimes;
 pub use mode_switch::{ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings};
-pub use namespaces::check_namespace_name;
+pub use namespaces::{NO_EVENTUAL_QUOTA, check_namespace_name};
 pub use placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 pub use planner::{Action, ClusterFacts, GroupFacts, NodeFacts, plan};
 pub use rebalance::{

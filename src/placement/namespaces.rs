@@ -39,6 +39,11 @@ use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
+/// Why an eventual namespace gets no quota before the upgrade is finalized. The words are those of release 0.5.0, since
+/// all replicas must store the same reply.
+pub const NO_EVENTUAL_QUOTA: &str =
+    "no node of an eventual namespace knows what the others hold: it takes no quota";
+
 /// The settings of a new namespace, besides its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NamespaceSettings {
@@ -280,13 +285,10 @@ impl Catalog {
             (Mode::Eventual, Some(_)) if settings.layout != Layout::Spread => {
                 wrong("an eventual namespace has no order that all see: it takes no layout")
             }
-            // The words are those of release 0.5.0, since all replicas must store the same reply.
             (Mode::Eventual, Some(_))
                 if settings.quota.is_some() && !self.allows(Feature::SharedQuotas) =>
             {
-                wrong(
-                    "no node of an eventual namespace knows what the others hold: it takes no quota",
-                )
+                wrong(NO_EVENTUAL_QUOTA)
             }
             (Mode::Eventual, Some(_)) if settings.history_ms > 0 => {
                 wrong("an eventual namespace keeps no history to watch: its history is 0s")

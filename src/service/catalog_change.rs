@@ -17,7 +17,8 @@ use super::{Service, internal};
 use crate::routing::route::restoring;
 use tetrarch_model::{Action, NamespaceId, Reply};
 use tetrarch_placement::{
-    CatalogCommand, CatalogReply, NamespaceEntry, RejectionCode, not_finalized,
+    CatalogCommand, CatalogReply, Feature, NO_EVENTUAL_QUOTA, NamespaceEntry, RejectionCode,
+    not_finalized,
 };
 use tetrarch_runtime::boxed;
 
@@ -175,7 +176,7 @@ impl Service {
         context: &Context,
     ) -> Result<CatalogChange, ServiceError> {
         self.change_catalog(command, context).await.map_err(|error| {
-            let ErrorKind::Refused { code, .. } = &error.kind else { return error };
+            let ErrorKind::Refused { code, reason } = &error.kind else { return error };
             let kind = match code {
                 RejectionCode::NamespaceExists => {
                     ErrorKind::NamespaceExists { name: name.to_owned() }
@@ -184,6 +185,10 @@ impl Service {
                     ErrorKind::NamespaceNotFound { name: name.to_owned() }
                 }
                 RejectionCode::Restoring => restoring(name),
+                RejectionCode::Invalid if reason == NO_EVENTUAL_QUOTA => {
+                    let reason = not_finalized(Feature::SharedQuotas.min_format());
+                    ErrorKind::Refused { code: RejectionCode::Invalid, reason }
+                }
                 _ => return error,
             };
             ServiceError { kind, ..error }

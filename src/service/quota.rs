@@ -5,7 +5,7 @@
 //! and the records of lost writes.
 //!
 //! Promises: the limits are those of the catalog that the caller gives, so a higher one applies at once. A namespace
-//! that is newer than the sums is under its ceilings too. Relies on `usage` for sums that are never too high.
+//! that is newer than the sums, or has switched its mode since, is under its ceilings too. Relies on `usage` for sums that are never too high.
 
 use std::collections::BTreeMap;
 
@@ -133,6 +133,8 @@ struct ChargedNamespace {
 pub(crate) struct Charges {
     namespaces: BTreeMap<NamespaceId, ChargedNamespace>,
     ceilings: BTreeMap<String, Charge>,
+    /// For the target of each mode switch, the namespace that it will replace.
+    switch_sources: BTreeMap<NamespaceId, NamespaceId>,
     /// The first namespace that the catalog of that moment did not have.
     next_namespace: NamespaceId,
 }
@@ -146,6 +148,9 @@ impl Charges {
             let ceilings: Vec<String> = catalog.ceilings_over(name).cloned().collect();
             for pattern in &ceilings {
                 all.ceilings.entry(pattern.clone()).or_default().add(charge);
+            }
+            if let Some(target) = entry.hidden() {
+                all.switch_sources.insert(target.id, entry.id);
             }
             let name = name.clone();
             all.namespaces.insert(entry.id, ChargedNamespace { name, charge, ceilings });
@@ -173,7 +178,8 @@ impl Charges {
                 allowance.refuses_locks |= limit.is_full_of_overhead();
             }
         };
-        if let Some(namespace) = self.namespaces.get(&id) {
+        if let Some(namespace) = self.namespaces.get(&id).or_else(|| self.replaced_by(catalog, id))
+        {
             judge(namespace);
         } else if id >= self.next_namespace
             && !catalog.ceilings.is_empty()
@@ -182,6 +188,13 @@ impl Charges {
             judge(&namespace);
         }
         allowance
+    }
+
+    /// Returns the namespace whose name a mode switch has given to this one since the sums.
+    fn replaced_by(&self, catalog: &Catalog, id: NamespaceId) -> Option<&ChargedNamespace> {
+        let source = self.namespaces.get(self.switch_sources.get(&id)?)?;
+        let has_name = catalog.namespaces.get(&source.name)?.id == id;
+        has_name.then_some(source)
     }
 
     /// Returns by how many bytes a namespace may still grow; `None` if it has no limit, or is not summed up yet.
@@ -239,7 +252,7 @@ fn look_up(catalog: &Catalog, id: NamespaceId, charge: Charge) -> Option<Charged
 mod tests {
     use super::*;
     use tetrarch_model::limits::OVERHEAD_LIMIT_MIN;
-    use tetrarch_placement::{NamespaceEntry, PlacementState};
+    use tetrarch_placement::{ModeSwitch, ModeSwitchPhase, NamespaceEntry, PlacementState};
 
     /// Returns a catalog with namespaces from the id 1 on, and a ceiling of 100 bytes over `team-*`.
     fn catalog(names: &[&str]) -> Catalog {
@@ -281,6 +294,28 @@ mod tests {
         assert_eq!(quota_of(&reached, &later)[0], Some(0), "a quota does not lift the ceiling");
         later.ceilings.insert("team-*".to_owned(), 101);
         assert_eq!(quota_of(&reached, &later)[0], Some(101));
+    }
+
+    #[test]
+    fn ceiling_applies_at_once_after_a_mode_switch() {
+        let mut switching = catalog(&["team-a"]);
+        let target = NamespaceEntry { id: NamespaceId(2), ..NamespaceEntry::default_at(1) };
+        switching.next_namespace = NamespaceId(3);
+        switching.namespaces.get_mut("team-a").unwrap().switch = Some(ModeSwitch {
+            job: 1,
+            phase: ModeSwitchPhase::Copying,
+            epoch: 1,
+            from: NamespaceId(1),
+            to: Box::new(target.clone()),
+            siblings: Default::default(),
+            began_ms: 0,
+            keys: 0,
+        });
+        let reached = charges(&switching, &[data(100)]);
+        assert_eq!(reached.allowance(&switching, target.id).quota_for_writes(), None, "the copy");
+        let mut switched = switching.clone();
+        switched.namespaces.insert("team-a".to_owned(), target.clone());
+        assert_eq!(reached.allowance(&switched, target.id).quota_for_writes(), Some(0));
     }
 
     #[test]

@@ -216,6 +216,7 @@ fn upgrade(facts: &Facts) -> Option<Problem> {
         2 => {
             "idempotency records that last whatever other clients write, ttls that survive a restart, and "
         }
+        5 => "ceilings, quotas of eventual namespaces, the limit of the overhead, and ",
         _ => "",
     };
     Some(Problem {

@@ -6,10 +6,13 @@ use crate::Ceiling;
 use crate::limits::HEALTH_QUOTA_PERCENT;
 use tetrarch_model::limits::ROW_OVERHEAD_BYTES;
 use tetrarch_model::usage::overhead_limit;
-use tetrarch_placement::{Mode, matches_pattern};
+use tetrarch_placement::{Feature, Mode, matches_pattern};
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
-    let of_quotas = facts.namespaces.iter().filter_map(quota);
+    let upgrade = facts.view.upgrade.as_ref();
+    let is_finalized =
+        upgrade.is_none_or(|upgrade| upgrade.format >= Feature::SharedQuotas.min_format());
+    let of_quotas = facts.namespaces.iter().filter_map(|namespace| quota(namespace, is_finalized));
     of_quotas.chain(facts.ceilings.iter().filter_map(|one| ceiling(facts, one))).collect()
 }
 
@@ -57,10 +60,11 @@ impl Level {
     }
 }
 
-fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
+fn quota(namespace: &NamespaceFacts, is_finalized: bool) -> Option<Problem> {
     let (name, quota) = (&namespace.name, namespace.quota?);
     let used = namespace.bytes?.saturating_add(namespace.history_bytes);
-    let Some(level) = Level::of(used, namespace.overhead_bytes, quota) else {
+    let limited_overhead = if is_finalized { namespace.overhead_bytes } else { 0 };
+    let Some(level) = Level::of(used, limited_overhead, quota) else {
         return uncounted_overhead(namespace, quota);
     };
     let remedy = match (level.is_overhead, namespace.mode, namespace.history_bytes) {
@@ -86,9 +90,11 @@ fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
     })
 }
 
-/// Warns of keys from before catalog format 6 that will fill the quota once their overhead is counted.
+/// Warns of overhead from before catalog format 6 that will fill the quota once it is counted.
 fn uncounted_overhead(namespace: &NamespaceFacts, quota: u64) -> Option<Problem> {
-    let (name, overhead) = (&namespace.name, namespace.keys?.saturating_mul(ROW_OVERHEAD_BYTES));
+    let name = &namespace.name;
+    let of_keys = namespace.keys.unwrap_or(0).saturating_mul(ROW_OVERHEAD_BYTES);
+    let overhead = of_keys.max(namespace.overhead_bytes);
     let level = Level::of(0, overhead, quota)?;
     Some(Problem {
         code: "quota",
@@ -97,8 +103,9 @@ fn uncounted_overhead(namespace: &NamespaceFacts, quota: u64) -> Option<Problem>
         title: format!("The metadata of namespace {name} needs {} % of its quota", level.percent()),
         since_ms: None,
         effect: format!(
-            "Its keys have at least {} of overhead. That of keys from before the upgrade counts only after a \
-             resharding, a restore or a mode switch. New keys and locks may then be refused with 507.",
+            "It has at least {} of overhead. The history of locks counts once the upgrade is finalized, and keys from \
+             before count only after a resharding, a restore or a mode switch. New keys and locks may then be refused \
+             with 507.",
             size(overhead)
         ),
         remedy: "Raise the quota.".to_owned(),
@@ -145,7 +152,7 @@ mod tests {
         facts.namespaces[0].keys = Some(OVERHEAD_LIMIT_MIN / ROW_OVERHEAD_BYTES);
         let [uncounted] = &problems(&facts)[..] else { panic!() };
         assert_eq!(uncounted.severity, Severity::Warning);
-        assert!(uncounted.effect.contains("counts only after a resharding"), "{uncounted:?}");
+        assert!(uncounted.effect.contains("count only after a resharding"), "{uncounted:?}");
         facts.namespaces[0].overhead_bytes = OVERHEAD_LIMIT_MIN;
         let [counted] = &problems(&facts)[..] else { panic!() };
         assert_eq!(counted.severity, Severity::Critical);

@@ -20,6 +20,8 @@ pub struct ShardStats {
     pub cells: u64,
     /// Bytes of these rows.
     pub bytes: u64,
+    /// The part of these bytes in rows without a live version, which wait for the acks of all members.
+    pub marker_bytes: u64,
     /// Registers with several concurrent versions.
     pub siblings: u64,
     /// Registers with a version that has a deadline.
@@ -42,6 +44,7 @@ impl ShardStats {
         Self {
             cells: 1,
             bytes: row_bytes as u64,
+            marker_bytes: if cell.live.is_empty() { row_bytes as u64 } else { 0 },
             siblings: u64::from(is_register && cell.live.len() > 1),
             marks: (cell.removed_unseen.len() - cell.open_removals().count()) as u64,
             open_removals: 0,
@@ -55,6 +58,7 @@ impl ShardStats {
     fn combine(&mut self, other: Self, f: fn(u64, u64) -> u64) {
         self.cells = f(self.cells, other.cells);
         self.bytes = f(self.bytes, other.bytes);
+        self.marker_bytes = f(self.marker_bytes, other.marker_bytes);
         self.siblings = f(self.siblings, other.siblings);
         self.expiring = f(self.expiring, other.expiring);
         self.marks = f(self.marks, other.marks);

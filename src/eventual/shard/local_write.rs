@@ -148,7 +148,7 @@ impl ShardWorker {
         {
             return Ok(result);
         }
-        let result = self.write_whole(&write, return_view, batch)?;
+        let result = self.write_whole(&write, return_view, quota, batch)?;
         if let Err(WriteError::TooLarge { .. } | WriteError::Refused(OpRejection::TooMany { .. })) =
             &result
         {
@@ -162,6 +162,7 @@ impl ShardWorker {
         &mut self,
         write: &KeyWrite,
         return_view: bool,
+        quota: Option<u64>,
         batch: &mut CommitBatch,
     ) -> Result<StepResult, ReadError> {
         let now_ms = match self.inner.time_of_write(write, &batch.writes.head) {
@@ -177,7 +178,7 @@ impl ShardWorker {
             Ok(kind) => kind,
             Err(error) => return refusal(error),
         };
-        self.limit_open_removals(&mut kind);
+        self.limit_open_removals(&mut kind, quota);
         let op = self.own_op(batch, kind);
         let (bytes, max) = (encode_op(&op).len(), self.inner.log.released_entry_bytes_max());
         if bytes > max {

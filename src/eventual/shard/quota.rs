@@ -15,13 +15,16 @@ use tetrarch_model::usage::overhead_limit;
 pub struct ShardUsage {
     /// The rows of its keys, with their metadata.
     pub bytes: u64,
-    /// The records of its lost writes, with the values that are kept.
+    /// The markers of its removals, and the records of its lost writes with the values that are kept.
     pub overhead: u64,
 }
 
 impl ShardUsage {
     const fn of(stats: ShardStats, lost_value_bytes: u64) -> Self {
-        Self { bytes: stats.bytes, overhead: stats.loss_record_bytes + lost_value_bytes }
+        Self {
+            bytes: stats.bytes - stats.marker_bytes,
+            overhead: stats.marker_bytes + stats.loss_record_bytes + lost_value_bytes,
+        }
     }
 
     /// Returns whether nothing may be added under a quota.

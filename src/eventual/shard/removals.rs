@@ -12,14 +12,24 @@ use super::types::ReadError;
 use super::worker::ShardWorker;
 use crate::limits::{HELD_REMOVALS_CELLS_MAX, OPEN_REMOVALS_MAX};
 use tetrarch_model::eventual::{CellChange, OpKind, Record};
+use tetrarch_model::usage::overhead_limit;
+use tetrarch_storage::budget::DiskPressure;
 
 impl ShardWorker {
-    /// Makes the removals of a new operation untracked if the shard has too many open ones.
-    pub(super) fn limit_open_removals(&self, kind: &mut OpKind) {
+    /// Returns whether further markers may be stored. They must neither fill a quota while a member is away, nor take
+    /// the space that a full disk has left for deletions.
+    fn has_room_for_markers(&self, quota: Option<u64>) -> bool {
+        let stats = self.inner.live.read().digests.stats;
+        let disk = self.inner.shard_rows.state.disk_pressure(&self.inner.log);
+        stats.open_removals < OPEN_REMOVALS_MAX
+            && quota.is_none_or(|quota| stats.marker_bytes < overhead_limit(quota) / 2)
+            && disk < DiskPressure::Full
+    }
+
+    /// Makes the removals of a new operation untracked if the shard has no room for their markers.
+    pub(super) fn limit_open_removals(&self, kind: &mut OpKind, quota: Option<u64>) {
         let OpKind::Write { changes, .. } = kind else { return };
-        if !changes.iter().any(CellChange::is_tracked)
-            || self.inner.live.read().digests.stats.open_removals < OPEN_REMOVALS_MAX
-        {
+        if !changes.iter().any(CellChange::is_tracked) || self.has_room_for_markers(quota) {
             return;
         }
         for change in changes.iter_mut().filter(|change| change.is_tracked()) {
@@ -29,8 +39,8 @@ impl ShardWorker {
         if self.inner.counts.untracked.fetch_add(1, Ordering::Relaxed) == 0 {
             tracing::warn!(
                 namespace = %self.inner.namespace, limit = OPEN_REMOVALS_MAX,
-                "too many removals wait for a member: further ones are not reported if they lose; \
-                 bring the member back or remove it"
+                "too many removals wait for a member, or the disk is full: further ones are not reported if they \
+                 lose; bring the member back or remove it, or free the disk"
             );
         }
     }

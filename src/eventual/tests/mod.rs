@@ -197,8 +197,8 @@ fn drive(env: &Env, log: &Log) -> CancellationToken {
 }
 
 impl Replica {
-    async fn write(&self, key: &str, change: KeyChange) -> Result<ShardWriteResult, WriteError> {
-        let request = WriteRequest {
+    fn request(&self, key: &str, change: KeyChange) -> WriteRequest {
+        WriteRequest {
             quota: None,
             key: text(key),
             change,
@@ -206,8 +206,11 @@ impl Replica {
             idempotency_key: None,
             return_view: false,
             deadline: self.host.clock.now() + Duration::from_secs(60),
-        };
-        self.shard.write(request).await
+        }
+    }
+
+    async fn write(&self, key: &str, change: KeyChange) -> Result<ShardWriteResult, WriteError> {
+        self.shard.write(self.request(key, change)).await
     }
 
     async fn put(&self, key: &str, value: &str) -> Dot {

@@ -137,3 +137,19 @@ async fn removal_is_untracked_before_finalization_and_beyond_the_limit() {
     all[0].change(KeyChange::Delete).await;
     assert_eq!((shard.stats().cells, shard.inner.counts.untracked.load(Ordering::Relaxed)), (0, 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn markers_fill_no_quota_while_a_member_is_away() {
+    let replica = TestNode::new(1, DataType::Lww, 3).open();
+    let quota = 100_000;
+    for number in 0..1_200 {
+        for change in [put("1"), KeyChange::Delete] {
+            let key = format!("{number}{}", "k".repeat(4_000));
+            let request = WriteRequest { quota: Some(quota), ..replica.request(&key, change) };
+            replica.shard.write(request).await.unwrap();
+        }
+    }
+    let usage = replica.shard.usage();
+    assert!(usage.bytes == 0 && usage.overhead > quota, "{usage:?}");
+    assert!(replica.shard.inner.counts.untracked.load(Ordering::Relaxed) > 0);
+}

@@ -106,7 +106,11 @@ fn sizes() -> Vec<LimitEntry> {
             FIELD_BYTES_MAX,
             "Longest element of a set, and path in a map, of an eventual namespace",
         ),
-        bytes("head_bytes", limits::HTTP_HEAD_BYTES_MAX, "Request line and headers together"),
+        bytes(
+            "head_bytes",
+            limits::HTTP_HEAD_BYTES_MAX,
+            "Request line and headers together. A longer head may get 431",
+        ),
         bytes(
             "admin_body_bytes",
             limits::ADMIN_BODY_BYTES_MAX,

@@ -196,7 +196,7 @@ function rollbackPreview(/** @type {Rollback} */ job) {
       ["Create", number(counts.create)], ["Update", number(counts.update)], ["Delete", number(counts.delete)], ["Expired, left out", counts.expired > 0 && number(counts.expired)],
       ["Refused, left out", counts.refused > 0 && number(counts.refused)]]),
     job.planned.bytes > (plan.quota_left ?? Infinity) && el("p.message.warning", { role: "status" },
-      `This rollback writes ${bytes(job.planned.bytes)}, and the quota leaves ${bytes(plan.quota_left)}. Raise the quota first, or keys and later writes may be refused.`),
+      `This rollback writes ${bytes(job.planned.bytes)}, and the quota or a ceiling leaves ${bytes(plan.quota_left)}. Raise it first, or keys and later writes may be refused.`),
     rollbackKeys(job),
     counts.planned === 0 ? el("p.message", { role: "status" }, "There is nothing to roll back.") : [
       el(plan.atomic ? "p.message" : "p.message.warning", { role: "status" }, plan.atomic

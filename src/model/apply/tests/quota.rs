@@ -4,8 +4,9 @@ use proptest::prelude::*;
 
 use super::lease_log::in_format_6;
 use super::*;
+use crate::etcd::{self, EtcdOp, EtcdRequest, Grant, GrantKind, PartitionId};
 use crate::limits::OVERHEAD_LIMIT_MIN;
-use crate::op::{HolderProof, LockOp, Txn, TxnOp};
+use crate::op::{HolderProof, LockOp, Patch, Txn, TxnOp};
 use crate::rows::{overhead_key, usage_key};
 use crate::transaction::{Prepare, TxnId, TxnPart};
 use crate::usage::NamespaceUsage;
@@ -36,7 +37,7 @@ struct Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let sizes = || prop::sample::select(vec![0, 40, 4_000]);
-    (0..12_u8, 0..4_u16, sizes(), sizes(), 1..=LEASES).prop_map(
+    (0..14_u8, 0..4_u16, sizes(), sizes(), 1..=LEASES).prop_map(
         |(kind, run, name_bytes, value_bytes, lease)| Step {
             kind,
             first_name: run * STEP_NAMES,
@@ -64,6 +65,15 @@ fn action(step: Step, number: u16) -> Action {
             let by = HolderProof::Lease(id);
             Action::Lock(limited(), LockOp::Release { slot: slot(3), name: lock, by })
         }
+        12 => {
+            let patch = Patch::Append(Bytes::from("v".repeat(step.value_bytes)));
+            Action::Key(limited(), on(&name, WriteOp::Patch { patch }))
+        }
+        13 => {
+            let Action::Key(space, write) = put(KeyExpiry::Lease(id)) else { unreachable!() };
+            let then = vec![TxnOp::Write(write)];
+            Action::Txn(space, Txn { compare: Vec::new(), then, or_else: Vec::new() }.into())
+        }
         _ => {
             let owner = "o".repeat(step.value_bytes.min(255));
             let acquire =
@@ -71,6 +81,33 @@ fn action(step: Step, number: u16) -> Action {
             Action::Lock(limited(), acquire)
         }
     }
+}
+
+fn etcd_action(step: Step, number: u16) -> Action {
+    let key = Bytes::from(format!("{number}{}", "n".repeat(step.name_bytes)));
+    let op = match step.kind {
+        0..3 => {
+            let native = LeaseId::new(slot(3), 100 + u64::from(number));
+            let id = i64::from(number) + 1;
+            EtcdOp::Grant(Grant { id, native, ttl_ms: 900, user: None, kind: GrantKind::New })
+        }
+        3..6 => {
+            let delete =
+                etcd::Delete { span: etcd::Span { from: key, to: None }, has_previous: false };
+            EtcdOp::Txn(etcd::Txn {
+                then: vec![etcd::Step::Delete(delete)],
+                ..etcd::Txn::default()
+            })
+        }
+        kind => {
+            let value = Bytes::from("v".repeat(step.value_bytes));
+            let lease = if kind % 2 == 0 { i64::from(number) + 1 } else { 0 };
+            EtcdOp::Put(etcd::Put { key, value, lease, ..etcd::Put::default() })
+        }
+    };
+    let partition = PartitionId { namespace: limited().id, slot: slot(3) };
+    let request = EtcdRequest { partition, is_timed: false, quota: Some(QUOTA), leases: None, op };
+    Action::Etcd(request.into())
 }
 
 fn usage(group: &Group) -> NamespaceUsage {
@@ -119,6 +156,21 @@ proptest! {
             run(&mut group, Step { kind: 4, ..step });
         }
         prop_assert_eq!(usage(&group), NamespaceUsage::default());
+    }
+
+    #[test]
+    fn etcd_rows_stay_within_the_quota_and_the_leases(steps in prop::collection::vec(step(), 1..15)) {
+        let mut group = Group::new();
+        let of_leases = 4 * u64::from(STEP_NAMES) * 256;
+        for step in steps {
+            for number in step.first_name..step.first_name + STEP_NAMES {
+                group.run(&in_format_6(etcd_action(step, number)));
+            }
+            // A deletion is never refused, and adds its key to the history.
+            let (usage, stored) = (usage(&group), stored_bytes(&group));
+            prop_assert!(usage.bytes <= 3 * QUOTA, "{usage:?}");
+            prop_assert!(stored <= of_leases + 3 * (usage.bytes + usage.overhead), "{stored}, {usage:?}");
+        }
     }
 }
 
