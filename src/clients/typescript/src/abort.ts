@@ -2,7 +2,7 @@
 
 /** The option that every call takes. */
 export interface CallOptions {
-  /** Rejects the call with the signal's reason, or with `UnknownOutcomeError` if a write may have been sent. */
+  /** Rejects the call with the signal's reason, or with the outcome of a write that may have been sent. */
   signal?: AbortSignal | undefined;
 }
 

@@ -23,7 +23,7 @@ import { Shared, type View } from "./shared.js";
 import { createTransport } from "./transport.js";
 import { transact, txn, type Transaction, type TransactOptions, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type WatchOptions } from "./watch.js";
-import { deleteKey, editSet, patch, put, resolve } from "./writes.js";
+import { deleteKey, editSet, patch, put, resolve, setTtl, type SetTtlOptions } from "./writes.js";
 import type { DeleteOptions, Merge, Patched, PatchOptions, PutOptions, SetOptions, Written } from "./writes.js";
 
 /** Creates a client. It reads the files of the settings, but does not use the network yet. */
@@ -128,6 +128,15 @@ export class Client implements AsyncDisposable {
   async ttlMs(key: Key, options: CallOptions = {}): Promise<number | null> {
     checkOptions(options, OPTIONS.call);
     return ttlMs(this.#view, key, options);
+  }
+
+  /**
+   * Lets a key expire after `ttlMs`, or with null makes it permanent. Either replaces its TTL or lease. The value
+   * stays, and the ETag changes. Returns null if the key does not exist.
+   */
+  async setTtl(key: Key, ttlMs: number | null, options: SetTtlOptions = {}): Promise<Written | null> {
+    checkOptions(options, OPTIONS.setTtl);
+    return setTtl(this.#view, key, ttlMs, options);
   }
 
   /** Yields the entries with a prefix, in the order of their keys. It reads a page at a time. */

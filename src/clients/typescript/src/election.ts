@@ -7,6 +7,7 @@ import { Scope } from "./abort.js";
 import { backoffMs, sleep, stopwatch } from "./clock.js";
 import { durationText } from "./encoding.js";
 import { notApplied, TetrarchError, warn } from "./errors.js";
+import { Warnings } from "./failures.js";
 import { ELECTION_PAUSE_MAX_MS, ELECTION_PAUSE_MIN_MS, LEAD_END_MS } from "./limits.js";
 import { Acquisition, type Lock } from "./lock.js";
 import type { View } from "./shared.js";
@@ -26,6 +27,7 @@ export interface ElectionOptions {
 export class Election implements AsyncDisposable {
   readonly #view: View;
   readonly #name: string;
+  readonly #warnings: Warnings;
   readonly #scope = new Scope();
   readonly #ended = new AbortController();
   #lock: Lock | null = null;
@@ -39,7 +41,8 @@ export class Election implements AsyncDisposable {
     if (options.ttlMs !== undefined) durationText("ttlMs", options.ttlMs);
     this.#view = view;
     this.#name = name;
-    const acquisition = new Acquisition(view, name, { ...options, signal: this.#scope.signal });
+    this.#warnings = new Warnings(shared.clock);
+    const acquisition = new Acquisition(view, name, { ...options, signal: this.#scope.signal }, "throw");
     const handle = { revoke: () => this.close() };
     shared.leases.add(handle);
     void this.#run(acquisition, lead).finally(() => {
@@ -82,14 +85,24 @@ export class Election implements AsyncDisposable {
       try {
         await this.#serve(await acquisition.run(), lead);
       } catch (error) {
-        if (signal.aborted && isOfClose(error)) return;
-        this.#error = error;
-        const text = error instanceof Error ? error.message : inspect(error);
-        warn(`the election "${this.#name}" has failed${signal.aborted ? "" : ", and starts again"}: ${text}`, error);
+        this.#report(error ?? new Error(`lead has thrown ${error}`));
       }
       if (elapsed() > ELECTION_PAUSE_MAX_MS) pauses = 0;
       await sleep(clock, backoffMs(pauses, ELECTION_PAUSE_MIN_MS, ELECTION_PAUSE_MAX_MS), signal);
     }
+  }
+
+  /** Records a failure. It never throws, although even reading what `lead` has thrown may. */
+  #report(error: unknown): void {
+    const isClosed = this.#scope.signal.aborted;
+    const subject = `the election "${this.#name}" has failed${isClosed ? "" : ", and starts again"}`;
+    try {
+      if (isClosed && isOfClose(error)) return;
+      this.#warnings.warn(`${subject}: ${error instanceof Error ? error.message : inspect(error)}`, error);
+    } catch {
+      this.#warnings.warn(`${subject}: lead has thrown a value that cannot be printed`);
+    }
+    this.#error = error;
   }
 
   async #serve(acquired: Lock, lead: Lead): Promise<void> {

@@ -12,6 +12,8 @@ export interface ErrorFields {
   idempotencyKey?: string | null;
   problem?: Readonly<Record<string, unknown>> | null;
   cause?: unknown;
+  /** @internal */
+  isFromNode?: boolean;
 }
 
 /** A call failed. Wrong arguments are a `TypeError` or a `RangeError` instead. */
@@ -30,6 +32,8 @@ export class TetrarchError extends Error {
   readonly idempotencyKey: string | null;
   /** The node's error document, with fields such as `holder`, `restart` and `earliest`. */
   readonly problem: Readonly<Record<string, unknown>> | null;
+  /** @internal Whether `problem` came as `application/problem+json`, which a proxy's own JSON does not. */
+  readonly isFromNode: boolean;
 
   constructor(fields: ErrorFields) {
     const { code, outcome, detail, cause, problem } = fields;
@@ -42,11 +46,14 @@ export class TetrarchError extends Error {
     this.requestId = typeof problem?.request_id === "string" ? problem.request_id : null;
     this.idempotencyKey = fields.idempotencyKey ?? null;
     this.problem = problem ?? null;
+    this.isFromNode = fields.isFromNode ?? false;
   }
 }
 
 /** The write may have taken effect, or may still do so. The code is that of the cause. */
 export class UnknownOutcomeError extends TetrarchError {}
+/** The write took effect, but its result or its acknowledgement is missing. Do not send it as a new write. */
+export class AppliedError extends TetrarchError {}
 /** The credentials are missing or invalid, or lack a permission. */
 export class AuthError extends TetrarchError {}
 /** A condition did not hold, or a patch does not fit the value. */
@@ -68,6 +75,7 @@ export class InvalidRequestError extends TetrarchError {}
 for (const [value, errorClass] of Object.entries({
   TetrarchError,
   UnknownOutcomeError,
+  AppliedError,
   AuthError,
   ConflictError,
   LockHeldError,
@@ -114,9 +122,10 @@ const STORED_REFUSALS = new Set([
   "result_too_large",
 ]);
 
-/** Creates the error of the first class that matches, so that an unknown outcome never looks like a refusal. */
+/** Creates the error of the first class that matches, so that only `not_applied` looks like a refusal. */
 export function createError(fields: ErrorFields): TetrarchError {
   if (fields.outcome === "unknown") return new UnknownOutcomeError(fields);
+  if (fields.outcome === "applied") return new AppliedError(fields);
   if (fields.status === 401 || fields.status === 403) return new AuthError(fields);
   if (fields.status === 410) return new HistoryGoneError(fields);
   const ErrorClass = CLASS_OF_CODE.get(fields.code) ?? (isTransient(fields) ? UnavailableError : null);
@@ -147,10 +156,16 @@ export function amend(error: TetrarchError, fields: Partial<ErrorFields>): Tetra
 }
 
 /** Converts an error response. Without a problem document it may be a proxy's, and only a 4xx is certain. */
-export function errorOfResponse(status: number, problem: Record<string, unknown> | null): TetrarchError {
+export function errorOfResponse(
+  status: number,
+  problem: Record<string, unknown> | null,
+  contentType: string | null = null,
+): TetrarchError {
   if (typeof problem?.code === "string" && typeof problem.outcome === "string") {
     const outcome = problem.outcome === "applied" || problem.outcome === "not_applied" ? problem.outcome : "unknown";
-    return createError({ code: problem.code, outcome, detail: String(problem.detail ?? ""), status, problem });
+    const detail = typeof problem.detail === "string" ? problem.detail : "";
+    const isFromNode = /^application\/problem\+json\s*(;|$)/i.test(contentType ?? "");
+    return createError({ code: problem.code, outcome, detail, status, problem, isFromNode });
   }
   const outcome = status >= 400 && status < 500 ? "not_applied" : "unknown";
   const detail = `HTTP ${status} without a known body; check the endpoint and the limits of its proxy`;

@@ -3,7 +3,8 @@
 import { readLines } from "./body.js";
 import { decodeKey, decodeText } from "./encoding.js";
 import { entryOf, keyOf, type Entry } from "./entry.js";
-import { amend, TetrarchError } from "./errors.js";
+import { amend, notApplied, TetrarchError } from "./errors.js";
+import type { FeedStatus } from "./failures.js";
 import { NDJSON, type Reply } from "./http.js";
 import { namespacePath, type Query } from "./paths.js";
 import { send } from "./retry.js";
@@ -36,13 +37,20 @@ export interface FeedLine extends wire.Event {
   change: WatchEvent | null;
 }
 
-/** The lines of a connection. They end when it breaks, ends or falls silent, and when its signal aborts. */
+/** The lines of a connection. They end when its signal aborts, and throw when it breaks, ends or falls silent. */
 export type Feed = AsyncIterable<FeedLine>;
 
-/** Connects, and returns once the headers have come. */
-export async function openFeed(view: View, query: Query, signal: AbortSignal): Promise<Feed> {
+/** Connects, and returns once the headers have come. A `status` learns of failures before the timeout. */
+export async function openFeed(view: View, query: Query, signal: AbortSignal, status?: FeedStatus): Promise<Feed> {
   const path = namespacePath(view.namespace, "watch", query);
-  const reply = await send(view, { path, headers: { accept: NDJSON }, isStream: true, skipsQueue: true, signal });
+  const reply = await send(view, {
+    path,
+    headers: { accept: NDJSON },
+    isStream: true,
+    skipsQueue: true,
+    signal,
+    onFailure: (error) => status?.noteFailure(error),
+  });
   if (reply.header("content-type")?.startsWith(NDJSON)) return readFeed(view, reply, signal);
   reply.stream?.cancel();
   throw reply.unusable("bad_response", "no stream of events; is it a Tetrarch node?");
@@ -66,18 +74,33 @@ export function restartCursor(error: unknown): string | null {
 
 async function* readFeed({ shared }: View, reply: Reply, signal: AbortSignal): Feed {
   const stream = required(reply.stream);
+  let failure = notApplied("no_response", `${reply.address} has ended the stream`);
   try {
     for await (const bytes of readLines(stream)) {
-      const line = feedLine(JSON.parse(decodeText(bytes)) as wire.Event);
+      const line = parseLine(reply, bytes);
       if (signal.aborted) return;
       yield line;
       if (line.type === "end") break;
     }
   } catch (error) {
-    // A line that is too long would come again. Everything else is a broken connection.
-    if (error instanceof TetrarchError && !signal.aborted) throw amend(error, { outcome: "not_applied" });
+    failure =
+      error instanceof TetrarchError
+        ? amend(error, { outcome: "not_applied", status: reply.status })
+        : notApplied("no_response", `the stream from ${reply.address} broke or fell silent: ${String(error)}`);
   } finally {
     stream.cancel();
   }
-  if (!signal.aborted) shared.noteSilence(reply.address);
+  if (signal.aborted) return;
+  shared.noteSilence(reply.address);
+  throw failure;
+}
+
+function parseLine(reply: Reply, bytes: Uint8Array): FeedLine {
+  try {
+    const event = JSON.parse(decodeText(bytes)) as wire.Event;
+    required(event.type);
+    return feedLine(event);
+  } catch (cause) {
+    throw reply.unusable("bad_response", "a line that is no event; check the endpoint and its proxy", cause);
+  }
 }

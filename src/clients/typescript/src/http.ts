@@ -8,7 +8,7 @@ import { createError, TetrarchError } from "./errors.js";
 import { BACKGROUND_REQUEST_MS, BODY_BYTES_MAX, PROBLEM_BYTES_MAX } from "./limits.js";
 import type { Token } from "./settings.js";
 import { Stream } from "./stream.js";
-import type { Chunks, RawResponse, Transport } from "./transport.js";
+import { CertificateRefusal, type Chunks, type RawResponse, type Transport } from "./transport.js";
 
 export const NDJSON = "application/x-ndjson";
 export const JSON_HEADERS = { "content-type": "application/json" };
@@ -26,6 +26,8 @@ export interface Request {
   onLine?(line: Uint8Array): void;
   /** Runs if the time ends between the headers of the response and the end of its body. */
   onSlowBody?(): void;
+  /** Runs if a success turns out not to be a node's. */
+  onBadResponse?(): void;
 }
 
 /** A response of any status. */
@@ -72,6 +74,7 @@ export class Reply {
 
   /** Returns the error for a success whose content cannot be used. */
   unusable(code: string, what: string, cause?: unknown): TetrarchError {
+    if (code === "bad_response") this.request.onBadResponse?.();
     const outcome = this.request.isWrite ? "applied" : "not_applied";
     return createError({ code, outcome, status: this.status, detail: `${this.address} sent ${what}`, cause });
   }
@@ -145,6 +148,11 @@ export class Http {
     return this.send(address, { path, headers }, BACKGROUND_REQUEST_MS, [this.closed]).catch(() => null);
   }
 
+  /** Closes the idle connections to an address, so that the next request reads the TLS files again. */
+  discardIdle(address: string): void {
+    this.transport.discardIdle(address);
+  }
+
   #openStream(address: string, chunks: Chunks, scope: Scope): Stream {
     const stream = new Stream(this.clock, chunks, scope.abort.bind(scope), () => this.#distrust(address));
     this.#streams.set(stream, address);
@@ -180,6 +188,9 @@ function checkHeaders(headers: NonNullable<Request["headers"]>): Record<string, 
 }
 
 function silence(address: string, isSent: boolean, cause: unknown): TetrarchError {
+  if (cause instanceof CertificateRefusal) {
+    return createError({ code: "unreachable", outcome: "not_applied", detail: `${address} ${cause.message}`, cause });
+  }
   const reason = String(cause instanceof AggregateError ? cause.errors[0] : cause);
   return createError(
     isSent

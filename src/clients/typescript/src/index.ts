@@ -4,6 +4,7 @@
 
 export { Client, connect } from "./client.js";
 export {
+  AppliedError,
   AuthError,
   ConflictError,
   HistoryGoneError,
@@ -41,6 +42,7 @@ export type {
   PatchOptions,
   PutOptions,
   SetOptions,
+  SetTtlOptions,
   WriteOptions,
   Written,
 } from "./writes.js";

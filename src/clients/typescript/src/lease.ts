@@ -7,6 +7,7 @@ import type { CallOptions } from "./abort.js";
 import { sleep, stopwatch } from "./clock.js";
 import { durationText, encodeJson } from "./encoding.js";
 import { isRefusal, notApplied, nullIf } from "./errors.js";
+import { Warnings } from "./failures.js";
 import { JSON_HEADERS } from "./http.js";
 import { LEASE_CHECK_MS, LEASE_TTL_DEFAULT_MS, RENEWAL_TRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
 import { leasePath } from "./paths.js";
@@ -134,6 +135,7 @@ export class Lease implements AsyncDisposable {
   }
 
   async #keepRenewing(): Promise<void> {
+    const warnings = new Warnings(this.#view.shared.clock);
     while (this.alive) {
       let pause = Math.min(this.#ttlMs / 3 - this.#sinceRenewal(), LEASE_CHECK_MS);
       try {
@@ -141,6 +143,7 @@ export class Lease implements AsyncDisposable {
       } catch (error) {
         if (isRefusal(error, "lease_not_found")) this.markLost("it has expired or was revoked");
         this.#lastFailure = `: ${String(error)}`;
+        if (this.alive) warnings.warn(`still trying to renew lease ${this.id}${this.#lastFailure}`, error);
         pause = this.#ttlMs / 20;
       }
       await sleep(this.#view.shared.clock, pause, this.signal);

@@ -63,6 +63,11 @@ export const PAGE_SIZE_DEFAULT = 1_000;
 export const SESSION_NAMESPACES_MAX = 8;
 export const SESSION_BYTES_MAX = 24 * KIB;
 
+// Failures in the background.
+/** The longest pause after a failure that is not transient, such as a proxy's 404 or an expired token. */
+export const REFUSAL_BACKOFF_MAX_MS = 5_000;
+export const WARNING_EVERY_MS = 60_000;
+
 // Watches and mirrors.
 export const WATCH_SILENCE_MS = 15_000;
 /** The same after another request to the node got no response. Nodes send a bookmark each second. */
@@ -82,7 +87,6 @@ export const LEASE_CHECK_MS = 250;
 export const RENEWAL_TRY_MIN_MS = 250;
 export const LOCK_REQUEST_WAIT_MS = 45_000;
 export const LOCK_CHECK_EVERY_MS = 3_000;
-export const LOCK_WARNING_EVERY_MS = 60_000;
 export const LOCK_RESPONSE_GRACE_MS = 1_000;
 export const ELECTION_PAUSE_MIN_MS = 500;
 export const ELECTION_PAUSE_MAX_MS = 30_000;

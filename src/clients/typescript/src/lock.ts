@@ -3,7 +3,8 @@
 import { Scope, type CallOptions } from "./abort.js";
 import { sleep, stopwatch } from "./clock.js";
 import { atLeast, durationText, encodeJson, encodeKey, encodeText } from "./encoding.js";
-import { isRefusal, isTransient, LeaseLostError, notApplied, TetrarchError, warn } from "./errors.js";
+import { isRefusal, isTransient, LeaseLostError, notApplied, TetrarchError } from "./errors.js";
+import { isRecoverable, retryPauseMs, Warnings } from "./failures.js";
 import { JSON_HEADERS } from "./http.js";
 import { Lease, type LeaseOptions } from "./lease.js";
 import {
@@ -12,7 +13,6 @@ import {
   LOCK_CHECK_EVERY_MS,
   LOCK_REQUEST_WAIT_MS,
   LOCK_RESPONSE_GRACE_MS,
-  LOCK_WARNING_EVERY_MS,
 } from "./limits.js";
 import { lockPath } from "./paths.js";
 import { idempotent, send, type Call } from "./retry.js";
@@ -103,18 +103,21 @@ export async function holder(view: View, name: string, rules: Partial<Call>): Pr
 export class Acquisition {
   readonly #view: View;
   readonly #leftMs: () => number;
-  #nextWarning = 0;
+  readonly #warnings: Warnings;
 
   constructor(
     view: View,
     private readonly name: string,
     private readonly options: LockOptions,
+    /** With `throw`, even a wait without a limit ends at a refusal. An election shows it, and then asks again. */
+    private readonly onRefusal: "retry" | "throw" = "retry",
   ) {
     if (typeof name !== "string") throw new TypeError("the name of a lock must be a string");
     encodeKey(encodeText(name));
     const waitMs = atLeast(0, "waitMs", options.waitMs ?? Infinity);
     const elapsed = stopwatch(view.shared.clock);
     this.#view = { ...view, session: null };
+    this.#warnings = new Warnings(view.shared.clock);
     this.#leftMs = () => waitMs - elapsed();
   }
 
@@ -122,6 +125,7 @@ export class Acquisition {
   async run(): Promise<Lock> {
     const { clock, closed } = this.#view.shared;
     let lease: Lease | undefined;
+    let failures = 0;
     for (;;) {
       let pause = BACKOFF_MIN_MS;
       try {
@@ -140,27 +144,28 @@ export class Acquisition {
           closed.throwIfAborted();
           throw error;
         }
-        if (!isRefusal(error, "lock_held")) {
-          this.#warn(String(error));
-          pause = Math.min(BACKOFF_MAX_MS, this.#leftMs());
+        if (isRefusal(error, "lock_held")) {
+          failures = 0;
+        } else {
+          this.#warn(String(error), error);
+          const backoff = isRoutine(error) ? 0 : retryPauseMs(error, failures++);
+          pause = Math.min(Math.max(backoff, BACKOFF_MAX_MS), this.#leftMs());
         }
       }
       await sleep(clock, pause, this.options.signal, closed);
     }
   }
 
-  #mayGoOn(error: unknown): boolean {
+  #mayGoOn(error: unknown): error is TetrarchError {
     const isOver = this.#leftMs() <= 0 || this.options.signal?.aborted || this.#view.shared.closed.aborted;
     if (isOver || !(error instanceof TetrarchError)) return false;
-    const isTaken = error.code === "lock_held" || error.code === "lock_queue_full";
-    return isTransient(error) || error instanceof LeaseLostError || isTaken;
+    if (isRoutine(error)) return true;
+    const isUnlimited = this.#leftMs() === Infinity;
+    return isUnlimited && this.onRefusal === "retry" && isRecoverable(error, this.#view.shared.settings);
   }
 
-  #warn(reason: string): void {
-    const now = this.#view.shared.clock.now();
-    if (now < this.#nextWarning) return;
-    this.#nextWarning = now + LOCK_WARNING_EVERY_MS;
-    warn(`still trying to get the lock "${this.name}": ${reason}`);
+  #warn(reason: string, error?: TetrarchError): void {
+    this.#warnings.warn(`still trying to get the lock "${this.name}": ${reason}`, error);
   }
 
   /** Waits in the queue once. Returns null if the lease turns out to have no place there. */
@@ -224,6 +229,12 @@ export class Acquisition {
       }
     }
   }
+}
+
+/** Returns whether an error is one that every wait outlasts, also a limited one. */
+function isRoutine(error: TetrarchError): boolean {
+  const isTaken = error.code === "lock_held" || error.code === "lock_queue_full";
+  return isTaken || isTransient(error) || error instanceof LeaseLostError;
 }
 
 /** Compares the lease too, since a token can recur in a namespace that was created again. */

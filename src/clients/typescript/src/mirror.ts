@@ -1,10 +1,11 @@
 // A live copy of a key prefix that never shows part of a transaction.
 
 import { Scope, type CallOptions } from "./abort.js";
-import { backoffMs, sleep, stopwatch } from "./clock.js";
-import { atLeast, keyName, type Key } from "./encoding.js";
+import { sleep, stopwatch } from "./clock.js";
+import { atLeast, decodeKey, encodePrefix, keyName, type Key } from "./encoding.js";
 import type { Entry } from "./entry.js";
-import { HistoryGoneError, isRefusal, notApplied, UnavailableError } from "./errors.js";
+import { isRefusal, notApplied, TetrarchError } from "./errors.js";
+import { FeedStatus, isRecoverable, retryPauseMs } from "./failures.js";
 import { openFeed, restartCursor } from "./feed.js";
 import { MIRROR_BYTES_DEFAULT } from "./limits.js";
 import { MirrorState } from "./mirror-state.js";
@@ -25,11 +26,12 @@ type WaitOptions = CallOptions & { timeoutMs?: number | undefined };
 /** The entries of a mirror at one point, by their full keys. It never changes. */
 export type Snapshot = ReadonlyMap<string, Entry>;
 
-/** A copy of some keys that updates itself. After a final error, or `close`, every read throws. */
+/** A copy of some keys that updates itself. After a permanent error, or `close`, every read throws. */
 export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   readonly #view: View;
   readonly #query: Query;
   readonly #state: MirrorState;
+  readonly #status: FeedStatus;
   /** Aborts with the error that ends the mirror. */
   readonly #scope: Scope;
   /** Aborts at the next change, if someone waits for it. */
@@ -39,14 +41,14 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   #isLoaded = false;
   /** Whether `open` waits for the first load, and so can report an outage. */
   #isOpening = false;
-  #lastFailure = "";
   #sinceLine: () => number;
   /** The most that any try of the first load has received. Starting over is no progress. */
   #progress: { bytes: number; since: () => number } | null = null;
 
-  private constructor(view: View, query: Query, maxBytes: number) {
+  private constructor(view: View, prefix: Key, maxBytes: number) {
     this.#view = view;
-    this.#query = query;
+    this.#query = prefixQuery(prefix);
+    this.#status = new FeedStatus(view.shared.clock, `the mirror of "${decodeKey(encodePrefix(prefix))}"`);
     this.#state = new MirrorState(maxBytes);
     this.#scope = new Scope(view.shared.closed);
     this.#sinceLine = stopwatch(view.shared.clock);
@@ -57,13 +59,13 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     const maxBytes = atLeast(1, "maxBytes", options.maxBytes ?? MIRROR_BYTES_DEFAULT);
     options.signal?.throwIfAborted();
     view.shared.closed.throwIfAborted();
-    const mirror = new Mirror({ ...view, session: null }, prefixQuery(prefix), maxBytes);
+    const mirror = new Mirror({ ...view, session: null }, prefix, maxBytes);
     mirror.#isOpening = options.wait ?? true;
-    mirror.#follow().catch((error: unknown) => mirror.#scope.abort(error));
+    mirror.#follow().catch((error: unknown) => mirror.#fail(error));
     try {
       while (mirror.#isOpening) {
         const left = view.timeoutMs - (mirror.#progress?.since() ?? 0);
-        if (left <= 0) throw notApplied("no_response", "loading the mirror made no progress within the timeout");
+        if (left <= 0) throw mirror.#notReady("no_response", "loading the mirror made no progress within the timeout");
         await mirror.#waitForChange(left, options.signal);
       }
     } catch (error) {
@@ -76,6 +78,16 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   /** Whether reads succeed: the first load is complete, and the mirror has neither failed nor been closed. */
   get isLoaded(): boolean {
     return this.#isLoaded && !this.#scope.signal.aborted;
+  }
+
+  /** Whether the entries may be out of date: the mirror is not connected, is loading a copy, or has ended. */
+  get isStale(): boolean {
+    return !this.#status.isConnected || this.#state.cursor === null || this.#scope.signal.aborted;
+  }
+
+  /** Why the mirror is not connected, or has failed. It is null while it is connected. */
+  get error(): TetrarchError | null {
+    return this.#status.error;
   }
 
   /** Waits for the first load. Returns false if the timeout passes first, and throws if the mirror has failed. */
@@ -136,7 +148,17 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   #checkReadable(): void {
     this.#scope.signal.throwIfAborted();
     if (this.#isLoaded) return;
-    throw notApplied("not_loaded", `the mirror is not loaded yet; try later, or call waitLoaded${this.#lastFailure}`);
+    throw this.#notReady("not_loaded", "the mirror is not loaded yet; try later, or call waitLoaded");
+  }
+
+  #notReady(code: string, detail: string): TetrarchError {
+    return notApplied(code, this.error ? `${detail}; the last failure: ${String(this.error)}` : detail);
+  }
+
+  #fail(error: unknown): void {
+    // The caller of `open` gets the error itself.
+    if (!this.#isOpening && !this.#scope.signal.aborted) this.#status.noteEnd(error);
+    this.#scope.abort(error);
   }
 
   async #waitForChange(ms: number, signal: AbortSignal | undefined): Promise<void> {
@@ -152,12 +174,12 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
       const before = state.cursor;
       try {
         await this.#receive();
-        if (state.cursor !== before) pauses = 0;
       } catch (error) {
         this.#recover(error);
       }
+      if (state.cursor !== null && state.cursor !== before) pauses = 0;
       state.discardPending();
-      await sleep(this.#view.shared.clock, backoffMs(pauses), this.#scope.signal);
+      await sleep(this.#view.shared.clock, retryPauseMs(this.error, pauses), this.#scope.signal);
     }
   }
 
@@ -166,9 +188,10 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     const state = this.#state;
     const { clock } = this.#view.shared;
     const query = { ...this.#query, units: this.#hasUnits, since: state.cursor, initial: state.cursor === null };
-    const feed = await openFeed(this.#view, query, this.#scope.signal);
+    const feed = await openFeed(this.#view, query, this.#scope.signal, this.#isOpening ? undefined : this.#status);
     this.#progress ??= { bytes: 0, since: stopwatch(clock) };
     for await (const line of feed) {
+      if (line.type !== "end") this.#status.noteConnected();
       // Only linearizable keys have revisions: the namespace has been switched, and can have transactions now.
       if (!this.#hasUnits && line.revision !== undefined) return this.#reload(true);
       if (state.take(line, this.#hasUnits)) this.#publish();
@@ -188,13 +211,21 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     this.#nextChange = null;
   }
 
-  /** Prepares the next connection, or throws an error that is final. */
+  /** Prepares the next connection, or throws an error that is permanent. */
   #recover(error: unknown): void {
-    const needsCopy = error instanceof HistoryGoneError || isRefusal(error, "invalid_cursor") || restartCursor(error);
-    if (this.#hasUnits && isRefusal(error, "mode_unsupported")) this.#reload(false);
-    else if (!this.#isOpening && needsCopy) this.#reload(true);
-    else if (this.#isOpening || !(error instanceof UnavailableError)) throw error;
-    this.#lastFailure = `; the last failure: ${String(error)}`;
+    if (!(error instanceof TetrarchError) || this.#scope.signal.aborted) throw error;
+    if (this.#hasUnits && isRefusal(error, "mode_unsupported")) return this.#reload(false);
+    if (!this.#isOpening && needsCopy(error)) this.#reload(true);
+    else if (!this.#mayRetry(error)) throw error;
+    this.#status.noteFailure(error);
+  }
+
+  #mayRetry(error: TetrarchError): boolean {
+    const hasConnected = this.#progress !== null;
+    if (this.#isOpening && (!hasConnected || error.code === "too_large")) return false;
+    // The application may have started before its namespace was created.
+    if (!this.#isOpening && !this.#isLoaded && error.code === "namespace_not_found") return true;
+    return isRecoverable(error, this.#view.shared.settings);
   }
 
   /** Asks for a new copy. The old one stays readable until that is complete. */
@@ -202,4 +233,9 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     this.#hasUnits = hasUnits;
     this.#state.cursor = null;
   }
+}
+
+/** Returns whether a node has said that it cannot continue from the cursor. */
+function needsCopy(error: TetrarchError): boolean {
+  return error.isFromNode && (error.status === 410 || error.code === "invalid_cursor" || restartCursor(error) !== null);
 }

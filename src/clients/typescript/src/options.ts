@@ -19,6 +19,7 @@ export const OPTIONS = {
   put: names(...VALUE, "ifMatch", "ifAbsent", "context", ...WRITE),
   delete: names("ifMatch", "context", ...WRITE),
   patch: names(...TTL, "ifMatch", ...WRITE),
+  setTtl: names("ifMatch", "idempotencyKey", "signal"),
   set: names(...WRITE),
   scan: names("start", "end", "reverse", "limit", "snapshot", "pageSize", "signal"),
   rollback: names("key", "prefix", ...PAST, "dryRun", "signal"),

@@ -149,6 +149,8 @@ export class Pool {
       headersTimeout: 0,
       bodyTimeout: 0,
     });
+    // Node only emits a TLS alert after the handshake, and undici would replace it with "other side closed".
+    socket.on("error", (error) => socket.destroy(error));
     return new Promise((resolve, reject) => {
       socket.once(isTls ? "secureConnect" : "connect", () => resolve({ socket, http })).on("error", reject);
       socket.once("close", () => {

@@ -1,6 +1,7 @@
 // One call: where its tries go, when it is retried, and the outcome with which it ends.
 //
-// After a try that may have taken effect, a call never ends as `not_applied` without proof.
+// After a try that may have taken effect, a call never ends as `not_applied` without proof. After one that
+// did take effect, it always ends as `applied`.
 
 import { randomBytes } from "node:crypto";
 import type { CallOptions } from "./abort.js";
@@ -10,6 +11,7 @@ import {
   amend,
   createError,
   errorOfResponse,
+  InvalidRequestError,
   isSilence,
   isTransient,
   notApplied,
@@ -20,12 +22,15 @@ import type { Reply, Request } from "./http.js";
 import { BACKOFF_MIN_MS, CALL_MAX_MS, OVERLOAD_PAUSE_MS, RETRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
 import { isBudgeted, isUrgent, withJitter } from "./overload.js";
 import type { Shared, View } from "./shared.js";
+import { CertificateRefusal } from "./transport.js";
 
 /** A request with the rules for its tries. */
 export interface Call extends Request, CallOptions {
   idempotencyKey?: string;
   /** The writes that an idempotency key alone does not make safe to retry. */
   kind?: "patch" | "deletePrefix" | "rollback";
+  /** Whether a retry gets the result after `unacknowledged`, as that of a transaction does. */
+  canFetchResult?: boolean;
   /** The keys to whose leader the request should go. */
   keys?: readonly Uint8Array[];
   /** The time that the node may wait for a lock. It is added to the call and to each try. */
@@ -35,6 +40,8 @@ export interface Call extends Request, CallOptions {
   skipsQueue?: boolean;
   /** Lets the call run while the client closes. */
   isCleanup?: boolean;
+  /** Receives each transient failure at once, with the outcome that the call has so far. */
+  onFailure?(error: TetrarchError): void;
 }
 
 /** Returns the fields that make a call a write with an idempotency key. */
@@ -57,6 +64,8 @@ export class Tries {
   #address: string;
   #failures = 0;
   #nodeError: TetrarchError | null = null;
+  /** The response that has said that the write took effect. */
+  #applied: TetrarchError | null = null;
   #sentToken: string | undefined;
   #sentTriedElsewhere = false;
   /** The response that also gives the outcome of the earlier tries. */
@@ -111,10 +120,13 @@ export class Tries {
       "kv-tried-elsewhere": this.#sentTriedElsewhere ? "?1" : null,
     };
     const onSlowBody = () => (this.#needsAllTime = true);
-    const reply = await http.send(this.#address, { ...call, headers, onSlowBody }, this.#tryMs(), this.#signals);
+    const onBadResponse = () => addresses.noteFailure(this.#address);
+    const request = { ...call, headers, onSlowBody, onBadResponse };
+    const reply = await http.send(this.#address, request, this.#tryMs(), this.#signals);
     this.view.session?.advance(session, reply.header("kv-session"));
     if (call.keys) routes?.learn(this.view.namespace, call.keys, reply);
-    const error = reply.isSuccess ? null : errorOfResponse(reply.status, parseObject(reply.body));
+    const contentType = reply.header("content-type");
+    const error = reply.isSuccess ? null : errorOfResponse(reply.status, parseObject(reply.body), contentType);
     if (!error || (error.problem !== null && !isTransient(error) && reply.status !== 401)) {
       addresses.noteWorking(reply.address);
       if (!settings.endpointsOnly) members.follow();
@@ -188,15 +200,24 @@ export class Tries {
 
   /** Records a failed try, and waits for the next one. Throws the call's error if there is none. */
   async #prepareRetry(error: TetrarchError): Promise<void> {
-    const { addresses, budget, members } = this.#shared;
+    const { addresses, budget, http, members, settings } = this.#shared;
     if (this.call.isWrite && error.outcome === "unknown") this.unknownAt.push(this.#address);
+    if (error.outcome === "applied") this.#applied = error;
+    if (error.status === 401 && settings.tls.hasCertificate) http.discardIdle(this.#address);
     if (error.status === 401 && (await this.#hasNewToken())) return;
-    if (!isTransient(error)) throw this.#final(error);
+    const isResultPending = this.call.canFetchResult && error.code === "unacknowledged";
+    if (!isTransient(error) && !isResultPending) {
+      // The next call should not go to the same proxy, unless the request itself was at fault.
+      const isOfProxy = error.code === "bad_response" && !(error instanceof InvalidRequestError);
+      if (isOfProxy) addresses.noteFailure(this.#address);
+      throw this.#final(error);
+    }
     this.#throwIfAborted();
+    this.call.onFailure?.(this.#final(error));
 
     if (isSilence(error)) this.#shared.noteSilence(this.#address);
     else addresses.noteFailure(this.#address);
-    if (error.problem) this.#nodeError = error;
+    if (error.problem || error.cause instanceof CertificateRefusal) this.#nodeError = error;
     this.#needsAllTime ||= error.status === 408;
 
     const isOverloaded = error.code === "overloaded";
@@ -205,7 +226,7 @@ export class Tries {
       if (this.call.kind === "patch" && addresses.members.length === 0) void members.read();
       const isUnsafe = this.call.kind === "deletePrefix" && (isLeftToFirst || !(await this.#hasSafeRetries()));
       if (isUnsafe) throw this.#final(error);
-    } else if (isOverloaded && isBudgeted(this.call) && !budget.withdraw()) {
+    } else if (isOverloaded && !this.#applied && isBudgeted(this.call) && !budget.withdraw()) {
       throw this.#final(error);
     }
     if (!(await this.#pause(isLeftToFirst ? this.unknownAt[0] : undefined, isOverloaded))) {
@@ -256,7 +277,7 @@ export class Tries {
     const signal = this.#signals.find((signal) => signal?.aborted);
     if (!signal) return;
     if (signal !== this.call.signal) throw this.#final(signal.reason);
-    if (this.unknownAt.length === 0) throw signal.reason;
+    if (this.unknownAt.length === 0 && !this.#applied) throw signal.reason;
     throw this.#final(abortedWrite(signal.reason));
   }
 
@@ -264,9 +285,10 @@ export class Tries {
   #final(error: TetrarchError): TetrarchError {
     const { isWrite, kind, idempotencyKey } = this.call;
     if (!isWrite) return error.outcome === "not_applied" ? error : amend(error, { outcome: "not_applied" });
+    if (this.#applied) return amend(this.#applied, { idempotencyKey });
     // These take several log entries, so the refusal of one try says nothing about another.
     const hasSteps = kind === "rollback" || kind === "deletePrefix";
-    const isSettled = error.outcome === "applied" || (!hasSteps && error === this.#settling);
+    const isSettled = !hasSteps && error === this.#settling;
     return amend(error, { idempotencyKey, outcome: this.unknownAt[0] && !isSettled ? "unknown" : error.outcome });
   }
 }

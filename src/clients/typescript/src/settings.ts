@@ -54,6 +54,10 @@ export class Token {
     return this.#text && `Bearer ${this.#text}`;
   }
 
+  get isFromFile(): boolean {
+    return Boolean(this.#file);
+  }
+
   async reload(): Promise<void> {
     try {
       if (this.#file) this.#text = checkToken(await readFile(this.#file, "utf8"));

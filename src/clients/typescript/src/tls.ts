@@ -8,6 +8,9 @@ import { createSecureContext, type SecureContext } from "node:tls";
 /** The CA, the certificate and its key, as paths or as contents. */
 type Files = (string | undefined)[];
 
+/** The alerts with which a server ends a handshake because of the client's certificate, as Node.js names them. */
+const CERTIFICATE_ALERT = /^ERR_SSL_.*_ALERT_(\w*CERTIFICATE\w*|UNKNOWN_CA|DECRYPT_ERROR|ACCESS_DENIED)$/;
+
 /** The TLS files. Printing this object does not show the key. */
 export class TlsFiles {
   readonly #paths: Files;
@@ -32,6 +35,20 @@ export class TlsFiles {
 
   get isEmpty(): boolean {
     return !this.#paths.some(Boolean);
+  }
+
+  get hasCertificate(): boolean {
+    return this.#paths[1] !== undefined;
+  }
+
+  /** Returns what to do if this error of a connection is a refusal of the client's certificate, and null otherwise. */
+  explainRefusal(error: unknown): string | null {
+    const code = (error as NodeJS.ErrnoException | null)?.code;
+    const alert = CERTIFICATE_ALERT.exec(String(code))?.[1]?.toLowerCase();
+    if (!alert) return null;
+    if (!this.hasCertificate) return `requires a client certificate (TLS alert ${alert}); set certFile and keyFile`;
+    const advice = "use one that has not expired, is for client authentication, and is signed by the node's --tls-ca";
+    return `refused the client certificate ${this.#paths[1]} (TLS alert ${alert}); ${advice}`;
   }
 
   /** Returns the context of the last usable files. The first call throws if OpenSSL refuses them. */

@@ -25,6 +25,9 @@ export interface RawResponse {
   chunks: Chunks;
 }
 
+/** The server has ended the TLS handshake because of the client's certificate, so it has read no request. */
+export class CertificateRefusal extends Error {}
+
 export type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 
 /** Sends requests, without retries or redirects. */
@@ -50,7 +53,16 @@ export function createTransport({ scheme, tls }: Settings): Transport {
       request.signal.throwIfAborted();
       if (isClosed) throw new Error("the client is closed");
       const pool = pools.get(address) ?? addPool(address);
-      return new Exchange(pool, pool.takeIdle() ?? (await pool.open(request.signal)), request).run();
+      let connection: Connection | undefined;
+      try {
+        connection = pool.takeIdle() ?? (await pool.open(request.signal));
+        return await new Exchange(pool, connection, request).run();
+      } catch (error) {
+        // With TLS 1.3, the refusal arrives after the client's handshake is complete.
+        const cause = connection?.socket.errored ?? error;
+        const explanation = tls.explainRefusal(cause);
+        throw explanation ? new CertificateRefusal(explanation, { cause }) : error;
+      }
     },
     discardIdle: (address) => pools.get(address)?.discardIdle(),
     close() {

@@ -116,6 +116,7 @@ export async function txn(view: View, options: TxnOptions): Promise<TxnResult> {
     headers: JSON_HEADERS,
     body: `{"if":${list(when)},"then":${list(then)},"else":${list(otherwise)}}`,
     keys: [...when, ...ops].map(({ key }) => key),
+    canFetchResult: true,
     signal,
     ...(ops.some(({ kind }) => kind !== "get") ? idempotent(idempotencyKey) : {}),
   });

@@ -1,9 +1,10 @@
 // Watches that survive the loss of connections and nodes. The consumer pulls each event, so there is no queue.
 
 import { Scope, type CallOptions } from "./abort.js";
-import { backoffMs, sleep } from "./clock.js";
-import { encodeKey, type Key } from "./encoding.js";
-import { UnavailableError } from "./errors.js";
+import { sleep } from "./clock.js";
+import { decodeKey, encodeKey, encodePrefix, type Key } from "./encoding.js";
+import type { TetrarchError } from "./errors.js";
+import { FeedStatus, isRecoverable, retryPauseMs } from "./failures.js";
 import { feedLine, openFeed, restartCursor, type Feed, type FeedLine, type WatchEvent } from "./feed.js";
 import { keyQuery, namespacePath, type Query } from "./paths.js";
 import { send } from "./retry.js";
@@ -30,6 +31,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   readonly #query: Query;
   readonly #options: WatchOptions;
   readonly #scope: Scope;
+  readonly #status: FeedStatus;
   readonly #events = this.#run();
   /** The newest delivered change of each group. A cursor can lie before changes of the same log entry. */
   readonly #delivered = new Map<number, { index: number; seq: number }>();
@@ -38,10 +40,11 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   /** A `reset` that is yet to be delivered. The feed starts at its cursor, which `cursor` must not show before. */
   #reset: WatchEvent | null = null;
 
-  private constructor(view: View, query: Query, options: WatchOptions) {
+  private constructor(view: View, name: string, query: Query, options: WatchOptions) {
     this.#view = view;
     this.#query = query;
     this.#options = options;
+    this.#status = new FeedStatus(view.shared.clock, `the watch of "${name}"`);
     // A node also takes `now`, but resuming from that would skip the changes in between.
     this.#cursor = options.since === "now" ? null : (options.since ?? null);
     this.#scope = new Scope(options.signal, view.shared.closed);
@@ -53,13 +56,15 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     if (since && initial) throw new TypeError("give either since or initial");
     if (key !== undefined && prefix.length > 0) throw new TypeError("give either a prefix or a key");
     const keys = key === undefined ? prefixQuery(prefix) : keyQuery("key", encodeKey(key));
-    const watch = new Watch({ ...view, session: null }, { ...keys, prev: previous }, { ...options });
+    const name = decodeKey(encodePrefix(key ?? prefix));
+    const watch = new Watch({ ...view, session: null }, name, { ...keys, prev: previous }, { ...options });
     try {
       await (watch.#cursor === null && !initial ? watch.#startNow() : watch.#connect());
     } catch (error) {
       watch.close();
       throw error;
     }
+    watch.#status.noteConnected();
     return watch;
   }
 
@@ -68,7 +73,17 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     return this.#cursor;
   }
 
-  /** Waits for the next event. An error ends the watch. */
+  /** Whether the watch is not connected, or has ended. It notices a break only while it is being iterated. */
+  get isStale(): boolean {
+    return !this.#status.isConnected || this.#scope.signal.aborted;
+  }
+
+  /** Why the watch is not connected, or has failed. It is null while it is connected. */
+  get error(): TetrarchError | null {
+    return this.#status.error;
+  }
+
+  /** Waits for the next event. A permanent error ends the watch. */
   next(): Promise<IteratorResult<WatchEvent, undefined>> {
     return this.#events.next();
   }
@@ -109,10 +124,10 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     this.#feed = chain(poll.lines, await openFeed(this.#view, { ...this.#query, since: poll.cursor }, signal));
   }
 
-  async #connect(): Promise<void> {
+  async #connect(status?: FeedStatus): Promise<void> {
     const open = (): Promise<Feed> => {
       const since = this.#reset ? this.#reset.cursor : this.#cursor;
-      return openFeed(this.#view, { ...this.#query, since, initial: since === null }, this.#scope.signal);
+      return openFeed(this.#view, { ...this.#query, since, initial: since === null }, this.#scope.signal, status);
     };
     try {
       this.#feed = await open();
@@ -129,7 +144,11 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     try {
       for (let pauses = 0; !signal.aborted; pauses++) {
         const before = this.#cursor;
-        yield* this.#deliver();
+        try {
+          yield* this.#deliver();
+        } catch (error) {
+          this.#recover(error);
+        }
         if (this.#cursor !== before) pauses = 0;
         this.#reset = this.#cursor === null ? marker("reset", null) : null;
         await this.#reconnect(pauses);
@@ -140,17 +159,25 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     }
   }
 
-  /** Tries until the watch is connected, closed or refused. */
+  /** Tries until the watch is connected or closed, or the error is permanent. */
   async #reconnect(pauses: number): Promise<void> {
     const { signal } = this.#scope;
     while (!signal.aborted) {
-      await sleep(this.#view.shared.clock, backoffMs(pauses++), signal);
+      await sleep(this.#view.shared.clock, retryPauseMs(this.error, pauses++), signal);
       try {
-        return await this.#connect();
+        return await this.#connect(this.#status);
       } catch (error) {
-        if (!signal.aborted && !(error instanceof UnavailableError)) throw error;
+        this.#recover(error);
       }
     }
+  }
+
+  /** Records a failure, and throws it if it is permanent. */
+  #recover(error: unknown): void {
+    if (this.#scope.signal.aborted) return;
+    if (isRecoverable(error, this.#view.shared.settings)) return this.#status.noteFailure(error);
+    this.#status.noteEnd(error);
+    throw error;
   }
 
   /** Yields the new events of the present connection. */
@@ -162,6 +189,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     }
     for await (const line of this.#feed) {
       if (this.#scope.signal.aborted) return;
+      if (line.type !== "end") this.#status.noteConnected();
       const isLoading = this.#options.initial && this.#cursor === null && line.type !== "synced";
       if (!isLoading) this.#cursor = line.cursor ?? this.#cursor;
       if (line.type === "synced") yield marker("synced", line.cursor);

@@ -1,9 +1,9 @@
 // Writes of one key.
 
 import type { CallOptions } from "./abort.js";
-import { encodeJson, encodeKey, encodeValue, type Key, type Value } from "./encoding.js";
+import { durationText, encodeJson, encodeKey, encodeValue, type Key, type Value } from "./encoding.js";
 import { Content, Entry, type Sibling } from "./entry.js";
-import { nullIf } from "./errors.js";
+import { amend, nullIf, TetrarchError } from "./errors.js";
 import type { Reply } from "./http.js";
 import { TTL_MIN_MS } from "./limits.js";
 import { leaseId, ttlText, type TtlOptions, type ValueOptions } from "./ops.js";
@@ -39,6 +39,9 @@ export interface PatchOptions extends WriteOptions, TtlOptions {}
 
 /** The options of `setAdd` and `setRemove`. */
 export type SetOptions = Omit<WriteOptions, "ifMatch">;
+
+/** The options of `setTtl`. */
+export type SetTtlOptions = Omit<WriteOptions, "ack">;
 
 /** An acknowledged write. */
 export interface Written {
@@ -83,6 +86,23 @@ export async function patch(view: View, key: Key, fields: object, options: Patch
   return Object.assign(new Content(reply.status === 204 ? null : reply.body, key), written);
 }
 
+export async function setTtl(
+  view: View,
+  key: Key,
+  ttlMs: number | null,
+  options: SetTtlOptions,
+): Promise<Written | null> {
+  const ttl = ttlMs === null ? "none" : durationText("ttlMs", ttlMs);
+  try {
+    const result = await nullIf("key_not_found", write(view, key, options, { method: "PATCH" }, ttl));
+    return result?.written ?? null;
+  } catch (error) {
+    if (!(error instanceof TetrarchError) || error.status !== 415 || !error.isFromNode) throw error;
+    const advice = "upgrade it, or put the value again with ttlMs";
+    throw amend(error, { detail: `the node is too old to change only a TTL; ${advice}` });
+  }
+}
+
 export async function editSet(
   view: View,
   key: Key,
@@ -124,6 +144,7 @@ async function write(
   key: Key,
   options: DeleteOptions & TtlOptions,
   request: Partial<Call>,
+  ttl = ttlText(options),
 ): Promise<{ reply: Reply; written: Written }> {
   const bytes = encodeKey(key);
   if ("ifMatch" in options && typeof options.ifMatch !== "string") {
@@ -132,7 +153,7 @@ async function write(
   const tries = new Tries(view, {
     ...request,
     ...idempotent(options.idempotencyKey),
-    path: keyPath(view.namespace, bytes, { ttl: ttlText(options), ack: options.ack }),
+    path: keyPath(view.namespace, bytes, { ttl, ack: options.ack }),
     headers: { ...request.headers, "if-match": options.ifMatch, "kv-context": options.context },
     keys: [bytes],
     signal: options.signal,

@@ -219,3 +219,57 @@ test("a burst fails only the calls that get no turn, and sends none twice", asyn
   await Promise.all([...served, assert.rejects(kv.put("k", "late"), { outcome: "not_applied" })]);
   assert.equal(sent.length, served.length);
 });
+
+const UNACKNOWLEDGED = problem(504, "unacknowledged", "applied");
+const APPLIED = { name: "AppliedError", code: "unacknowledged", outcome: "applied", idempotencyKey: /^[0-9a-f]{32}$/ };
+const TRANSFER = { then: [op.add("a", -1), op.add("b", 1)] };
+
+test("a committed transaction fetches its result with the same key", async (t) => {
+  const result = { json: { succeeded: true, results: [] } };
+  const { kv, sent } = await simulate(t, inTurn(UNACKNOWLEDGED, "lost", UNACKNOWLEDGED, result));
+  assert.equal((await kv.txn(TRANSFER)).succeeded, true);
+  assert.deepEqual([sent.length, new Set(sent.map(({ headers }) => headers["idempotency-key"])).size], [4, 1]);
+});
+
+test("no later failure hides that a transaction has committed", async (t) => {
+  const refusals = [problem(401, "unauthenticated"), problem(503, "overloaded"), { status: 404 }];
+  for (const later of [UNACKNOWLEDGED, UNDETERMINED, "refused", "frozen", ...refusals] as const) {
+    const { kv, sent } = await simulate(t, inTurn(UNACKNOWLEDGED, later));
+    await assert.rejects(kv.txn(TRANSFER), APPLIED);
+    assert.ok(sent.length > 1);
+  }
+});
+
+test("neither an abort nor close hides that a transaction has committed", async (t) => {
+  for (const end of ["abort", "close"]) {
+    const { kv, clock } = await simulate(t, inTurn(UNACKNOWLEDGED), { endpoints: "a:1" });
+    const controller = new AbortController();
+    clock.after(100, () => (end === "abort" ? controller.abort() : void kv.close()));
+    await assert.rejects(kv.txn({ ...TRANSFER, signal: controller.signal }), APPLIED);
+  }
+});
+
+test("an applied write whose result no retry can get fails at once", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn(UNACKNOWLEDGED, problem(409, "result_not_kept", "applied")));
+  await assert.rejects(kv.put("k", "v", { ack: 3 }), APPLIED);
+  await assert.rejects(kv.txn(TRANSFER), { ...APPLIED, code: "result_not_kept" });
+  assert.equal(sent.length, 2);
+});
+
+test("setTtl sends neither a value nor a content type", async (t) => {
+  const written = { status: 204, headers: { etag: '"2"', "kv-revision": "2" } };
+  const { kv, sent } = await simulate(t, inTurn(written, "lost", problem(404, "key_not_found")));
+  assert.equal((await kv.setTtl("k", 60_000, { ifMatch: '"1"', idempotencyKey: "i" }))?.etag, '"2"');
+  assert.equal(await kv.setTtl("k", null), null);
+  const { method, path, body, headers } = sent[0]!;
+  assert.deepEqual([method, path, body], ["PATCH", "/v1/ns/default/keys/k?ttl=60000ms", ""]);
+  assert.deepEqual([headers["content-type"], headers["if-match"], headers["idempotency-key"]], [undefined, '"1"', "i"]);
+  assert.equal(sent[2]?.path, "/v1/ns/default/keys/k?ttl=none");
+});
+
+test("setTtl refuses a forgotten TTL, and explains the 415 of an old node", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn(problem(415, "unsupported_media_type")));
+  await assert.rejects(kv.setTtl("k", undefined as never), /ttlMs/);
+  assert.deepEqual(sent, []);
+  await assert.rejects(kv.setTtl("k", 1000), { name: "InvalidRequestError", status: 415, message: /too old/ });
+});

@@ -40,6 +40,20 @@ async function serve(t: TestContext, listener: RequestListener, server: Server =
   return { port, sockets, open };
 }
 
+/** Writes a self-signed certificate, which is also the CA. */
+function issue(name: string, { caFile, certFile, keyFile }: Record<"caFile" | "certFile" | "keyFile", string>) {
+  const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=${name} -addext`.split(" ");
+  const files = ["-keyout", keyFile, "-out", certFile];
+  execFileSync("openssl", [...request, "subjectAltName=IP:127.0.0.1", ...files], { stdio: "pipe" });
+  writeFileSync(caFile, readFileSync(certFile));
+  return { cert: readFileSync(certFile, "utf8"), key: readFileSync(keyFile, "utf8") };
+}
+
+async function tlsFiles(t: TestContext) {
+  const caFile = await temporaryFile(t, "");
+  return { caFile, certFile: `${caFile}.cert`, keyFile: `${caFile}.key` };
+}
+
 for (const fate of ["silent", "reset"]) {
   test(`one ${fate} connection discards the idle ones, but not the busy ones`, async (t) => {
     const dead = new Set<Socket>();
@@ -114,22 +128,14 @@ test("an error page that is too long to read does not keep its connection", asyn
 });
 
 test("new connections use changed TLS files, unless those are broken", async (t) => {
-  const caFile = await temporaryFile(t, "");
-  const [certFile, keyFile] = [`${caFile}.cert`, `${caFile}.key`];
-  const issue = (name: string) => {
-    const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=${name} -addext`.split(" ");
-    const files = ["-keyout", keyFile, "-out", certFile];
-    execFileSync("openssl", [...request, "subjectAltName=IP:127.0.0.1", ...files], { stdio: "pipe" });
-    writeFileSync(caFile, readFileSync(certFile));
-    return { cert: readFileSync(certFile, "utf8"), key: readFileSync(keyFile, "utf8") };
-  };
-  const old = issue("old");
+  const { caFile, certFile, keyFile } = await tlsFiles(t);
+  const old = issue("old", { caFile, certFile, keyFile });
   const server = createTlsServer({ ...old, requestCert: true, rejectUnauthorized: false });
   const showClient: RequestListener = ({ socket }, response) =>
     void response.setHeader("connection", "close").end((socket as TLSSocket).getPeerCertificate().subject.CN);
   const kv = await (await serve(t, showClient, server)).open({ caFile, certFile, keyFile });
   assert.equal((await kv.get("k"))?.text, "old");
-  const renewed = issue("new");
+  const renewed = issue("new", { caFile, certFile, keyFile });
   server.setSecureContext(renewed);
   assert.equal((await kv.get("k"))?.text, "new");
   const cut = old.cert + renewed.cert.slice(0, 99);
@@ -140,6 +146,32 @@ test("new connections use changed TLS files, unless those are broken", async (t)
     assert.equal((await kv.get("k"))?.text, "new");
     writeFileSync(file, intact);
   }
+});
+
+test("a certificate that TLS 1.3 demands after the handshake is named, and nothing is applied", async (t) => {
+  const files = await tlsFiles(t);
+  const server = createTlsServer({ ...issue("node", files), requestCert: true, minVersion: "TLSv1.3" });
+  const kv = await (await serve(t, () => assert.fail(), server)).open({ caFile: files.caFile, timeoutMs: 2000 });
+  await assert.rejects(kv.put("k", "v"), { outcome: "not_applied", message: /requires a client certificate/ });
+});
+
+test("a mirror that gets 401 for its certificate connects again with the renewed file", async (t) => {
+  t.mock.method(process, "emitWarning", () => {});
+  const files = await tlsFiles(t);
+  const server = createTlsServer({ ...issue("old", files), requestCert: true, rejectUnauthorized: false });
+  const acceptNew: RequestListener = ({ socket }, response) => {
+    if ((socket as TLSSocket).getPeerCertificate().subject.CN === "new") {
+      response.setHeader("content-type", NDJSON).write('{"type":"synced","cursor":"c"}\n');
+    } else {
+      response.writeHead(401, { "content-type": "application/problem+json" });
+      response.end('{"code":"unauthenticated","outcome":"not_applied"}');
+    }
+  };
+  const kv = await (await serve(t, acceptNew, server)).open(files);
+  const mirror = await kv.mirror("", { wait: false });
+  await until(() => mirror.error?.code === "unauthenticated");
+  issue("new", { ...files, caFile: `${files.caFile}.unused` });
+  await until(() => !mirror.isStale);
 });
 
 test("closing a watch opens no connection", async (t) => {

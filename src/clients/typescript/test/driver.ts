@@ -36,6 +36,7 @@ interface Request {
   if_match?: string;
   if_absent?: boolean;
   ttl_ms?: number;
+  wait?: boolean;
   keep_ttl?: boolean;
   lease?: string;
   context?: string;
@@ -151,6 +152,10 @@ const commands: Record<string, (r: Request) => unknown> = {
     const ms = await kv(r).ttlMs(bytes(r.key));
     return ms === Infinity ? -1 : ms;
   },
+  async set_ttl(r) {
+    const written = await kv(r).setTtl(bytes(r.key), r.ttl_ms ?? null, r.if_match ? { ifMatch: r.if_match } : {});
+    return written && { etag: written.etag };
+  },
   scan: (r) =>
     collect(kv(r).scan(bytes(r.prefix), { reverse: r.reverse, limit: r.limit, pageSize: r.page_size }), describe),
   history: (r) => collect(kv(r).history(bytes(r.key)), ({ id, type, entry }) => ({ id, type, value: valueOf(entry) })),
@@ -195,7 +200,11 @@ const commands: Record<string, (r: Request) => unknown> = {
     }
     return events;
   },
-  mirror: async (r) => keep(r, await kv(r).mirror(bytes(r.prefix))),
+  mirror: async (r) => keep(r, await kv(r).mirror(bytes(r.prefix), { wait: r.wait })),
+  status(r) {
+    const { isStale, error } = handle<Mirror>(r.on);
+    return { is_stale: isStale, error: error?.code ?? null };
+  },
   async snapshots(r) {
     const seen = [];
     for await (const snapshot of handle<Mirror>(r.on)) {

@@ -205,7 +205,8 @@ test("a refused election warns, shows its error and backs off", async (t) => {
   await using election = kv.campaign("l", ended);
   await pass(120_000);
   assert.match(String(election.error), /^AuthError/);
-  assert.ok(sent.length < 15 && warnings.length === sent.length);
+  assert.ok(sent.length > 5 && sent.length < 15);
+  assert.equal(warnings.length, 2);
   script = node({});
   await pass(60_000);
   assert.deepEqual([election.isLeader, election.error], [true, null]);

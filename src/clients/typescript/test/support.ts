@@ -74,7 +74,8 @@ export type Answer = Scripted | "refused" | "lost" | "frozen";
 type Script = (sent: Sent) => Answer;
 
 export function problem(status: number, code: string, outcome = "not_applied", more = {}): Scripted {
-  return { status, json: { code, outcome, detail: code, ...more } };
+  const headers = { "content-type": "application/problem+json" };
+  return { status, headers, json: { code, outcome, detail: code, ...more } };
 }
 
 export function members(addresses: string[], headers = {}, epoch = 1): Scripted {

@@ -5,6 +5,7 @@ import "../index.js";
 import "./remove-require.mjs";
 
 export {
+  AppliedError,
   AuthError,
   check,
   Client,
