@@ -6,6 +6,7 @@ The cluster at that address must be new.
 """
 
 import http.client
+import http.server
 import json
 import os
 import re
@@ -24,6 +25,7 @@ from pathlib import Path
 from queue import Queue
 from threading import Thread
 from typing import Any
+from unittest import mock
 
 import tetrarch
 
@@ -57,6 +59,22 @@ def load(recipe: str) -> dict[str, Any]:
 
 def code_of(page: str, language: str) -> list[str]:
     return re.findall(f"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+
+
+class AppliedWrites(http.server.BaseHTTPRequestHandler):
+    """A node that takes every write, but has no result for it."""
+
+    def do_PATCH(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        is_too_long = len(self.path) > 4096
+        code, outcome = ("key_too_long", "not_applied") if is_too_long else ("unacknowledged", "applied")
+        self.send_response(414 if is_too_long else 504)
+        self.send_header("Content-Type", "application/problem+json")
+        self.end_headers()
+        self.wfile.write(json.dumps({"code": code, "outcome": outcome}).encode())
+
+    def log_message(self, *_: object) -> None:
+        pass
 
 
 class Case(unittest.TestCase):
@@ -167,6 +185,14 @@ application = get_wsgi_application()
                 time.sleep(0.01)
             self.assertEqual(answer, (200, {"greeting": "hi", "visits": 1}))
         self.assertIsNone(self.kv.holder("clock"))
+
+    def test_a_write_that_took_effect_is_no_503(self) -> None:
+        node = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), AppliedWrites))
+        Thread(target=node.serve_forever).start()
+        self.addCleanup(node.shutdown)
+        self.enterContext(mock.patch.dict(os.environ, TETRARCH_ENDPOINTS=f"127.0.0.1:{node.server_port}"))
+        with self.serve("project") as visit:
+            self.assertEqual(visit("ada"), (202, {"applied": True}))
 
     def test_django_under_gevent(self) -> None:
         with self.serve("-k", "gevent", "project") as visit, ThreadPoolExecutor(8) as threads:

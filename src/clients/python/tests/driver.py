@@ -172,6 +172,11 @@ class Driver:
             return None
         return -1 if left == math.inf else round(left * 1000)
 
+    async def do_set_ttl(self, kv: Any, request: Request) -> object:
+        ttl = options(request, "ttl_ms").get("ttl")
+        written = await done(kv.set_ttl(raw(request["key"]), ttl, **options(request, "if_match")))
+        return written and {"etag": written.etag}
+
     async def do_scan(self, kv: Any, request: Request) -> object:
         entries = kv.scan(raw(request["prefix"]), **options(request, "reverse", "limit", "page_size"))
         return [describe(entry) async for entry in each(entries)]
@@ -231,7 +236,11 @@ class Driver:
         return events
 
     async def do_mirror(self, kv: Any, request: Request) -> None:
-        await self.keep(request, kv.mirror(raw(request["prefix"])))
+        await self.keep(request, kv.mirror(raw(request["prefix"]), **options(request, "wait")))
+
+    async def do_status(self, mirror: Any, _: Request) -> object:
+        error = mirror.error
+        return {"is_stale": mirror.is_stale, "error": error and error.code}
 
     async def do_snapshots(self, mirror: Any, request: Request) -> object:
         seen = []

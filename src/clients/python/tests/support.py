@@ -19,10 +19,11 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from unittest import mock
 
-from tetrarch import TetrarchError
+from tetrarch import AppliedError, TetrarchError
 from tetrarch.asyncio import Client
 
 SIMULATED_SECONDS_MAX = 3600
+PROBLEM_JSON = "application/problem+json"
 
 logging.getLogger("tetrarch").addHandler(logging.NullHandler())
 
@@ -67,7 +68,7 @@ def reply(document: object = None, status: int = 200, **headers: object) -> Resp
 
 
 def problem(status: int, code: str, outcome: str = "not_applied", **fields: object) -> Response:
-    return reply({"code": code, "outcome": outcome, "detail": code, **fields}, status)
+    return reply({"code": code, "outcome": outcome, "detail": code, **fields}, status, Content_Type=PROBLEM_JSON)
 
 
 def lines(*documents: object, then: str = "close", tail: str = "") -> Response:
@@ -179,6 +180,7 @@ class Case(unittest.TestCase):
         with self.assertRaises(TetrarchError) as caught:
             await call
         self.assertEqual((caught.exception.code, caught.exception.outcome), (code, outcome))
+        self.assertEqual(isinstance(caught.exception, AppliedError), outcome == "applied")
         return caught.exception
 
 

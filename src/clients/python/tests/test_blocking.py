@@ -141,6 +141,24 @@ use()
 while len(os.listdir("/dev/fd")) > files:
     gevent.sleep(0.01)
 """
+GEVENT_TIMEOUTS_IN_LEAD = """
+from gevent import monkey
+monkey.patch_all(ssl=False)
+import gevent, gevent.event, logging, sys, tetrarch
+logging.disable()
+gevent.get_hub().exception_stream = None
+def expire():
+    with gevent.Timeout(0.01):
+        gevent.sleep(600)
+def leave_running():
+    gevent.Timeout(0.01).start()
+last = gevent.event.Event()
+steps = [last.set, leave_running, expire]
+with tetrarch.Client(sys.argv[1], timeout=600, endpoints_only=True) as kv:
+    election = kv.campaign("x", lambda lock: steps.pop()())
+    while not last.is_set():
+        assert not election.wait(0.01)
+"""
 
 
 class Blocking(unittest.TestCase):
@@ -226,7 +244,8 @@ class Blocking(unittest.TestCase):
     def test_watch_and_mirror_wait_with_a_timeout(self) -> None:
         self.node.script = [lines(then="hang")]
         with self.client() as kv:
-            self.assertIsNone(kv.watch(since="0").next(0.01))
+            watch = kv.watch(since="0")
+            self.assertEqual((watch.next(0.01), watch.is_stale, watch.error), (None, False, None))
             self.assertFalse(kv.mirror("silent", wait=False).wait_loaded(0.01))
             self.assertEqual(next(iter(kv.mirror(wait=False))), {})
 
@@ -253,6 +272,22 @@ class Blocking(unittest.TestCase):
         with self.client() as kv, self.assertLogs("tetrarch") as logs:
             kv.campaign("x", lambda _: steps.pop()()).wait()
         self.assertEqual((steps, ["ZeroDivisionError" in line for line in logs.output]), ([], [True]))
+
+    def test_lead_runs_again_after_system_exit(self) -> None:
+        steps: list[Callable[[], object]] = [lambda: kv.close(), sys.exit]
+        with self.client() as kv, self.assertLogs("tetrarch") as logs:
+            kv.campaign("x", lambda _: steps.pop()()).wait()
+        self.assertEqual((steps, ["SystemExit" in line for line in logs.output]), ([], [True]))
+
+    def test_no_gevent_timeout_of_lead_ends_the_election(self) -> None:
+        self.run_program(GEVENT_TIMEOUTS_IN_LEAD)
+
+    def test_eventlet_is_refused_also_if_it_patches_later(self) -> None:
+        patcher = mock.Mock(is_monkey_patched=lambda module: module == "thread")
+        with self.client() as kv, mock.patch.dict("sys.modules", {"eventlet.patcher": patcher}):
+            self.assertRaisesRegex(RuntimeError, "eventlet", self.client)
+            self.assertRaisesRegex(RuntimeError, "eventlet", kv.get, "k")
+            self.assertRaisesRegex(RuntimeError, "eventlet", kv.campaign, "x", print)
 
     def test_lead_that_does_not_stop_holds_up_neither_close_nor_wait(self) -> None:
         done = threading.Event()

@@ -10,13 +10,15 @@ import ssl
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import uvloop
 
-from support import DROP, HANG, Case, Node, Response, lines, reply, simulated
+from support import DROP, HANG, Case, Node, Response, lines, problem, reply, simulated
 from tetrarch.asyncio import Client
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -60,6 +62,20 @@ def server_context(directory: Path, name: str) -> ssl.SSLContext:
 async def serve_once(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     await reader.readuntil(b"\r\n\r\n")
     writer.write(reply("x" * 1_000_000, Connection="close").data)
+    writer.close()
+
+
+async def refuse_handshake(tls: ssl.SSLContext, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Sends the alert, as a node does. asyncio's own TLS server would only disconnect."""
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
+    session = tls.wrap_bio(incoming, outgoing, server_side=True)
+    with suppress(ConnectionError):
+        while data := await reader.read(65536):
+            incoming.write(data)
+            with suppress(ssl.SSLError):
+                session.do_handshake()
+            writer.write(outgoing.read())
     writer.close()
 
 
@@ -174,6 +190,36 @@ class Pool(Case):
         await get_from("old")
         install("new", "key")
         await get_from("new")
+
+    @simulated
+    async def test_refused_client_certificate_is_named_and_not_applied(self) -> None:
+        at = Path(self.directory)
+        make_certificates(at, "node", "stranger")
+        stranger = {"cert_file": at / "stranger.pem", "key_file": at / "stranger.key"}
+        for version, files, advice in [
+            (ssl.TLSVersion.TLSv1_3, stranger, "refused the client certificate .*stranger.pem"),
+            (ssl.TLSVersion.TLSv1_2, stranger, "refused the client certificate .*stranger.pem"),
+            (ssl.TLSVersion.TLSv1_3, {}, "give cert_file"),
+        ]:
+            tls = server_context(at, "node")
+            tls.maximum_version = version
+            kv = self.client(Node([], address="127.0.0.1:1"), timeout=0.1, ca_file=at / "node.pem", **files)
+            async with await asyncio.start_unix_server(partial(refuse_handshake, tls), at / "1"):
+                self.assertRegex((await self.fails(kv.put("k", 1), "unreachable")).detail, advice)
+
+    @simulated
+    async def test_mirror_outlasts_a_401_for_its_certificate_on_new_connections(self) -> None:
+        at = Path(self.directory)
+        make_certificates(at, "a")
+        node = Node([problem(401, "unauthenticated")], address="127.0.0.1:1")
+        kv = self.client(node, endpoints_only=True, ca_file=at / "a.pem", cert_file=at / "a.pem", key_file=at / "a.key")
+        tls = server_context(at, "a")
+        async with await asyncio.start_unix_server(node._serve, at / "1", ssl=tls):
+            mirror = await kv.mirror(wait=False)
+            self.assertFalse(await mirror.wait_loaded(1))
+            self.assertEqual(tls.session_stats()["accept_good"], len(node.requests))
+            node.script = [lines({"type": "synced", "cursor": "c"}, then="hang")]
+            self.assertTrue(await mirror.wait_loaded(6))
 
     def test_tls_works_on_uvloop(self) -> None:
         async def get() -> None:

@@ -1,6 +1,7 @@
 """Elections that campaign in the background."""
 
 import asyncio
+from contextlib import suppress
 
 from support import DROP, HANG, Case, Node, Response, problem, reply, simulated
 from test_leases import ACQUIRED, GRANT, HOLDER, RELEASE, RENEW, REVOKE, holder
@@ -81,13 +82,57 @@ class Elections(Case):
             if failure:
                 raise failure
 
-        for failure in None, KeyError, asyncio.CancelledError:
+        for failure in None, KeyError, asyncio.CancelledError, BaseException, GeneratorExit:
             node = await self.node(ACQUIRED)
             with self.assertLogs("tetrarch") as logs:
                 async with self.client(node).campaign("x", lead):
                     await asyncio.sleep(60)
             self.assertIn(len(node.asked(RELEASE)), range(5, 12))
             self.assertEqual([bool(it.exc_info) for it in logs.records], [bool(failure)] * len(node.requests))
+
+    @simulated
+    async def test_lead_that_cancels_its_own_task_ends_only_its_term(self) -> None:
+        async def lead(_: Lock) -> None:
+            task = asyncio.current_task()
+            assert task is not None
+            task.cancel()
+            await asyncio.Future()
+
+        node = await self.node(ACQUIRED)
+        election = self.client(node).campaign("x", lead)
+        self.assertFalse(await election.wait(10))
+        self.assertGreater(len(node.requests), 1)
+        self.assertIn("cancelled", str(election.error))
+
+    @simulated
+    async def test_leads_again_after_lead_has_survived_a_failed_task_group(self) -> None:
+        async def fail() -> None:
+            raise KeyError
+
+        async def lead(lock: Lock) -> None:
+            with suppress(ExceptionGroup):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fail())
+            await self.lead(lock)
+
+        node = await self.node(ACQUIRED)
+        election = self.client(node).campaign("x", lead)
+        await asyncio.sleep(1)
+        node.fixed[HOLDER] = holder(8)
+        await asyncio.sleep(2)
+        node.fixed[HOLDER] = holder(7)
+        self.assertEqual((await election.wait(20), election.is_leader), (False, True))
+
+    @simulated
+    async def test_shutdown_of_the_loop_lets_lead_clean_up_before_the_release(self) -> None:
+        node = await self.node(ACQUIRED)
+        election = self.client(node).campaign("x", self.lead)
+        await asyncio.sleep(1)
+        for task in asyncio.all_tasks():
+            if task.get_name() in ("tetrarch election", "tetrarch lead"):
+                task.cancel()
+        self.assertTrue(await election.wait(20))
+        self.assertEqual((self.steps[-1], len(node.asked(RELEASE))), ("end", 1))
 
     @simulated
     async def test_refusal_is_reported_and_backs_off_until_it_is_mended(self) -> None:
@@ -99,7 +144,8 @@ class Elections(Case):
             election = kv.campaign("x", self.lead)
             await asyncio.sleep(60)
         self.assertIsInstance(election.error, AuthError)
-        self.assertTrue(len(node.requests) == len(logs.output) < 20 and "unauthenticated" in logs.output[-1])
+        self.assertIn(len(node.requests), range(5, 20))
+        self.assertEqual(["unauthenticated" in line for line in logs.output], [True])
         node.script = [ACQUIRED]
         await asyncio.sleep(31)
         self.assertEqual((election.is_leader, election.error), (True, None))

@@ -11,6 +11,7 @@ import tetrarch
 from support import DROP, HANG, Case, Node, Response, problem, reply, simulated
 
 UNDETERMINED = problem(504, "undetermined", "unknown")
+UNACKNOWLEDGED = problem(504, "unacknowledged", "applied")
 
 
 class Retries(Case):
@@ -48,7 +49,7 @@ class Retries(Case):
             ([DROP, reply(status=404)], "bad_response", "unknown", unknown),
             ([problem(503, "unavailable")], "unavailable", "not_applied", tetrarch.UnavailableError),
             ([problem(503, "unavailable"), DROP], "unavailable", "unknown", unknown),
-            ([problem(504, "unacknowledged", "applied"), reply()], "unacknowledged", "applied", tetrarch.TetrarchError),
+            ([problem(504, "unacknowledged", "applied"), reply()], "unacknowledged", "applied", tetrarch.AppliedError),
             ([problem(507, "quota_exceeded"), reply()], "quota_exceeded", "not_applied", tetrarch.TetrarchError),
             ([reply(status=307, Location="/"), reply()], "bad_response", "unknown", unknown),
             ([problem(414, "key_too_long")], "key_too_long", "not_applied", tetrarch.InvalidRequestError),
@@ -159,6 +160,41 @@ class Retries(Case):
     async def test_bodies_are_bounded(self) -> None:
         self.stack.enter_context(mock.patch("tetrarch._limits.BODY_BYTES_MAX", 3))
         await self.fails(self.client(await self.node(reply(1234))).add("k"), "too_large", "applied")
+
+    @simulated
+    async def test_committed_transaction_is_retried_for_its_result(self) -> None:
+        result = reply({"succeeded": True, "results": [{}]})
+        node = await self.node(UNACKNOWLEDGED, problem(503, "overloaded"), UNACKNOWLEDGED, result)
+        self.stack.enter_context(mock.patch("tetrarch._limits.RETRY_BUDGET", 0))
+        self.assertTrue(await self.client(node).txn(then=[tetrarch.op.add("k")]))
+        self.assertEqual((len(node.requests), len(set(node.header("Idempotency-Key")))), (4, 1))
+
+    @simulated
+    async def test_no_later_try_takes_back_the_outcome_applied(self) -> None:
+        refusals = problem(503, "unavailable"), problem(401, "unauthenticated"), reply(status=404)
+        for later in UNACKNOWLEDGED, UNDETERMINED, DROP, HANG, *refusals:
+            node = await self.node(UNACKNOWLEDGED, later)
+            error = await self.fails(self.client(node).txn(then=[tetrarch.op.add("k")]), "unacknowledged", "applied")
+            self.assertGreater(len(node.requests), 1)
+            self.assertEqual({error.idempotency_key}, set(node.header("Idempotency-Key")))
+
+    @simulated
+    async def test_set_ttl_sends_no_body_and_no_content_type(self) -> None:
+        node = await self.node(reply(status=204, ETag='"2"'), problem(404, "key_not_found"), problem(415, "media"))
+        kv = self.client(node)
+        written = await kv.set_ttl("k", 60, if_match='"1"', idempotency_key="once")
+        self.assertEqual(written and written.etag, '"2"')
+        self.assertIsNone(await kv.set_ttl("k", None))
+        self.assertEqual([(request.line, request.body) for request in node.requests], [
+            ("PATCH /v1/ns/default/keys/k?ttl=60000ms", b""), ("PATCH /v1/ns/default/keys/k?ttl=none", b""),
+        ])
+        self.assertEqual((node.header("Content-Type"), node.header("If-Match")), ([None, None], ['"1"', None]))
+        self.assertEqual(node.header("Idempotency-Key")[0], "once")
+        self.assertIn("too old", str(await self.fails(kv.set_ttl("k", 1), "media")))
+        node.script = [problem(400, "invalid", detail='ttl is a time such as 250ms, 30s, 1h30m or 7d, not "none"')]
+        self.assertIn("too old", str(await self.fails(kv.set_ttl("k", None), "invalid")))
+        with self.assertRaises(ValueError):
+            await kv.set_ttl("k", 0)
 
     @simulated
     async def test_slow_response_leaves_the_next_try_all_the_time(self) -> None:

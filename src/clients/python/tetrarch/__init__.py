@@ -5,8 +5,8 @@ from . import check, op
 from ._blocking import Client
 from ._encoding import Duration, Key, Number, Value
 from ._errors import (
-    AuthError, ConflictError, HistoryGoneError, InvalidRequestError, LeaseLostError, LockHeldError, Outcome,
-    SiblingsError, TetrarchError, UnavailableError, UnknownOutcomeError,
+    AppliedError, AuthError, ConflictError, HistoryGoneError, InvalidRequestError, LeaseLostError, LockHeldError,
+    Outcome, SiblingsError, TetrarchError, UnavailableError, UnknownOutcomeError,
 )
 from ._handles import Election, Lease, Lock, Mirror, Watch
 from ._results import (
@@ -18,9 +18,9 @@ from .check import Condition
 from .op import Op
 
 __all__ = [
-    "AuthError", "BatchResult", "Client", "Condition", "ConflictError", "Duration", "Election", "Entry", "Event",
-    "HistoryGoneError", "Holder", "InvalidRequestError", "Key", "Lease", "LeaseLostError", "Lock", "LockHeldError",
-    "Mirror", "Number", "Op", "OpResult", "Outcome", "Patched", "Rollback", "RollbackChange", "Sibling",
-    "SiblingsError", "TetrarchError", "Transaction", "TxnResult", "UnavailableError", "UnknownOutcomeError", "Value",
-    "Version", "Watch", "Written", "check", "op",
+    "AppliedError", "AuthError", "BatchResult", "Client", "Condition", "ConflictError", "Duration", "Election", "Entry",
+    "Event", "HistoryGoneError", "Holder", "InvalidRequestError", "Key", "Lease", "LeaseLostError", "Lock",
+    "LockHeldError", "Mirror", "Number", "Op", "OpResult", "Outcome", "Patched", "Rollback", "RollbackChange",
+    "Sibling", "SiblingsError", "TetrarchError", "Transaction", "TxnResult", "UnavailableError", "UnknownOutcomeError",
+    "Value", "Version", "Watch", "Written", "check", "op",
 ]

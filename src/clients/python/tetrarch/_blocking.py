@@ -18,6 +18,7 @@ from ._encoding import Duration, Key, Value, key_bytes
 from ._errors import TetrarchError, closed
 from ._handles import Election, Lease, Lock, Mirror, Watch
 from ._lock import BaseLock
+from ._native import refuse_eventlet
 from ._pages import Pages
 from ._results import BatchResult, Entry, Sibling
 from ._thread import LoopThread, Threads
@@ -82,6 +83,7 @@ class Client(BaseClient):
     set_add = _blocking(AsyncClient.set_add)
     set_remove = _blocking(AsyncClient.set_remove)
     ttl = _blocking(AsyncClient.ttl)
+    set_ttl = _blocking(AsyncClient.set_ttl)
     count = _blocking(AsyncClient.count)
     rollback = _blocking(AsyncClient.rollback)
     txn = _blocking(AsyncClient.txn)
@@ -167,11 +169,13 @@ class Client(BaseClient):
         self.close()
 
     def _attach(self, view: View) -> None:
+        refuse_eventlet()
         super()._attach(view)
         self._threads = Threads(view.connection)
 
     def _local_view(self) -> View:
         """Returns the view with this process's connection."""
+        refuse_eventlet()  # A worker can patch after the application has created its client.
         if self._view.connection.is_inherited:
             self._view = replace(self._view, connection=self._threads.current().connection)
         return self._view

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Literal, Protocol, TypeVar
 
 from . import _limits as limits
-from ._encoding import Document, header_text
-from ._errors import Outcome, TetrarchError, from_problem
+from ._encoding import PROBLEM_JSON, Document, header_text
+from ._errors import AppliedError, Outcome, TetrarchError, from_problem
 
 T = TypeVar("T")
 
@@ -67,6 +67,10 @@ class Call:
         return self._route not in (None, "lock", "locks", "watch", "batch")
 
     @property
+    def is_transaction(self) -> bool:
+        return self._route == "txn"
+
+    @property
     def is_urgent(self) -> bool:
         """Whether the call renews, checks or ends a lease or a lock, and so waits for no Retry-After."""
         return self.path.startswith("/v1/leases/") or (self.method != "POST" and self._route in ("lock", "locks"))
@@ -106,6 +110,9 @@ class Reply:
     def etag(self) -> str | None:
         return self.headers.get("ETag", "").removeprefix("W/") or None
 
+    def has_type(self, content_type: str) -> bool:
+        return self.headers.get("Content-Type", "").startswith(content_type)
+
     def number(self, header: str) -> int | None:
         try:
             return int(self.headers.get(header, ""))
@@ -121,9 +128,11 @@ class Reply:
 
     def error(self) -> TetrarchError:
         try:
-            return from_problem(json.loads(self.body), self.status)
+            error = from_problem(json.loads(self.body), self.status)
         except MALFORMED:
             return self.unexpected()
+        error._is_from_node = self.has_type(PROBLEM_JSON)
+        return error
 
     def unexpected(self, code: str = "bad_response", what: str = "a body that is not a node's") -> TetrarchError:
         """The error for a response of which only the status can be used."""
@@ -131,4 +140,5 @@ class Reply:
         if self.call.kind == "read" or 400 <= self.status < 500:
             outcome = "not_applied"
         detail = f"{self.address} answered HTTP {self.status} with {what}"
-        return TetrarchError(code, detail, outcome, self.status, idempotency_key=self.call.idempotency_key)
+        kind = AppliedError if outcome == "applied" else TetrarchError
+        return kind(code, detail, outcome, self.status, idempotency_key=self.call.idempotency_key)

@@ -137,6 +137,16 @@ class Client(BaseClient):
         found = await _keys.read(self._view, key_bytes(key))
         return await _keys.time_left(self._view, found) if found else None
 
+    async def set_ttl(
+        self, key: Key, ttl: Duration | None, *, if_match: IfMatch = ..., idempotency_key: str | None = None,
+    ) -> Written | None:
+        """Gives a key a new TTL, or with None removes its TTL or lease. Returns None if the key does not exist.
+
+        It is a write: the value stays, the ETag changes, and watches see a put. Eventual namespaces refuse it.
+        """
+        text = ttl_text(ttl, keep_ttl=False) or "none"
+        return await Write(self._view, key_bytes(key), text, if_match, idempotency_key=idempotency_key).set_ttl()
+
     def scan(
         self, prefix: Key = "", *, start: Key | None = None, end: Key | None = None, reverse: bool = False,
         limit: int | None = None, snapshot: bool = False, page_size: int | None = None,
@@ -237,7 +247,8 @@ class Client(BaseClient):
             raise ValueError('since is "start" or a cursor; leave it out to begin now')
         name = None if key is None else key_bytes(key)
         path = self._view.path("watch", prefix=to_bytes(prefix) or None, key=name, prev=previous)
-        feed = Feed(self._view, path, since=since, initial=initial)
+        subject = f"the watch of {key_text(name or to_bytes(prefix))!r}"
+        feed = Feed(self._view, path, subject, since=since, initial=initial)
         return Watch(feed, await feed.open(), since)
 
     async def mirror(
@@ -249,7 +260,9 @@ class Client(BaseClient):
         """
         if max_bytes <= 0:
             raise ValueError("max_bytes must be positive")
-        feed = Feed(self._view, self._view.path("watch", prefix=to_bytes(prefix) or None), initial=True, units=True)
+        path = self._view.path("watch", prefix=to_bytes(prefix) or None)
+        feed = Feed(self._view, path, f"the mirror of {key_text(to_bytes(prefix))!r}", initial=True, units=True)
+        feed.awaits_namespace = not wait
         self._check_open()
         if wait:
             await feed.open()
@@ -266,7 +279,10 @@ class Client(BaseClient):
         self, name: str, *, ttl: Duration = 10, wait: Duration | None = None, owner: str | None = None,
     ) -> Lock:
         """Acquires a lock, or raises LockHeldError after `wait`. None waits for ever, also through outages."""
-        acquisition = Acquisition(self._view, name, owner, math.inf if wait is None else seconds(wait))
+        if wait is None:
+            acquisition = Acquisition(self._view, name, owner, math.inf, self._view.connection.may_recover)
+        else:
+            acquisition = Acquisition(self._view, name, owner, seconds(wait))
         return await acquisition.run(positive_seconds(ttl))
 
     @overload

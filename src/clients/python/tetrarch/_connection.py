@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING
 from . import _limits as limits
 from ._cluster import Cluster
 from ._encoding import Parameter, segment, with_query
+from ._errors import TetrarchError, is_transient
 from ._http import Http
 from ._native import start_thread
 from ._session import Session
 from ._settings import Settings
-from ._time import Scope
+from ._time import Scope, now
 
 if TYPE_CHECKING:
     from ._election import Campaign
@@ -87,6 +88,14 @@ class Connection:
         elif self._loop is not loop and not self.calls.closed:
             raise RuntimeError("the client belongs to another event loop; create one for each loop")
 
+    def may_recover(self, error: TetrarchError) -> bool:
+        """Whether something that is open goes on after this error. Only a node can declare one permanent."""
+        if error.code == "closed":
+            return False
+        if not error._is_from_node or is_transient(error):
+            return True
+        return error.status == 401 and self.settings.has_credential_file
+
     def warn(self, message: str) -> None:
         """Keeps logging handlers out of a blocking client's thread, because they may call that client."""
         if self._has_own_thread:
@@ -128,6 +137,22 @@ class Connection:
         await self.cluster.stopped()
         self.http.close()
         await self.http.stopped()
+
+
+class RetryLog:
+    """Warns of the errors that one handle retries: at once for a new cause, and then at most once a minute."""
+
+    def __init__(self, connection: Connection, subject: str) -> None:
+        self._connection = connection
+        self._subject = subject
+        self._quiet_until: dict[tuple[str, int | None], float] = {}
+
+    def warn(self, error: TetrarchError) -> None:
+        self._quiet_until = {cause: end for cause, end in self._quiet_until.items() if end > now()}
+        cause = (error.code, error.status)
+        if cause not in self._quiet_until and not self._connection.calls.closed:
+            self._quiet_until[cause] = now() + limits.WARNING_EVERY
+            self._connection.warn(f"{self._subject}: {error}")
 
 
 def _abandon(calls: Scope, http: Http) -> None:

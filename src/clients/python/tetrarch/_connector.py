@@ -18,8 +18,9 @@ from . import _limits as limits
 from ._native import original, start_thread
 from ._time import Scope, now
 
+_BeforeSending: TypeAlias = Callable[[aiohttp.ClientRequest, asyncio.Transport], None]
 # Each try sets this, which entitles it to one connection. It is called with that in hand, and may refuse by raising.
-BEFORE_SENDING: ContextVar[Callable[[aiohttp.ClientRequest], None] | None] = ContextVar("tetrarch before sending")
+BEFORE_SENDING: ContextVar[_BeforeSending | None] = ContextVar("tetrarch before sending")
 
 _Setup: TypeAlias = asyncio.Task[Connection]
 
@@ -102,7 +103,10 @@ class Connector(aiohttp.TCPConnector):
         if self._races_until == math.inf:
             self._races_until = -math.inf
         try:
-            before_sending(req)
+            if connection.transport is None:
+                cause = connection.protocol.exception() if connection.protocol else None
+                raise aiohttp.ClientConnectionError("the connection was closed before the request") from cause
+            before_sending(req, connection.transport)
         except BaseException:
             connection.release()
             raise

@@ -4,9 +4,10 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from typing import NoReturn
 
 from . import _limits as limits
-from ._connection import LEADING, LOG, View
+from ._connection import LEADING, LOG, RetryLog, View
 from ._encoding import Duration, optional_seconds, positive_seconds
 from ._errors import LeaseLostError, TetrarchError
 from ._lock import Acquisition, Lock, lock_path
@@ -15,6 +16,13 @@ from ._time import Backoff, Scope, Stopwatch
 
 def _new_backoff() -> Backoff:
     return Backoff(limits.CAMPAIGN_PAUSE_FIRST, limits.CAMPAIGN_PAUSE_MAX)
+
+
+def raise_as_exception(error: BaseException) -> NoReturn:
+    """Raises what has ended `lead` in a form that ends only its term."""
+    if isinstance(error, Exception):
+        raise error
+    raise RuntimeError(f"`lead` has raised {error!r}") from error
 
 
 class Campaign:
@@ -31,6 +39,7 @@ class Campaign:
         self._owner = owner
         self._ttl = positive_seconds(ttl)
         self._backoff = _new_backoff()
+        self._log = RetryLog(view.connection, f"cannot campaign in the election {name!r}, will retry")
         self._term = Stopwatch()
         self._is_leading = False
 
@@ -60,7 +69,7 @@ class Campaign:
                     return None if self.stopping.closed else self.lock
             except TetrarchError as error:
                 self.error = error
-                connection.warn(f"cannot campaign in the election {self._name!r}, will retry: {error}")
+                self._log.warn(error)
             pause = self._backoff.next()
         return None
 
@@ -172,13 +181,26 @@ async def _serve(campaign: Campaign, lead: Callable[[Lock], Awaitable[object]]) 
 
 
 async def _lead_until_lost(lead: Callable[[Lock], Awaitable[object]], lock: Lock) -> None:
+    """Gives `lead` a task of its own, so that no cancellation inside it is taken for one of the election."""
+    async def run() -> None:
+        await lead(lock)
+
+    task = asyncio.create_task(run(), name="tetrarch lead")
     try:
-        with lock._keeper.lifetime.limit():
-            await lead(lock)
-    except asyncio.TimeoutError:
-        if lock.held:
-            raise
+        with suppress(asyncio.TimeoutError), lock._keeper.lifetime.limit():
+            await asyncio.wait([task])
+        task.cancel()
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        # A loop that shuts down has cancelled `lead` too. A second cancellation would interrupt its clean-up.
+        if not task.cancelling():
+            task.cancel()
+        await asyncio.wait([task])
+        raise
+    try:
+        task.result()
     except asyncio.CancelledError as error:
-        if (task := asyncio.current_task()) and task.cancelling():
-            raise
-        raise RuntimeError("`lead` has awaited something that was cancelled") from error
+        if lock.held:
+            raise RuntimeError("`lead` was cancelled, or has awaited something that was") from error
+    except BaseException as error:
+        raise_as_exception(error)

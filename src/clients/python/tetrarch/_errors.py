@@ -17,6 +17,9 @@ _STORED_REFUSALS = frozenset({
 class TetrarchError(Exception):
     """A failed call. `outcome` says whether it took effect; `problem` is the node's error document, or empty."""
 
+    # Whether the response was a node's error document, with its content type. A proxy's JSON can look like one.
+    _is_from_node = False
+
     def __init__(
         self, code: str, detail: str, outcome: Outcome = "not_applied", status: int | None = None,
         problem: Mapping[str, Any] | None = None, idempotency_key: str | None = None,
@@ -36,6 +39,10 @@ class TetrarchError(Exception):
 
 class UnknownOutcomeError(TetrarchError):
     """The write may have taken effect, or may still do so. `code` is that of the cause."""
+
+
+class AppliedError(TetrarchError):
+    """The write took effect, but its result or its confirmation is missing. Do not send it as a new write."""
 
 
 class AuthError(TetrarchError):
@@ -70,6 +77,10 @@ class InvalidRequestError(TetrarchError):
     """The request is the caller's mistake, such as a key that is too long. No retry can succeed."""
 
 
+class CertificateRefusal(TetrarchError):
+    """One try whose TLS handshake the server has ended because of the client's certificate."""
+
+
 _CLASS_OF_STATUS: dict[int | None, type[TetrarchError]] = {401: AuthError, 403: AuthError, 410: HistoryGoneError}
 _CLASS_OF_CODE: dict[str, type[TetrarchError]] = {
     "precondition_failed": ConflictError,
@@ -87,9 +98,13 @@ def with_outcome(error: TetrarchError, outcome: Outcome, idempotency_key: str | 
     kind = _CLASS_OF_STATUS.get(error.status) or _CLASS_OF_CODE.get(error.code)
     if outcome == "unknown":
         kind = UnknownOutcomeError
+    elif outcome == "applied":
+        kind = AppliedError
     elif kind is None:
         kind = UnavailableError if is_transient(error) else InvalidRequestError if _is_invalid(error) else TetrarchError
-    return kind(error.code, error.detail, outcome, error.status, error.problem, idempotency_key)
+    result = kind(error.code, error.detail, outcome, error.status, error.problem, idempotency_key)
+    result._is_from_node = error._is_from_node
+    return result
 
 
 def _is_invalid(error: TetrarchError) -> bool:
@@ -109,7 +124,8 @@ def from_problem(problem: Mapping[str, Any], status: int) -> TetrarchError:
 
 
 def closed(outcome: Outcome = "not_applied") -> TetrarchError:
-    return TetrarchError("closed", "the client is closed", outcome)
+    kind = AppliedError if outcome == "applied" else TetrarchError
+    return kind("closed", "the client is closed", outcome)
 
 
 def is_transient(error: TetrarchError) -> bool:
@@ -119,6 +135,11 @@ def is_transient(error: TetrarchError) -> bool:
     if error.status is None:
         return error.code in ("unreachable", "no_response")
     return error.status in (408, 429) or (error.status >= 500 and error.status not in (501, 507))
+
+
+def is_fault_of_address(error: TetrarchError) -> bool:
+    """Whether later tries should prefer another address."""
+    return is_transient(error) or (error.code == "bad_response" and not _is_invalid(error))
 
 
 def settles_earlier_tries(error: TetrarchError, *, replayed: bool, path: str = "", names_group: bool = False) -> bool:

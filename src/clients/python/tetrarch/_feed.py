@@ -2,14 +2,13 @@
 
 import asyncio
 import json
-from contextlib import suppress
 from dataclasses import dataclass, field
 
 from . import _limits as limits
 from ._call import MALFORMED, Call, Reply
-from ._connection import View
+from ._connection import RetryLog, View
 from ._encoding import NDJSON, Document, with_query
-from ._errors import TetrarchError, closed, is_transient
+from ._errors import TetrarchError, UnavailableError, closed, is_transient
 from ._results import Event, read_entry, read_key, read_optional_entry
 from ._retry import send
 from ._time import Backoff, Stopwatch
@@ -65,18 +64,35 @@ class Position:
         return event
 
 
+def _interrupted(reply: Reply, how: str) -> TetrarchError:
+    return UnavailableError("no_response", f"the stream from {reply.address} {how}")
+
+
 class Feed:
     """Reads only when asked to, so a slow consumer needs no queue and is not taken for silence."""
 
-    def __init__(self, view: View, path: str, *, since: str | None = None, initial: bool, units: bool = False) -> None:
+    def __init__(
+        self, view: View, path: str, subject: str, *, since: str | None = None, initial: bool, units: bool = False,
+    ) -> None:
         self.view = view
         self.position = Position(since)
         self.last_line = Stopwatch()
+        # Why the stream is interrupted, until a new one has delivered a line.
+        self.error: TetrarchError | None = None
+        # Whether the namespace may still have to be created.
+        self.awaits_namespace = False
+        self._subject = f"{subject} in the namespace {view.namespace!r}"
+        self._log = RetryLog(view.connection, f"{self._subject} is stale, will retry")
         self._path = path
         self._wants_initial = initial
         self._wants_units = units
         self._reply: Reply | None = None
         self._backoff = Backoff()
+
+    @property
+    def is_connected(self) -> bool:
+        """Any thread may ask."""
+        return self._reply is not None and self.error is None and not self.view.connection.is_inherited
 
     async def open(self) -> list[Item]:
         """Fixes the start and connects, within the timeout."""
@@ -91,22 +107,29 @@ class Feed:
         """Returns what comes next, which may be nothing. Raises only errors that a retry would not fix."""
         if self._reply is None:
             return await self._reconnect()
-        assert self._reply.stream is not None
-        address, lines = self._reply.address, None
-        with suppress(asyncio.TimeoutError):
-            with self.view.connection.calls.limit(limits.WATCH_SILENCE_MAX):
-                lines = await self._reply.stream.read()
-        items = self._parse(lines or [])
+        items: list[Item] = []
+        reply = self._reply
+        failure = None
+        try:
+            self._parse(await self._read_lines(reply), reply, items)
+        except TetrarchError as error:
+            failure = error
         # Until a new copy is complete, a mirror serves its old one, which keeps ageing.
         if items and self.position.cursor:
             self.last_line = Stopwatch()
         # Without a reply, the watch was closed meanwhile, which is no failure of the node.
-        if self._reply and (lines is None or len(items) < len(lines)):
+        if self._reply and failure:
             self.disconnect()
-            self.view.connection.cluster.note_failure(address, responded=False)
+            if self.error is None and self.position.cursor and is_transient(failure):
+                self.error = failure  # Each restart of a node ends its streams. Only a second failure is logged.
+            else:
+                self._note_failure(failure)
+            self.view.connection.cluster.note_failure(reply.address, responded=False)
             items.append(Item("break", self.position.cursor))
-        elif items and self.position.cursor:
-            self._backoff = Backoff()
+        elif items:
+            self.error = None
+            if self.position.cursor:
+                self._backoff = Backoff()
         return items
 
     def disconnect(self) -> None:
@@ -115,19 +138,39 @@ class Feed:
         self._reply = None
         self.position.is_inside_unit = False
 
-    def _parse(self, lines: list[bytes]) -> list[Item]:
-        """Stops before an `end` or a broken line."""
-        items = []
-        with suppress(*MALFORMED):
+    def note_end(self, error: TetrarchError) -> None:
+        if error.code != "closed":
+            self.error = error
+            self.view.connection.warn(f"{self._subject} has ended; correct the cause, and open a new one: {error}")
+
+    def _note_failure(self, error: TetrarchError) -> None:
+        self.error = error
+        self._log.warn(error)
+
+    async def _read_lines(self, reply: Reply) -> list[bytes]:
+        assert reply.stream is not None
+        try:
+            with self.view.connection.calls.limit(limits.WATCH_SILENCE_MAX):
+                lines = await reply.stream.read()
+        except asyncio.TimeoutError:
+            raise _interrupted(reply, "has fallen silent") from None
+        if lines is None:
+            raise _interrupted(reply, "has broken")
+        return lines
+
+    def _parse(self, lines: list[bytes], reply: Reply, items: list[Item]) -> None:
+        """Adds to `items`, and raises at an `end` or a broken line."""
+        try:
             for line in map(json.loads, lines):
                 if line["type"] == "end":
-                    break
+                    raise _interrupted(reply, f"was ended by the node: {line.get('reason')}")
                 if self._wants_units and not self.position.has_units and "revision" in line:
                     # Only linearizable keys have revisions: the mode was switched, and there can be transactions.
                     self.position = Position()
-                    break
+                    raise _interrupted(reply, "must start over after a mode switch")
                 items.append(self.position.take(line))
-        return items
+        except MALFORMED:
+            raise reply.unexpected(what="a line that is not a node's") from None
 
     async def _poll(self) -> list[Item]:
         """Gets a cursor for the present, which a stream would name only in its first line."""
@@ -146,13 +189,16 @@ class Feed:
         return [*events, Item("bookmark", self.position.cursor)] if events else []
 
     async def _reconnect(self) -> list[Item]:
-        await self.view.connection.calls.sleep(self._backoff.next())
+        is_refused = self.error is not None and not is_transient(self.error)
+        await self.view.connection.calls.sleep(self._backoff.next(after_refusal=is_refused))
         try:
             items = await self._connect(self.view.timeout)
         except TetrarchError as error:
-            if is_transient(error):
-                return []
-            raise
+            is_early = self.awaits_namespace and error.code == "namespace_not_found"
+            if not (is_early or self.view.connection.may_recover(error)):
+                raise
+            self._note_failure(error)
+            return []
         return [self._reset()] if self._reply and self.position.cursor is None else items
 
     async def _connect(self, timeout: float) -> list[Item]:
@@ -188,8 +234,9 @@ class Feed:
         if self.view.connection.calls.closed:
             self.disconnect()
             raise closed()
-        if not reply.headers.get("Content-Type", "").startswith(NDJSON):
+        if not reply.has_type(NDJSON):
             self.disconnect()
+            self.view.connection.cluster.note_failure(reply.address, responded=True)
             raise reply.unexpected()
 
     def _reset(self) -> Item:

@@ -1,11 +1,13 @@
 """The blocking watches, mirrors, leases, locks and elections."""
 
+import contextvars
 import threading
 from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
 from typing import Any, TypeVar
 
 from . import _lease, _lock, _mirror, _watch
-from ._election import BaseElection, Campaign
+from ._election import BaseElection, Campaign, raise_as_exception
 from ._encoding import Duration, optional_seconds
 from ._errors import TetrarchError
 from ._mirror import Snapshot
@@ -45,17 +47,13 @@ class _Owner:
             raise TetrarchError("closed", "this belongs to the parent process; open it again after the fork")
 
 
-class Watch(Iterator[Event]):
-    """The changes of a key or prefix, for one consumer. It resumes by itself after any transient failure."""
+class Watch(_watch.BaseWatch, Iterator[Event]):
+    """The changes of a key or prefix, for one consumer. It resumes after anything but a node's permanent error."""
 
     def __init__(self, watch: _watch.Watch, threads: Threads) -> None:
-        self._watch = watch
+        super().__init__(watch._reader)
+        self._watch = watch  # Its collection stops the reader.
         self._owner = _Owner(threads)
-
-    @property
-    def cursor(self) -> str | None:
-        """Pass this as `since` to continue after the last delivered event. None during the initial state."""
-        return self._watch.cursor
 
     def close(self) -> None:
         """Ends the iteration. Any thread may call it."""
@@ -64,7 +62,7 @@ class Watch(Iterator[Event]):
     def next(self, timeout: Duration | None = None) -> Event | None:
         """Returns the next event, or None after `timeout`. Raises `closed` if the watch has ended."""
         self._owner.check_process()
-        reader, started, limit = self._watch._reader, Stopwatch(), optional_seconds(timeout)
+        reader, started, limit = self._reader, Stopwatch(), optional_seconds(timeout)
         while not reader.scope.closed:
             if (event := reader.take()) or self._owner.run_if_open(reader.fill(started.left(limit))) is False:
                 return event
@@ -72,7 +70,7 @@ class Watch(Iterator[Event]):
 
     def __next__(self) -> Event:
         self._owner.check_process()
-        reader = self._watch._reader
+        reader = self._reader
         while not reader.scope.closed:
             if event := reader.take():
                 return event
@@ -200,6 +198,27 @@ class Election(BaseElection):
         try:
             while lock := self._owner.run_if_open(self._campaign.next_term()):
                 with self._campaign.term(lock):
-                    lead(Lock(lock, self._owner.threads))
+                    _lead_in_thread(partial(lead, Lock(lock, self._owner.threads)))
         finally:
             self._owner.run_if_open(self._campaign.finish())
+
+
+def _lead_in_thread(lead: Callable[[], object]) -> None:
+    """Keeps from the election whatever `lead` leaves behind, such as a gevent.Timeout that still runs."""
+    errors: list[BaseException] = []
+
+    def run() -> None:
+        try:
+            lead()
+        except BaseException as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=contextvars.copy_context().run, args=[run], name="tetrarch lead", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:  # Python 3.12 starts no thread once the main thread has ended.
+        run()
+    else:
+        thread.join()
+    if errors:
+        raise_as_exception(errors.pop())

@@ -2,6 +2,8 @@
 
 import asyncio
 import io
+import re
+import ssl
 from contextlib import suppress
 from weakref import WeakValueDictionary
 
@@ -12,12 +14,14 @@ from . import _limits as limits
 from ._call import Call, Reply
 from ._connector import BEFORE_SENDING, Connector
 from ._encoding import JSON
-from ._errors import TetrarchError, closed
-from ._settings import Tls
+from ._errors import CertificateRefusal, TetrarchError, closed
+from ._settings import Tls, TlsConnection
 from ._time import Scope, now
 
 _BROKEN = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError)
 _HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "tetrarch-python"}
+# OpenSSL's names for the alerts with which a server refuses a certificate. A wrong signature is a "decrypt error".
+_CERTIFICATE_ALERT = re.compile(r"ALERT_(\w*CERTIFICATE\w*|UNKNOWN_CA|DECRYPT_ERROR|ACCESS_DENIED)")
 
 
 class LineSplitter:
@@ -143,12 +147,14 @@ class Http:
         Up to a later `deadline`, the wait for a new connection takes no time from the request.
         """
         is_sent, reply = False, None
+        tls: TlsConnection | None = None
 
-        def before_sending(request: aiohttp.ClientRequest) -> None:
-            nonlocal is_sent
+        def before_sending(request: aiohttp.ClientRequest, transport: asyncio.Transport) -> None:
+            nonlocal is_sent, tls
             if (left := min(timeout, end - now())) <= 0 or scope.closed:
                 raise asyncio.TimeoutError
             is_sent = True
+            tls = transport.get_extra_info("ssl_object")
             limit.postpone(left)
             if call.response != "stream":
                 # The node gives up before the try does, because its error says more about the outcome.
@@ -167,6 +173,8 @@ class Http:
                 response = await self._request(pool, call, headers)
                 reply = Reply(call, address, response.status, response.headers)
                 await _read(response, reply, pool)
+                if reply.status == 401 and self._tls.cert_file:
+                    pool.retire()  # Only a new connection presents a renewed certificate.
                 return reply
         except _BROKEN as cause:
             if is_silent := isinstance(cause, asyncio.TimeoutError):
@@ -178,6 +186,9 @@ class Http:
                 return reply
             if scope.closed:
                 raise closed("unknown" if is_sent else "not_applied") from None
+            if reply is None and (alert := _certificate_alert(tls and tls.read_error or cause)):
+                # With TLS 1.3, the alert arrives after the request was sent. The node has not read that.
+                raise self._refused_certificate(address, alert) from None
             if not is_sent:
                 reason = str(cause) or "the name lookup or the connection setup did not end in time"
                 raise TetrarchError("unreachable", f"{address} cannot be reached: {reason}") from None
@@ -209,6 +220,14 @@ class Http:
             pool = self._current[address] = _Pool(address, self._pools)
         return pool
 
+    def _refused_certificate(self, address: str, alert: str) -> TetrarchError:
+        if file := self._tls.cert_file:
+            advice = "use one that is valid now, allows client authentication, and is signed by the node's tls-ca"
+            detail = f"{address} refused the client certificate {file} ({alert}); {advice}"
+        else:
+            detail = f"{address} requires a client certificate; give cert_file and key_file"
+        return CertificateRefusal("unreachable", detail)
+
     def _doubt_streams(self, address: str) -> None:
         for pool in self._pools:
             for stream in pool.streams if pool.address == address else ():
@@ -223,7 +242,17 @@ class Http:
             call.method, URL(pool.address + call.path, encoded=True), headers=headers, allow_redirects=False,
             data=io.BytesIO(body) if body and len(body) > limits.SINGLE_WRITE_BYTES_MAX else body,
             ssl=self._tls.front() if pool.address.startswith("https:") else True,
+            skip_auto_headers=["Content-Type"] if body is None and call.method == "PATCH" else None,
         )
+
+
+def _certificate_alert(error: BaseException | None) -> str | None:
+    """Returns the TLS alert among the causes of an error, if it is about the client's certificate."""
+    while error:
+        if isinstance(error, ssl.SSLError) and (alert := _CERTIFICATE_ALERT.search(str(error))):
+            return alert[1].lower().replace("_", " ")
+        error = error.__cause__
+    return None
 
 
 async def _read(response: aiohttp.ClientResponse, reply: Reply, pool: _Pool) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from . import _limits as limits
 from ._call import Call, Reply
-from ._connection import View
+from ._connection import RetryLog, View
 from ._encoding import (
     Document, Duration, duration_text, header_text, optional_seconds, present, segment, to_json, with_query,
 )
@@ -58,6 +58,7 @@ class Keeper:
         self.lock: tuple[str, int] | None = None
         self._ttl = ttl
         self._renewed = asked
+        self._log = RetryLog(view.connection, f"cannot renew the lease {lease}, will retry until it expires")
         self.loss: str | None = None
         self._was_given_up_in_time = False
         self._revocation: asyncio.Task[TetrarchError | None] | None = None
@@ -134,8 +135,9 @@ class Keeper:
             try:
                 await self._renew_once()
             except TetrarchError as error:
-                if error.code in _GONE:
+                if error.code in _GONE and error._is_from_node:
                     return self.end(error.detail)
+                self._log.warn(error)
                 await asyncio.sleep(self._ttl / 20)
 
     async def _renew_once(self) -> None:

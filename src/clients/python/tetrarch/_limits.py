@@ -53,6 +53,8 @@ SESSION_SPACES_MAX = 8
 SESSION_CHARS_MAX = 24 * KIB
 
 # Watches, leases, locks and elections
+REFUSAL_BACKOFF_MAX = 5.0  # After an error that is not transient, which may need an operator.
+WARNING_EVERY = 60.0
 TTL_MIN_MS = 1000  # Nodes refuse a shorter TTL.
 WATCH_SILENCE_MAX = 15.0
 WATCH_DOUBTED_SILENCE_MAX = 2.0  # After a call has found its address silent. Nodes send a bookmark each second.
@@ -62,7 +64,6 @@ RENEWAL_TRY_MIN = 0.25
 LEASE_SLEEP_MAX = 0.25  # Timers stand still while the machine is suspended.
 LOCK_WAIT_MAX = 45.0
 LOCK_CHECK_EVERY = 3.0
-LOCK_WARNING_EVERY = 60.0
 LOCK_RESPONSE_GRACE = 1.0
 CAMPAIGN_PAUSE_FIRST = 0.5
 CAMPAIGN_PAUSE_MAX = 30.0

@@ -1,11 +1,12 @@
 """Locks, each with a lease of its own."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from . import _limits as limits
 from ._call import Call
-from ._connection import View
+from ._connection import RetryLog, View
 from ._encoding import Duration, duration_text, lock_route, present, to_json
 from ._errors import LeaseLostError, TetrarchError, closed, is_transient
 from ._lease import Keeper, grant
@@ -57,9 +58,12 @@ class Lock(BaseLock):
 
 
 class Acquisition:
-    """The wait for a lock, which outlasts failed nodes and lost leases."""
+    """The wait for a lock, which outlasts lost leases, and the errors that `may_retry` accepts."""
 
-    def __init__(self, view: View, name: str, owner: str | None, wait: float) -> None:
+    def __init__(
+        self, view: View, name: str, owner: str | None, wait: float,
+        may_retry: Callable[[TetrarchError], bool] = is_transient,
+    ) -> None:
         self._view = view
         self._name = name
         self._path = lock_path(view, name, owner)
@@ -68,17 +72,22 @@ class Acquisition:
         # If a node hangs for the whole wait, there is still time to ask another.
         self._deadline = self._end + view.timeout
         self._backoff = Backoff()
-        self._next_warning = now()
+        self._may_retry = may_retry
+        self._log = RetryLog(view.connection, f"still trying to get the lock {name!r}")
 
     async def run(self, ttl: float) -> Lock:
         while True:
             try:
                 return await self._acquire_with(await grant(self._view, ttl, near=self._name))
             except TetrarchError as error:
-                if now() >= self._end or not (is_transient(error) or isinstance(error, LeaseLostError)):
+                if now() >= self._end or not (self._may_retry(error) or isinstance(error, LeaseLostError)):
                     raise
-                self._warn(str(error))
-            await self._view.connection.calls.sleep(self._backoff.next())
+                await self._pause_after(error)
+
+    async def _pause_after(self, error: TetrarchError) -> None:
+        self._log.warn(error)
+        is_refused = not (is_transient(error) or isinstance(error, LeaseLostError))
+        await self._view.connection.calls.sleep(self._backoff.next(after_refusal=is_refused))
 
     async def _acquire_with(self, keeper: Keeper) -> Lock:
         try:
@@ -105,24 +114,22 @@ class Acquisition:
                 token = await (self._request(keeper) if is_last else self._request_and_poll(keeper))
                 if token is not None:
                     return token
+            except LeaseLostError:
+                raise
             except TetrarchError as error:
                 if error.code == "lock_held" and now() < self._end:
                     self._backoff = Backoff()
                 elif error.code == "lock_queue_full" and now() < self._end:
-                    self._warn(str(error))
+                    self._log.warn(error)
                     await self._view.connection.calls.sleep(min(limits.BACKOFF_MAX, self._end - now()))
                     continue
-                elif not is_transient(error) or is_last or now() + limits.BACKOFF_MAX >= self._deadline:
+                elif not self._may_retry(error) or is_last or now() + limits.BACKOFF_MAX >= self._deadline:
                     raise
                 else:
-                    self._warn(str(error))
+                    await self._pause_after(error)
+                    continue
             await self._view.connection.calls.sleep(self._backoff.next())
         raise LeaseLostError("lock_not_held", f"the lock {self._name!r} could not be confirmed in time")
-
-    def _warn(self, reason: str) -> None:
-        if now() >= self._next_warning:
-            self._next_warning = now() + limits.LOCK_WARNING_EVERY
-            self._view.connection.warn(f"still trying to get the lock {self._name!r}: {reason}")
 
     async def _request_and_poll(self, keeper: Keeper) -> int | None:
         """A frozen node is as silent as one that waits for the lock. Only the lock's holder tells them apart."""
@@ -144,7 +151,7 @@ class Acquisition:
             with suppress(TetrarchError):
                 holder = await keeper.holder(self._path)
                 if holder is None:
-                    self._warn("it is free, but the request for it has not succeeded")
+                    self._log.warn(TetrarchError("no_response", "it is free, but the request for it has not succeeded"))
                     return None
                 if holder.lease == keeper.id:
                     # Lets a healthy node answer. An older one releases the lock if the connection closes first.

@@ -67,7 +67,7 @@ class Replica:
             while not self.is_loaded:
                 left = self.feed.view.timeout - self._progress.elapsed()
                 if left <= 0:
-                    raise UnavailableError("no_response", "loading the mirror made no progress for a whole timeout")
+                    raise self._unavailable("no_response", "loading the mirror made no progress for a whole timeout")
                 await self._unchanged.sleep(left)
                 self._check()
         except BaseException:
@@ -119,8 +119,12 @@ class Replica:
     def _loaded_state(self) -> _State:
         self._check()
         if not self.is_loaded:
-            raise UnavailableError("not_loaded", "the mirror has not loaded yet; try later, or call `wait_loaded`")
+            raise self._unavailable("not_loaded", "the mirror has not loaded yet; try later, or call `wait_loaded`")
         return self._state
+
+    def _unavailable(self, code: str, detail: str) -> UnavailableError:
+        cause = self.feed.error
+        return UnavailableError(code, f"{detail}; the last failure: {cause.detail}" if cause else detail)
 
     def _end(self, error: TetrarchError) -> None:
         self.error = self.error or error
@@ -136,6 +140,7 @@ class Replica:
                 if len(self._pending) > self._most_pending:
                     self._most_pending, self._progress = len(self._pending), Stopwatch()
         except TetrarchError as error:
+            self.feed.note_end(error)
             self._end(error)
         finally:
             self._end(TetrarchError("aborted", "the mirror's task has ended"))
@@ -178,6 +183,7 @@ class Replica:
         self._pending, self._pending_bytes = {}, 0
         self._check_size(self._bytes)
         self.is_loaded = True
+        self.feed.awaits_namespace = False
         self._unchanged.close()
         self._unchanged = Scope()
 
@@ -205,6 +211,17 @@ class BaseMirror:
         """Whether reads succeed: the first copy has arrived, and the mirror has neither failed nor been closed."""
         replica = self._replica
         return replica.is_loaded and not replica.error and not replica.feed.view.connection.is_inherited
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the copy may be out of date, because the mirror is not connected or is still loading."""
+        feed = self._replica.feed
+        return not (self.is_loaded and feed.is_connected and feed.position.cursor)
+
+    @property
+    def error(self) -> TetrarchError | None:
+        """The last failure, which the mirror retries unless it has ended. None while it is connected."""
+        return self._replica.feed.error
 
     @property
     def age(self) -> float:

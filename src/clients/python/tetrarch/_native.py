@@ -15,6 +15,14 @@ def _has_gevent() -> bool:
     return "gevent.monkey" in sys.modules and bool(sys.modules["gevent.monkey"].saved)
 
 
+def refuse_eventlet() -> None:
+    """Its green threads would share one event loop, and calls would hang."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher and patcher.is_monkey_patched("thread"):
+        advice = "use gevent or native threads instead, such as gunicorn's gevent or gthread worker"
+        raise RuntimeError(f"tetrarch.Client does not work with eventlet's monkey patch; {advice}")
+
+
 def original(module: str, name: str) -> Any:
     """Returns a function or class of the standard library as it is without gevent's monkey patch."""
     if _has_gevent():

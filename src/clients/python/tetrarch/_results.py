@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any, Literal, NamedTuple
 
 from ._encoding import Document, key_bytes, key_text, read_bytes
-from ._errors import SiblingsError, TetrarchError
+from ._errors import AppliedError, SiblingsError, TetrarchError
 
 
 @dataclass(frozen=True)
@@ -95,7 +95,7 @@ class Patched(Written, Content):
     """An applied patch, with the new value."""
 
     def _why_missing(self) -> TetrarchError:
-        return TetrarchError("value_omitted", "the node left out the new value because of its size", "applied")
+        return AppliedError("value_omitted", "the node left out the new value because of its size", "applied")
 
 
 @dataclass(frozen=True)

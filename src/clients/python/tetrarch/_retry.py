@@ -6,7 +6,9 @@ from . import _limits as limits
 from ._call import Call, Reply
 from ._cluster import authorization
 from ._connection import View
-from ._errors import TetrarchError, closed, is_transient, settles_earlier_tries, with_outcome
+from ._errors import (
+    CertificateRefusal, TetrarchError, closed, is_fault_of_address, is_transient, settles_earlier_tries, with_outcome,
+)
 from ._time import Backoff, now, with_jitter
 
 
@@ -42,6 +44,11 @@ def may_be_duplicate(view: View, reply: Reply, replayed: bool) -> bool:
     return set(unknown_at) != {reply.address} or not view.connection.cluster.addresses.is_one_node(reply.address)
 
 
+def _is_specific(error: TetrarchError) -> bool:
+    """Whether the error says more than that an address has failed."""
+    return bool(error.problem) or isinstance(error, CertificateRefusal)
+
+
 class _Tries:
     def __init__(self, view: View, call: Call) -> None:
         view.connection.bind()
@@ -56,6 +63,8 @@ class _Tries:
         self._is_settled = False
         self._has_new_token = False
         self._cause: TetrarchError | None = None
+        # The last error which said that the write took effect. No later try can change that outcome.
+        self._applied: TetrarchError | None = None
         # Where a connection setup of an earlier try may still succeed.
         self._unreached: set[str] = set()
 
@@ -80,7 +89,7 @@ class _Tries:
                 continue
             is_left_to_first = is_elsewhere and error.code == "undetermined"
             self._record(address, error, is_left_to_first)
-            if not is_transient(error) or not await self._may_repeat(error, is_left_to_first):
+            if not await self._may_repeat(error, is_left_to_first):
                 raise self._final(error)
             failed, address = address, self._choose(address, go_back=is_left_to_first)
             await self._pause(address, 0 if is_first and address != failed else backoff.next())
@@ -166,20 +175,27 @@ class _Tries:
         self._unreached.discard(address)
         if error.code == "unreachable" and address in self._view.connection.settings.endpoints:
             self._unreached.add(address)
-        if is_transient(error) and not is_left_to_first:
+        if is_fault_of_address(error) and not is_left_to_first:
             self._cluster.note_failure(address, responded=responded)
         if error.outcome == "unknown" and self._call.kind != "read":
             self._is_unknown = True
             if not is_left_to_first:
                 self._call.unknown_at.append(address)
+        if error.outcome == "applied":
+            self._applied = error
         if self._call.unknown_at:
             self._cluster.need_members()
         self._call.has_slow_body |= error.status == 408
-        if error.problem or self._cause is None or not self._cause.problem:
+        if self._cause is None or _is_specific(error) or not _is_specific(self._cause):
             self._cause = error
 
     async def _may_repeat(self, error: TetrarchError, is_left_to_first: bool) -> bool:
-        if error.code == "overloaded" and self._call.is_budgeted and not self._is_unknown:
+        if error.code == "unacknowledged":
+            # A retry gets the result of a transaction. An eventual write has no result to wait for.
+            return self._call.is_transaction
+        if not is_transient(error):
+            return False
+        if error.code == "overloaded" and self._call.is_budgeted and not (self._is_unknown or self._applied):
             return self._view.connection.budget.withdraw()
         if self._call.kind != "delete_prefix" or not self._is_unknown:
             return True
@@ -198,7 +214,9 @@ class _Tries:
             await self._scope.sleep(pause)
 
     def _final(self, error: TetrarchError) -> TetrarchError:
-        call, outcome = self._call, error.outcome
+        call = self._call
+        error = self._applied or error
+        outcome = error.outcome
         # The other kinds write in steps, so a refusal says nothing about earlier tries.
         is_settled = outcome == "applied" or (call.kind in ("write", "patch") and self._is_settled)
         if call.kind == "read":

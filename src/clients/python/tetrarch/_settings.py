@@ -34,6 +34,10 @@ class Token:
         elif text:
             self.text = _clean_token(text)
 
+    @property
+    def has_file(self) -> bool:
+        return self._file is not None
+
     def reload(self) -> None:
         """Reads the file again. While that is missing or empty, the old token stays."""
         if self._file:
@@ -56,6 +60,21 @@ def _clean_token(text: str) -> str:
     return token
 
 
+class TlsConnection(ssl.SSLObject):
+    """Keeps the first error of a read, which aiohttp loses if a write fails too or if it wants to resend."""
+
+    read_error: ssl.SSLError | None = None
+
+    def read(self, *args: Any, **kwargs: Any) -> bytes:
+        try:
+            return super().read(*args, **kwargs)
+        except ssl.SSLWantReadError:
+            raise
+        except ssl.SSLError as error:
+            self.read_error = self.read_error or error
+            raise
+
+
 class Tls:
     """The CAs to trust and the client certificate, if any, and the files that they come from."""
 
@@ -65,6 +84,7 @@ class Tls:
         if bool(cert) != bool(key):
             raise ValueError("give both cert_file and key_file, or neither")
         self.has_files = bool(ca or cert)
+        self.cert_file = cert
         self._context: ssl.SSLContext | None = None
         self._front: ssl.SSLContext | None = None
         self._versions: object = None
@@ -97,6 +117,7 @@ class Tls:
             return
         ca, cert, key = self._files
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if self.has_files else ssl.create_default_context()
+        context.sslobject_class = TlsConnection
         if ca:
             context.load_verify_locations(ca)
         elif cert:
@@ -114,6 +135,11 @@ class Settings:
     endpoints_only: bool
     token: Token
     tls: Tls
+
+    @property
+    def has_credential_file(self) -> bool:
+        """Whether a new file can mend a 401. Nodes ignore the certificate of a request that has a token."""
+        return self.token.has_file if self.token.text else self.tls.cert_file is not None
 
     def url(self, advertised: str) -> str:
         """Returns the URL for an address that a node has named."""

@@ -49,10 +49,10 @@ class Backoff:
         self._ceiling = first
         self._longest = longest
 
-    def next(self) -> float:
-        pause = RANDOM.uniform(self._ceiling / 2, self._ceiling)
-        self._ceiling = min(2 * self._ceiling, self._longest)
-        return pause
+    def next(self, *, after_refusal: bool = False) -> float:
+        ceiling = min(self._ceiling, limits.REFUSAL_BACKOFF_MAX if after_refusal else self._longest)
+        self._ceiling = 2 * ceiling
+        return RANDOM.uniform(ceiling / 2, ceiling)
 
 
 def with_jitter(pause: float) -> float:

@@ -25,7 +25,7 @@ class Reader:
     def __init__(self, feed: Feed, items: list[Item], since: str | None) -> None:
         self.cursor = since if items else feed.position.cursor
         self.scope = Scope()
-        self._feed = feed
+        self.feed = feed
         self._items = deque(items)
         self._reading: asyncio.Task[TetrarchError | None] | None = None
         self._has_consumer = False
@@ -62,8 +62,8 @@ class Reader:
 
     def stop(self) -> None:
         self.scope.close()
-        self._feed.disconnect()
-        self._feed.view.connection.closers.discard(self.close)
+        self.feed.disconnect()
+        self.feed.view.connection.closers.discard(self.close)
 
     async def close(self) -> None:
         self.stop()
@@ -73,28 +73,46 @@ class Reader:
     async def _read(self) -> TetrarchError | None:
         try:
             with self.scope.limit():
-                self._items.extend(await self._feed.read())
+                self._items.extend(await self.feed.read())
         except asyncio.TimeoutError:
             pass  # The watch was closed.
         except TetrarchError as error:
+            self.feed.note_end(error)
             return error
         finally:
             if self.scope.closed:
-                self._feed.disconnect()
+                self.feed.disconnect()
         return None
 
 
-class Watch(AsyncIterator[Event]):
-    """The changes of a key or prefix, for one consumer. It resumes by itself after any transient failure."""
+class BaseWatch:
+    """What a blocking and an asyncio watch have in common."""
 
-    def __init__(self, feed: Feed, items: list[Item], since: str | None) -> None:
-        self._reader = Reader(feed, items, since)
-        feed.view.connection.end_when_collected(self, self._reader.stop)
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
 
     @property
     def cursor(self) -> str | None:
         """Pass this as `since` to continue after the last delivered event. None during the initial state."""
         return self._reader.cursor
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the watch is not connected. It notices a broken connection only while you wait for an event."""
+        return not self._reader.feed.is_connected
+
+    @property
+    def error(self) -> TetrarchError | None:
+        """The last failure, which the watch retries unless it has ended. None while it is connected."""
+        return self._reader.feed.error
+
+
+class Watch(BaseWatch, AsyncIterator[Event]):
+    """The changes of a key or prefix, for one consumer. It resumes after anything but a node's permanent error."""
+
+    def __init__(self, feed: Feed, items: list[Item], since: str | None) -> None:
+        super().__init__(Reader(feed, items, since))
+        feed.view.connection.end_when_collected(self, self._reader.stop)
 
     async def close(self) -> None:
         """Ends the iteration, also one that is waiting."""
