@@ -10,6 +10,7 @@ import time
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from queue import Queue
 from unittest import mock
 
@@ -282,12 +283,13 @@ class Blocking(unittest.TestCase):
     def test_no_gevent_timeout_of_lead_ends_the_election(self) -> None:
         self.run_program(GEVENT_TIMEOUTS_IN_LEAD)
 
-    def test_eventlet_is_refused_also_if_it_patches_later(self) -> None:
+    def test_second_client_is_refused_under_eventlet(self) -> None:
         patcher = mock.Mock(is_monkey_patched=lambda module: module == "thread")
-        with self.client() as kv, mock.patch.dict("sys.modules", {"eventlet.patcher": patcher}):
-            self.assertRaisesRegex(RuntimeError, "eventlet", self.client)
-            self.assertRaisesRegex(RuntimeError, "eventlet", kv.get, "k")
-            self.assertRaisesRegex(RuntimeError, "eventlet", kv.campaign, "x", print)
+        with self.client() as first, self.client() as second:
+            with suppress(tetrarch.TetrarchError):
+                first.get("k")  # The first call starts the event loop.
+            with mock.patch.dict("sys.modules", {"eventlet.patcher": patcher}):
+                self.assertRaisesRegex(RuntimeError, "eventlet", second.get, "k")
 
     def test_lead_that_does_not_stop_holds_up_neither_close_nor_wait(self) -> None:
         done = threading.Event()

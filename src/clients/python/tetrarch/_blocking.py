@@ -18,7 +18,6 @@ from ._encoding import Duration, Key, Value, key_bytes
 from ._errors import TetrarchError, closed
 from ._handles import Election, Lease, Lock, Mirror, Watch
 from ._lock import BaseLock
-from ._native import refuse_eventlet
 from ._pages import Pages
 from ._results import BatchResult, Entry, Sibling
 from ._thread import LoopThread, Threads
@@ -169,13 +168,11 @@ class Client(BaseClient):
         self.close()
 
     def _attach(self, view: View) -> None:
-        refuse_eventlet()
         super()._attach(view)
         self._threads = Threads(view.connection)
 
     def _local_view(self) -> View:
         """Returns the view with this process's connection."""
-        refuse_eventlet()  # A worker can patch after the application has created its client.
         if self._view.connection.is_inherited:
             self._view = replace(self._view, connection=self._threads.current().connection)
         return self._view

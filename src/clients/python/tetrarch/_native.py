@@ -15,12 +15,10 @@ def _has_gevent() -> bool:
     return "gevent.monkey" in sys.modules and bool(sys.modules["gevent.monkey"].saved)
 
 
-def refuse_eventlet() -> None:
-    """Its green threads would share one event loop, and calls would hang."""
+def has_eventlet() -> bool:
+    """Whether eventlet has turned threads into green threads, of which only one can run an event loop."""
     patcher = sys.modules.get("eventlet.patcher")
-    if patcher and patcher.is_monkey_patched("thread"):
-        advice = "use gevent or native threads instead, such as gunicorn's gevent or gthread worker"
-        raise RuntimeError(f"tetrarch.Client does not work with eventlet's monkey patch; {advice}")
+    return bool(patcher and patcher.is_monkey_patched("thread"))
 
 
 def original(module: str, name: str) -> Any:

@@ -16,7 +16,7 @@ from typing import Any, Generic, TypeVar
 
 from ._connection import Connection
 from ._errors import TetrarchError, closed
-from ._native import Latch, new_lock, new_loop, start_thread, thread_id
+from ._native import Latch, has_eventlet, new_lock, new_loop, start_thread, thread_id
 from ._time import Scope
 
 T = TypeVar("T")
@@ -128,6 +128,11 @@ class LoopThread:
             self._start(job)
 
     def _start(self, job: _Job[Any]) -> None:
+        if has_eventlet() and any(not other.connection.is_inherited for other in _running - {self}):
+            self._jobs.remove(job)
+            job.work.close()
+            advice = "share one client, or use gevent or native threads"
+            raise RuntimeError(f"with eventlet's monkey patch, only one tetrarch.Client can be open; {advice}")
         loop = new_loop()
         try:
             start_thread("tetrarch", lambda: self._serve(loop) if self._first.acquire(False) else loop.close())

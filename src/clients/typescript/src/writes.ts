@@ -97,7 +97,10 @@ export async function setTtl(
     const result = await nullIf("key_not_found", write(view, key, options, { method: "PATCH" }, ttl));
     return result?.written ?? null;
   } catch (error) {
-    if (!(error instanceof TetrarchError) || error.status !== 415 || !error.isFromNode) throw error;
+    if (!(error instanceof TetrarchError) || !error.isFromNode) throw error;
+    // Such a node reads the TTL before it misses the body.
+    const refusesNone = error.code === "invalid" && error.detail.endsWith('not "none"');
+    if (error.status !== 415 && !refusesNone) throw error;
     const advice = "upgrade it, or put the value again with ttlMs";
     throw amend(error, { detail: `the node is too old to change only a TTL; ${advice}` });
   }
