@@ -63,6 +63,9 @@ pub const STABILITY_MAX: usize = 256;
 /// So many gather only while a member is away. Further ones are made, but not reported if they lose.
 pub const OPEN_REMOVALS_MAX: u64 = 100_000;
 
+/// Under a quota, their markers may take this part of the limit of the overhead. Namespaces under a ceiling share that limit.
+pub const MARKER_SHARE_DIVISOR: u64 = 8;
+
 /// Cells whose markers one operation removes.
 pub const HELD_REMOVALS_CELLS_MAX: usize = 128;
 

@@ -104,6 +104,19 @@ pub const HTTP_WAITING_CONNECTIONS_MAX: usize = 8 * 1024;
 /// How long such a connection waits at most: longer than the default timeout of clients, who mostly leave before.
 pub const HTTP_CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// The longest wait of an address that has at most [`HTTP_FEW_CONNECTIONS`] waiting: a quarter of the time in which another
+/// node must connect.
+pub const HTTP_CONNECTION_SHORT_WAIT: Duration = Duration::from_millis(500);
+
+/// The waiting connections of an address that are no flood.
+pub const HTTP_FEW_CONNECTIONS: usize = 16;
+
+/// Waiting connections whose first bytes are looked for in each round, during their short wait.
+pub const HTTP_SILENT_CONNECTIONS_MAX: usize = 256;
+
+/// Connections that need no credit, after which a round accepts no more.
+pub const HTTP_ADMITTED_MAX: usize = 128;
+
 /// The interval at which the listener looks for new connections and for credit while connections wait.
 pub const HTTP_PACING_ROUND: Duration = Duration::from_millis(20);
 

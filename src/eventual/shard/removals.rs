@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::commit_batch::CommitBatch;
 use super::types::ReadError;
 use super::worker::ShardWorker;
-use crate::limits::{HELD_REMOVALS_CELLS_MAX, OPEN_REMOVALS_MAX};
+use crate::limits::{HELD_REMOVALS_CELLS_MAX, MARKER_SHARE_DIVISOR, OPEN_REMOVALS_MAX};
 use tetrarch_model::eventual::{CellChange, OpKind, Record};
 use tetrarch_model::usage::overhead_limit;
 use tetrarch_storage::budget::DiskPressure;
@@ -22,7 +22,9 @@ impl ShardWorker {
         let stats = self.inner.live.read().digests.stats;
         let disk = self.inner.shard_rows.state.disk_pressure(&self.inner.log);
         stats.open_removals < OPEN_REMOVALS_MAX
-            && quota.is_none_or(|quota| stats.marker_bytes < overhead_limit(quota) / 2)
+            && quota.is_none_or(|quota| {
+                stats.marker_bytes < overhead_limit(quota) / MARKER_SHARE_DIVISOR
+            })
             && disk < DiskPressure::Full
     }
 

@@ -162,7 +162,7 @@ struct OverloadRefusal {
 }
 
 /// Slows down the client of a refusal for which backpressure has no credit. Returns the wait before the response is sent,
-/// which holds no permit. The response ends an HTTP/1.1 connection, so that the next request waits to be read.
+/// which holds no permit. The response ends a plain HTTP/1.1 connection, so that the next request waits to be read.
 pub(crate) fn slow_down(
     state: Option<&ApiState>,
     response: &mut Response,
@@ -170,9 +170,11 @@ pub(crate) fn slow_down(
     let state = state.filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE)?;
     let OverloadRefusal { deadline } = *response.extensions().get()?;
     let delay = state.service.admission_control().backpressure().refusal_delay(deadline)?;
-    response
-        .headers_mut()
-        .insert(axum::http::header::CONNECTION, HeaderValue::from_static("close"));
+    // With TLS, a renewal could not pass the waiting connections, so its client keeps those that it has.
+    if !state.node_urls.is_https() {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(axum::http::header::CONNECTION, close);
+    }
     Some(Box::pin(tokio::time::sleep(delay)))
 }
 

@@ -66,6 +66,11 @@ impl NodeUrls {
         Self { is_https, known: RwLock::default() }
     }
 
+    /// Returns whether the nodes serve TLS.
+    pub(crate) const fn is_https(&self) -> bool {
+        self.is_https
+    }
+
     /// Returns the base URL of a node with this address.
     pub(crate) fn url(&self, address: &str) -> String {
         if self.is_https { format!("https://{address}") } else { base_url(address) }

@@ -17,7 +17,8 @@ use tokio::runtime::Handle;
 
 use super::limits::{
     BACKPRESSURE_INTERVAL, BACKPRESSURE_KEPT, CREDIT_MAX, CREDIT_OF_REFUSAL, CREDIT_OF_SERVED,
-    FREE_CONNECTION_EVERY, REFUSAL_DELAY_MAX, STANDING_TASKS, STANDING_WAIT,
+    CREDIT_OF_TLS_CONNECTION, FREE_CONNECTION_EVERY, REFUSAL_DELAY_MAX, STANDING_TASKS,
+    STANDING_WAIT,
 };
 use tetrarch_runtime::{Env, Instant};
 
@@ -107,15 +108,15 @@ impl Backpressure {
     /// Notes that a request was served.
     pub fn note_served(&self, now: Instant) {
         if self.applies(now) {
-            self.change_credit(CREDIT_OF_SERVED);
+            self.change_credit(CREDIT_OF_SERVED, 0);
         }
     }
 
-    /// Changes the credit. Returns false, and changes nothing, if it is too low for that.
-    fn change_credit(&self, change: i64) -> bool {
+    /// Changes the credit. Returns false, and changes nothing, if less than `reserve` would be left.
+    fn change_credit(&self, change: i64, reserve: i64) -> bool {
         let changed = |credit: i64| {
             let after = credit + change;
-            (after >= 0).then_some(after.min(CREDIT_MAX))
+            (after >= reserve).then_some(after.min(CREDIT_MAX))
         };
         self.credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed).is_ok()
     }
@@ -124,7 +125,8 @@ impl Backpressure {
     pub fn refusal_delay(&self, deadline: Instant) -> Option<Duration> {
         let now = self.env.clock.now();
         self.note_standing_queue(now);
-        if !self.applies(now) || self.change_credit(-CREDIT_OF_REFUSAL) {
+        // Without the reserve, refusals would take all credit before it is enough for a connection.
+        if !self.applies(now) || self.change_credit(-CREDIT_OF_REFUSAL, CREDIT_OF_TLS_CONNECTION) {
             return None;
         }
         self.delays_until.store((now + REFUSAL_DELAY_MAX).0, Ordering::Relaxed);
@@ -140,7 +142,7 @@ impl Backpressure {
     /// Takes the credit for a new connection. Returns false if it must wait.
     pub(super) fn charge_connection(&self, now: Instant, cost: i64) -> bool {
         let is_free = now.0 >= self.free_connection_at.load(Ordering::Relaxed);
-        let is_admitted = self.change_credit(-cost) || is_free;
+        let is_admitted = self.change_credit(-cost, 0) || is_free;
         if is_admitted {
             self.free_connection_at.store((now + FREE_CONNECTION_EVERY).0, Ordering::Relaxed);
         }
@@ -175,11 +177,12 @@ mod tests {
         let backpressure = Backpressure::new(&Env::tokio());
         let clock = &backpressure.env.clock;
         let delay = |timeout| backpressure.refusal_delay(clock.now() + timeout);
-        for _ in 0..CREDIT_MAX / CREDIT_OF_REFUSAL {
+        for _ in 0..(CREDIT_MAX - CREDIT_OF_TLS_CONNECTION) / CREDIT_OF_REFUSAL {
             assert_eq!(delay(5 * SECOND), None);
         }
         assert_eq!(delay(5 * SECOND), Some(REFUSAL_DELAY_MAX));
         assert_eq!(delay(SECOND), Some(SECOND / 2));
+        assert_eq!(backpressure.credit.load(Ordering::Relaxed), CREDIT_OF_TLS_CONNECTION);
         sleep(BACKPRESSURE_KEPT).await;
         assert!(!backpressure.applies(clock.now()));
         assert_eq!(delay(5 * SECOND), None);

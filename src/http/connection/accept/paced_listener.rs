@@ -4,9 +4,10 @@
 //! it. They cannot be left in the kernel's backlog, which probes and other nodes share with them. So the listener accepts
 //! all connections, but does not register them with the runtime. One whose client gives up costs four system calls.
 //!
-//! Promises: it closes only connections whose clients have closed them. A connection waits at most
-//! [`HTTP_CONNECTION_WAIT_MAX`]. One that begins, without TLS, with a request other than for data waits at most two rounds.
-//! Waiting connections use only the descriptors that the limit of connections has left.
+//! Promises: until the node stops, it closes only connections whose clients have closed them. A connection waits at most
+//! [`HTTP_CONNECTION_WAIT_MAX`], and only [`HTTP_CONNECTION_SHORT_WAIT`] if few of its address wait. One that begins,
+//! without TLS, with a request other than for data waits for one round. Waiting connections use at most half of the
+//! descriptors that the limit of connections has left, since a node can have two listeners.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,8 +22,9 @@ use tokio::sync::Semaphore;
 
 use super::waiting_connections::WaitingConnections;
 use crate::limits::{
-    HTTP_BACKLOG_MAX, HTTP_CONNECTION_WAIT_MAX, HTTP_PACING_BATCH, HTTP_PACING_ROUND,
-    HTTP_PEEK_BYTES, HTTP_WAITING_CONNECTIONS_MAX,
+    HTTP_ADMITTED_MAX, HTTP_BACKLOG_MAX, HTTP_CONNECTION_SHORT_WAIT, HTTP_CONNECTION_WAIT_MAX,
+    HTTP_FEW_CONNECTIONS, HTTP_PACING_BATCH, HTTP_PACING_ROUND, HTTP_PEEK_BYTES,
+    HTTP_SILENT_CONNECTIONS_MAX, HTTP_WAITING_CONNECTIONS_MAX,
 };
 use tetrarch_runtime::{Clock, Instant};
 
@@ -39,7 +41,7 @@ pub(super) struct PacedListener {
     /// The free places for connections.
     permits: Arc<Semaphore>,
     clock: Arc<dyn Clock>,
-    /// The connections whose first bytes had not arrived when the last round accepted them.
+    /// The connections whose first bytes have not arrived yet.
     silent: Vec<UnreadConnection>,
     waiting: WaitingConnections<UnreadConnection>,
     /// The connections that are returned next.
@@ -79,7 +81,8 @@ impl PacedListener {
                 if (self.admits)() {
                     return Ok((stream, from));
                 }
-                self.add(stream.into_std()?, from);
+                let (socket, now) = (stream.into_std()?, self.clock.now());
+                self.add(UnreadConnection { socket, from, accepted_at: now }, now);
             } else {
                 self.run_round().await?;
             }
@@ -94,80 +97,81 @@ impl PacedListener {
         } else {
             tokio::time::sleep(HTTP_PACING_ROUND).await;
         }
+        let now = self.clock.now();
         for connection in std::mem::take(&mut self.silent) {
-            let first_request = connection.first_request();
-            self.queue_or_admit(connection, first_request);
+            self.add(connection, now);
         }
-        let accepted = self.accept_backlog();
-        self.admit_overdue();
-        self.admit_in_turn();
+        let accepted = self.accept_backlog(now);
+        self.admit_overdue(now);
+        self.admit_from_quiet_addresses(now);
+        self.admit_in_turn(now);
+        self.has_full_batch = self.admitted.len() >= HTTP_PACING_BATCH;
         accepted
     }
 
-    fn accept_backlog(&mut self) -> io::Result<()> {
+    fn accept_backlog(&mut self, now: Instant) -> io::Result<()> {
         for _ in 0..HTTP_BACKLOG_MAX {
             match SockRef::from(&self.listener).accept() {
                 Ok((socket, from)) => {
                     // The address is missing if the client has reset the connection already.
                     if let Some(from) = from.as_socket() {
-                        self.add(socket.into(), from);
+                        self.add(
+                            UnreadConnection { socket: socket.into(), from, accepted_at: now },
+                            now,
+                        );
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
-            self.admit_overdue();
-            if self.is_full() {
+            self.admit_overdue(now);
+            if self.admitted.len() >= HTTP_ADMITTED_MAX {
                 break;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, socket: std::net::TcpStream, from: SocketAddr) {
-        let connection = UnreadConnection { socket, from, accepted_at: self.clock.now() };
+    fn add(&mut self, connection: UnreadConnection, now: Instant) {
+        let may_stay_silent =
+            connection.is_new(now) && self.silent.len() < HTTP_SILENT_CONNECTIONS_MAX;
         match connection.first_request() {
-            FirstRequest::NotArrived => self.silent.push(connection),
-            first_request => self.queue_or_admit(connection, first_request),
+            FirstRequest::NotForData => self.admitted.push_back(connection),
+            FirstRequest::NotArrived if may_stay_silent => self.silent.push(connection),
+            FirstRequest::NotArrived | FirstRequest::MaybeForData => {
+                self.waiting.push(connection.from.ip(), connection);
+            }
         }
-    }
-
-    fn queue_or_admit(&mut self, connection: UnreadConnection, first_request: FirstRequest) {
-        if first_request == FirstRequest::NotForData {
-            self.admitted.push_back(connection);
-        } else {
-            self.waiting.push(connection.from.ip(), connection);
-        }
-    }
-
-    /// Returns whether no further connection may wait.
-    fn is_full(&self) -> bool {
-        let unread = self.silent.len() + self.waiting.len() + self.admitted.len();
-        unread > self.permits.available_permits().min(HTTP_WAITING_CONNECTIONS_MAX)
     }
 
     /// Ends the wait of the oldest connections, if it has reached its limit or there are too many.
-    fn admit_overdue(&mut self) {
-        let now = self.clock.now();
+    fn admit_overdue(&mut self, now: Instant) {
+        let capacity = (self.permits.available_permits() / 2).min(HTTP_WAITING_CONNECTIONS_MAX);
         while let Some(oldest) = self.waiting.oldest() {
             let is_overdue = now.since(oldest.accepted_at) >= HTTP_CONNECTION_WAIT_MAX;
-            let must_make_room = self.is_full() && self.admitted.is_empty();
-            if !is_overdue && !must_make_room {
+            let is_full = self.silent.len() + self.waiting.len() > capacity;
+            if !is_overdue && !is_full {
                 return;
             }
             let oldest = self.waiting.pop_oldest();
-            self.admitted.extend(oldest.filter(UnreadConnection::has_client));
+            self.admitted.extend(oldest.filter(|connection| connection.has_client(now)));
         }
     }
 
-    fn admit_in_turn(&mut self) {
-        let mut count = 0;
-        while count < HTTP_PACING_BATCH && !self.waiting.is_empty() && (self.admits)() {
+    /// Ends the wait of the addresses that cause no flood. Behind TLS, these can be probes, other nodes or renewals.
+    fn admit_from_quiet_addresses(&mut self, now: Instant) {
+        let due = self.waiting.take_of_few(HTTP_FEW_CONNECTIONS, |oldest| !oldest.is_new(now));
+        self.admitted.extend(due);
+    }
+
+    fn admit_in_turn(&mut self, now: Instant) {
+        for _ in 0..HTTP_PACING_BATCH {
+            if self.waiting.is_empty() || !(self.admits)() {
+                return;
+            }
             let mut in_turn = std::iter::from_fn(|| self.waiting.pop_in_turn());
-            self.admitted.extend(in_turn.find(UnreadConnection::has_client));
-            count += 1;
+            self.admitted.extend(in_turn.find(|connection| connection.has_client(now)));
         }
-        self.has_full_batch = count == HTTP_PACING_BATCH;
     }
 }
 
@@ -188,9 +192,14 @@ impl UnreadConnection {
         FirstRequest::of(bytes.get(..length).unwrap_or_default())
     }
 
-    /// Returns false if the client has closed or reset the connection.
-    fn has_client(&self) -> bool {
-        let mut sockets = [PollFd::new(&self.socket, CLOSED_BY_CLIENT)];
+    fn is_new(&self, now: Instant) -> bool {
+        now.since(self.accepted_at) < HTTP_CONNECTION_SHORT_WAIT
+    }
+
+    /// Returns false if the client has given up. One that closes a new connection has probably closed only its sending side.
+    fn has_client(&self, now: Instant) -> bool {
+        let closed = if self.is_new(now) { PollFlags::empty() } else { CLOSED_BY_CLIENT };
+        let mut sockets = [PollFd::new(&self.socket, closed)];
         poll(&mut sockets, Some(&Timespec::default())) != Ok(1)
     }
 }

@@ -61,6 +61,24 @@ impl<T> WaitingConnections<T> {
         self.by_arrival.remove(&newest).map(|(_, connection)| connection)
     }
 
+    /// Removes all connections of each address that has at most `few`, and whose oldest one is due.
+    pub(super) fn take_of_few(&mut self, few: usize, is_due: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut taken = Vec::new();
+        self.by_address.retain(|_, numbers| {
+            let oldest = numbers.front().and_then(|number| self.by_arrival.get(number));
+            if numbers.len() > few || !oldest.is_some_and(|(_, connection)| is_due(connection)) {
+                return true;
+            }
+            let removed = numbers.iter().filter_map(|number| self.by_arrival.remove(number));
+            taken.extend(removed.map(|(_, connection)| connection));
+            false
+        });
+        if !taken.is_empty() {
+            self.turns.retain(|address| self.by_address.contains_key(address));
+        }
+        taken
+    }
+
     pub(super) fn oldest(&self) -> Option<&T> {
         self.by_arrival.values().next().map(|(_, connection)| connection)
     }

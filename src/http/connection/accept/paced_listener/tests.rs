@@ -67,7 +67,10 @@ fn get(key: usize) -> String {
 async fn probes_pass_and_the_newest_living_connection_gets_the_credit() {
     let mut paced = Paced::new(100);
     let _clients = [paced.get(1).await, paced.get(2).await];
-    drop(paced.get(3).await);
+    let reset = paced.get(3).await;
+    paced.pass_a_probe().await;
+    SockRef::from(&reset).set_linger(Some(std::time::Duration::ZERO)).unwrap();
+    drop(reset);
     paced.pass_a_probe().await;
     paced.credit.store(1, Ordering::Relaxed);
     assert_eq!(paced.next().await, get(2));
@@ -75,26 +78,44 @@ async fn probes_pass_and_the_newest_living_connection_gets_the_credit() {
 }
 
 #[tokio::test]
-async fn connection_is_read_without_credit_at_the_limit_of_its_wait() {
+async fn flood_is_read_without_credit_at_the_limit_of_its_wait() {
     let mut paced = Paced::new(100);
-    drop(paced.get(1).await);
-    let _client = paced.get(2).await;
+    for key in 0..HTTP_FEW_CONNECTIONS {
+        drop(paced.get(key).await);
+    }
+    let _client = paced.get(99).await;
     paced.pass_a_probe().await;
+    paced.clock.advance(HTTP_CONNECTION_SHORT_WAIT);
+    paced.pass_a_probe().await;
+    assert!(paced.listener.admitted.is_empty());
     paced.clock.advance(HTTP_CONNECTION_WAIT_MAX);
-    assert_eq!(paced.next().await, get(2));
+    assert_eq!(paced.next().await, get(99));
 }
 
 #[tokio::test]
-async fn oldest_connection_is_read_when_too_many_wait() {
-    let mut paced = Paced::new(2);
-    let _clients = [paced.get(1).await, paced.get(2).await, paced.get(3).await];
+async fn lone_half_closed_connection_is_read_after_a_short_wait() {
+    let mut paced = Paced::new(100);
+    let mut client = paced.get(1).await;
+    client.shutdown().await.unwrap();
+    paced.pass_a_probe().await;
+    paced.clock.advance(HTTP_CONNECTION_SHORT_WAIT);
     assert_eq!(paced.next().await, get(1));
-    assert_eq!(paced.listener.waiting.len(), 2);
+}
+
+#[tokio::test]
+async fn oldest_connections_are_read_in_one_round_when_too_many_wait() {
+    let mut paced = Paced::new(4);
+    let mut clients = Vec::new();
+    for key in 0..20 {
+        clients.push(paced.get(key).await);
+    }
+    assert_eq!(paced.next().await, get(0));
+    assert_eq!((paced.listener.waiting.len(), paced.listener.admitted.len()), (2, 17));
 }
 
 #[tokio::test]
 async fn burst_is_read_whole_once_backpressure_ends() {
-    let mut paced = Paced::new(100);
+    let mut paced = Paced::new(200);
     let mut clients = Vec::new();
     for key in 0..3 * HTTP_PACING_BATCH {
         clients.push(paced.get(key).await);
