@@ -65,6 +65,7 @@ mod top;
 mod tsv;
 mod txn_batch;
 mod watch_command;
+mod watch_status;
 
 use std::error::Error;
 use std::pin::Pin;

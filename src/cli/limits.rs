@@ -98,8 +98,5 @@ pub(crate) const IMPORT_DEADLINE_MS_MIN: u64 = 100_000_000_000;
 /// How often `kv watch` with a command tries to reach a cluster that is down, and checks for an outage.
 pub const WATCH_CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// After which silence it reports an outage.
-pub const WATCH_OUTAGE_NOTE_AFTER: Duration = Duration::from_secs(10);
-
 /// How many times `--settle` it waits at most for changes to pause.
 pub const WATCH_SETTLE_TIMES_MAX: u32 = 10;

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Arg, Args};
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use serde_json::json;
 
 use super::key::{NamespaceArgs, Selection, SelectionArgs};
 use super::watch_command::WatchCommand;
+use super::watch_status::{report_outages, watch_client};
 use super::{CommandError, print, quote};
 use tetrarch_client::{
     ChangeKind, Client, ClientError, Event, Item, ScanRequest, Since, Unit, WatchRequest, to_text,
@@ -131,6 +132,7 @@ impl WatchArgs {
             connection: self.namespace.connection,
             env: env.clone(),
             ns: self.namespace.ns,
+            as_json: self.namespace.json,
             prefix: prefix.into(),
             is_one_key,
             settle: self.settle.unwrap_or(SETTLE),
@@ -266,18 +268,22 @@ pub(super) async fn watch(mut args: WatchArgs, env: &Env) -> Result<(), CommandE
         patience: args.patience,
         ..watched
     };
-    let client = args.namespace.connection.client(env)?;
+    let client = watch_client(&args.namespace.connection, env)?;
     let (ns, as_json, count) =
         (&args.namespace.ns, args.namespace.json, args.count.unwrap_or(u64::MAX));
-    let shown = async {
-        match args.units {
-            true => show_units(client.watch_units(ns, request), as_json, count).await,
-            false => show_events(client.watch(ns, request), as_json, count).await,
-        }
+    let (status, shown) = if args.units {
+        let units = client.watch_units(ns, request);
+        (units.status(), show_units(units, as_json, count).left_future())
+    } else {
+        let events = client.watch(ns, request);
+        (events.status(), show_events(events, as_json, count).right_future())
     };
     tokio::select! {
-        ended = shown => ended,
+        biased;
         () = super::signals::interrupted() => Ok(()),
+        // Before the report, so that a final error is printed only once.
+        ended = shown => ended,
+        never = report_outages(status, as_json) => match never {},
     }
 }
 

@@ -19,9 +19,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{print_waiting, print_warning};
-use super::limits::{WATCH_CHECK_EVERY, WATCH_OUTAGE_NOTE_AFTER, WATCH_SETTLE_TIMES_MAX};
+use super::connection::print_warning;
+use super::limits::{WATCH_CHECK_EVERY, WATCH_SETTLE_TIMES_MAX};
 use super::lock::signals::Signals;
+use super::watch_status::{report_outages, watch_client};
 use super::{CommandError, ConnectionArgs, quote};
 use tetrarch_client::{Mirror, Row};
 use tetrarch_runtime::Env;
@@ -32,6 +33,7 @@ pub(super) struct WatchCommand {
     pub(super) connection: ConnectionArgs,
     pub(super) env: Env,
     pub(super) ns: String,
+    pub(super) as_json: bool,
     pub(super) prefix: Bytes,
     /// Whether only the key that equals the prefix counts.
     pub(super) is_one_key: bool,
@@ -55,10 +57,23 @@ impl WatchCommand {
     pub(super) async fn run(&self) -> Result<(), CommandError> {
         let mut signals = Signals::listen()
             .map_err(|error| CommandError::failed(format!("cannot handle signals: {error}")))?;
-        let mut mirror = tokio::select! {
+        let mirror = tokio::select! {
             mirror = self.load() => mirror?,
             _ = signals.next_end() => return Ok(()),
         };
+        let status = mirror.status();
+        tokio::select! {
+            biased;
+            ended = self.run_for_changes(mirror, signals) => ended,
+            never = report_outages(status, self.as_json) => match never {},
+        }
+    }
+
+    async fn run_for_changes(
+        &self,
+        mut mirror: Mirror,
+        mut signals: Signals,
+    ) -> Result<(), CommandError> {
         let mut rows = self.rows(&mirror)?;
         for left in (0..self.runs).rev() {
             match (self.run_once(&rows, &mut signals).await?, left) {
@@ -77,12 +92,13 @@ impl WatchCommand {
         Ok(())
     }
 
-    /// Loads the keys with the token that its file has now, and waits for a cluster that is down.
+    /// Loads the keys, and waits for a cluster or proxy that is down.
     async fn load(&self) -> Result<Mirror, CommandError> {
-        let (client, began) = (self.connection.client(&self.env)?, tokio::time::Instant::now());
+        let client = watch_client(&self.connection, &self.env)?;
+        let began = tokio::time::Instant::now();
         loop {
             match client.mirror(&self.ns, &self.prefix).await {
-                Err(error) if error.is_transient() && began.elapsed() < self.outage_max => {
+                Err(error) if error.is_retryable() && began.elapsed() < self.outage_max => {
                     client.notify_retry(&error);
                     sleep(WATCH_CHECK_EVERY).await;
                 }
@@ -98,32 +114,24 @@ impl WatchCommand {
 
     /// Waits until the rows differ from those of the last run, and have not changed for a moment.
     async fn settled(&self, mirror: &mut Mirror, last: &[Row]) -> Result<Vec<Row>, CommandError> {
-        let mut is_outage = false;
         loop {
             if timeout(WATCH_CHECK_EVERY, mirror.changed()).await.is_ok() {
                 let pause = async {
                     while let Ok(Ok(())) = timeout(self.settle, mirror.changed()).await {}
                 };
                 timeout(self.settle.saturating_mul(WATCH_SETTLE_TIMES_MAX), pause).await.ok();
-                // The token may have been rotated. Any other error of the mirror is returned with its rows.
-                if mirror.snapshot().is_err_and(|error| error.code() == Some("unauthenticated")) {
-                    *mirror = self.load().await?;
-                }
                 let rows = self.rows(mirror)?;
                 if rows != last || rows.iter().any(is_omitted) {
                     return Ok(rows);
                 }
             }
             let age = mirror.age();
-            let silence = format!("no node has responded for {} s", age.as_secs());
             if age > self.outage_max.max(2 * WATCH_CHECK_EVERY) {
                 return Err(CommandError::failed(format!(
-                    "{silence}: run `tetrarch cluster health`"
+                    "no node has responded for {} s: run `tetrarch cluster health`",
+                    age.as_secs()
                 )));
-            } else if age > WATCH_OUTAGE_NOTE_AFTER && !is_outage {
-                print_waiting(&silence);
             }
-            is_outage = age > WATCH_OUTAGE_NOTE_AFTER;
         }
     }
 

@@ -1,35 +1,16 @@
-//! Tokens of this client, and the administration of users, tokens and roles.
-
-use std::sync::Arc;
+//! The administration of users, tokens and roles.
 
 use reqwest::Method;
-use reqwest::header::{HeaderValue, InvalidHeaderValue};
 use serde::Serialize;
 
 use super::call::Call;
 use super::encoding::segment;
-use super::{Client, ClientError, InvalidToken};
+use super::{Client, ClientError};
 use tetrarch_wire::{
     AUTH_PATH, AuthSelf, AuthView, ChangeReply, RoleChange, TokenCreated, TokenRequest, UserChange,
 };
 
-/// The `Authorization` header of every request. Its value is not shown by `Debug`.
-pub(super) type Authorization = Arc<HeaderValue>;
-
 impl Client {
-    /// Returns the client with this token, which authenticates it to a cluster that requires
-    /// authentication.
-    ///
-    /// # Errors
-    ///
-    /// When the token has characters that no token has.
-    pub fn with_token(self, token: &str) -> Result<Self, InvalidToken> {
-        let bad = |_: InvalidHeaderValue| InvalidToken;
-        let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim())).map_err(bad)?;
-        value.set_sensitive(true);
-        Ok(Self { authorization: Some(Arc::new(value)), ..self })
-    }
-
     /// Returns users, roles and tokens.
     ///
     /// # Errors

@@ -211,6 +211,11 @@ impl<'a> Call<'a> {
         self.path.strip_prefix("/v1/ns/")?.split(['/', '?']).nth(1)
     }
 
+    /// Whether a retry gets the result of a try that took effect without one.
+    pub(super) fn can_fetch_result(&self) -> bool {
+        matches!(self.repeat, Repeat::Keyed(_)) && self.route() == Some("txn")
+    }
+
     /// Whether a retry after `overloaded` needs a token of the retry budget.
     pub(super) fn is_budgeted(&self) -> bool {
         !matches!(self.route(), None | Some("lock" | "locks" | "watch" | "batch"))

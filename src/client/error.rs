@@ -203,6 +203,12 @@ impl ClientError {
         }
     }
 
+    /// Whether the request took effect although the call failed, as when the result of a transaction did not arrive
+    /// within the timeout. Do not send it as a new write.
+    pub fn is_applied(&self) -> bool {
+        self.outcome() == Outcome::Applied
+    }
+
     /// Whether a new call with the same request may succeed. The request may have taken effect already, so it
     /// must be idempotent, or the caller must check [`Self::outcome`].
     pub fn is_retryable(&self) -> bool {
@@ -312,12 +318,6 @@ impl ClientError {
         matches!(self, Self::Refused { problem, .. } if problem.code == LOCK_NOT_HELD)
     }
 
-    /// Whether a client that waits for a lock may ask again: a node did not say in time, or not now.
-    pub(super) fn lets_wait_go_on(&self) -> bool {
-        let is_passing = matches!(self, Self::Refused { .. }) && self.is_transient();
-        self.outcome() == Outcome::Unknown || is_passing
-    }
-
     /// Whether another client holds the lock.
     pub fn is_lock_held(&self) -> bool {
         matches!(self, Self::Refused { problem, .. } if problem.code == LOCK_HELD)
@@ -336,6 +336,7 @@ impl ClientError {
 fn advice(status: u16) -> &'static str {
     match status {
         413 | 414 | 431 => "the request is too long, probably for a proxy: raise the limit there",
+        301..=303 | 307 | 308 => "a proxy redirects the request: use the address of the nodes",
         _ => "is it a tetrarch node?",
     }
 }

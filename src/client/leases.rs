@@ -32,6 +32,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{duration_text, segment};
+use super::failure_log::FailureLog;
 use super::locks::HeldLock;
 use super::{Client, ClientError};
 use tetrarch_runtime::Instant;
@@ -180,6 +181,7 @@ async fn keep(
     let lose = |reason: &str| {
         state.send_replace(LeaseState::Lost { reason: reason.to_owned() });
     };
+    let log = FailureLog::new(client, format!("lease {id} is not renewed"));
     let mut pause = ttl / 3;
     loop {
         let LeaseState::Live { until } = state.borrow().clone() else { return };
@@ -206,7 +208,10 @@ async fn keep(
             }
             Err(error) if error.is_missing_lease() => return lose("the server ended it"),
             // A node that refuses now may accept in a moment; the remaining time decides.
-            Err(_) => ttl / 20,
+            Err(error) => {
+                log.warn(&error);
+                ttl / 20
+            }
         };
     }
 }

@@ -45,6 +45,7 @@
 //! | to | see |
 //! |---|---|
 //! | read, write, patch one key | [`Client::get`], [`Client::put_with`], [`Client::patch`] |
+//! | change a TTL | [`Client::set_ttl`] |
 //! | list and count keys | [`Client::scan`], [`Client::count`] |
 //! | change several keys at once, or none | [`Txn`], [`Client::txn`], [`Client::transact`] |
 //! | write many keys fast | [`Client::batch`] |
@@ -56,7 +57,7 @@
 //! | use TLS | [`Client::with_connections`], [`ClientTls`] |
 //! | send many requests at the same time | [`Client::with_http_version`] |
 //! | send requests to leaders on connections of your own | [`Leaders`] |
-//! | authenticate | [`Client::with_token`] |
+//! | authenticate | [`Client::with_token`], [`Client::with_token_file`] |
 //! | create and delete namespaces | [`Client::create_namespace`] |
 //!
 //! Every error says whether the request took effect: [`ClientError::outcome`].
@@ -75,6 +76,7 @@ mod error;
 mod eventual;
 mod expected_cluster;
 mod export;
+mod failure_log;
 mod history;
 mod http2;
 mod http_client;
@@ -93,6 +95,7 @@ mod namespaces;
 mod overload;
 mod patch;
 mod pool;
+mod request;
 mod resolver;
 mod restores;
 mod retry;
@@ -105,6 +108,7 @@ mod second_write;
 mod session;
 #[cfg(test)]
 mod tests;
+mod token;
 mod trace;
 mod transact;
 mod ttl;
@@ -147,7 +151,7 @@ pub use trace::TraceRequest;
 pub use transact::Transaction;
 pub use ttl::Expiry;
 pub use txn::{Txn, ops};
-pub use watch::{Change, ChangeKind, Event, Since, Unit, WatchRequest};
+pub use watch::{Change, ChangeKind, Event, Since, Unit, Watch, WatchRequest, WatchStatus};
 
 pub use tetrarch_runtime::Env;
 use tetrarch_runtime::Instant;
@@ -215,7 +219,7 @@ pub struct Client {
     inner: Arc<Inner>,
     policy: RetryPolicy,
     http_version: HttpVersion,
-    authorization: Option<auth::Authorization>,
+    authorization: Option<token::Authorization>,
     on_duplicate: Option<second_write::DuplicateCallback>,
     expected: Option<Arc<ExpectedCluster>>,
     /// The node from which the endpoints relay.

@@ -94,6 +94,9 @@ pub const CLIENT_NOTE_AFTER: Duration = Duration::from_secs(1);
 /// Minimum interval between two such reports.
 pub const CLIENT_NOTE_EVERY: Duration = Duration::from_secs(10);
 
+/// Minimum interval between two warnings of a watch, mirror, lease keeper or lock waiter about the same cause.
+pub const CLIENT_WARN_EVERY: Duration = Duration::from_secs(60);
+
 /// Minimum interval between two reads of the cluster's routes, in milliseconds.
 pub const ROUTES_REFRESH_MS: u64 = 1_000;
 

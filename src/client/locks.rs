@@ -29,9 +29,10 @@ use reqwest::Method;
 
 use super::call::{Call, Idempotency};
 use super::encoding::{Query, duration_text, encode, space_path};
+use super::failure_log::FailureLog;
 use super::{Client, ClientError, LeaseKeeper, Transaction, Txn};
 use crate::limits;
-use tetrarch_wire::{KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockView};
+use tetrarch_wire::{KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockView, Outcome};
 
 /// How to request a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,6 +164,7 @@ impl Client {
     ) -> Result<LockHeld, ClientError> {
         let clock = &self.inner.env.clock;
         let end = clock.now() + options.wait;
+        let log = FailureLog::new(self, format!("the request for lock {name:?} in {ns} failed"));
         loop {
             let wait = end.since(clock.now()).min(limits::CLIENT_LOCK_WAIT);
             let body = LockAcquire {
@@ -171,43 +173,49 @@ impl Client {
                 owner: options.owner.clone(),
                 wait: (!wait.is_zero()).then(|| duration_text(wait)),
             };
-            let repeat = Idempotency::Generated.repeat(&self.inner.env);
-            let mut call = Call::new(Method::POST, lock_path(ns, name)?, repeat).json(&body);
-            call.timeout = Some(self.inner.options.timeout + wait);
-            call.try_timeout =
-                Some((self.inner.options.timeout / 3).max(Duration::from_secs(1)) + wait);
-            match self.call_lock(ns, name, call).await {
-                Ok(answer) => {
-                    let held: LockHeld = answer.json()?;
-                    // A node that did not know the result of an earlier try may have left the queue
-                    // since. The same lease then gets the lock anew.
-                    let is_held = match answer.header(KV_REPLAYED) {
-                        None => true,
-                        Some(_) => match self.holds(ns, name, &held).await {
-                            Err(error) if error.lets_wait_go_on() && clock.now() < end => false,
-                            found => found?,
-                        },
-                    };
-                    if is_held {
-                        return Ok(held);
-                    }
-                }
+            match self.acquire_once(ns, name, &body, wait).await {
+                Ok(Some(held)) => return Ok(held),
+                Ok(None) => {}
                 Err(error) if error.is_lock_held() && clock.now() < end => {}
                 // One more request tells who has the lock.
                 Err(error) if error.is_lock_not_held() => {}
-                // The lease keeps its place in the queue. If a node is only now removing the place of the
-                // last request, that of the next one may go with it. Whether the lease lives, its keeper
-                // knows.
-                Err(error)
-                    if (error.lets_wait_go_on() || error.is_missing_lease())
-                        && clock.now() < end =>
-                {
+                Err(error) if self.lets_wait_go_on(&error) && clock.now() < end => {
+                    log.warn(&error);
                     let pause = Duration::from_millis(limits::CLIENT_BACKOFF_MS.1);
                     tokio::time::sleep(pause.min(end.since(clock.now()))).await;
                 }
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Whether a client that waits for a lock may ask again after this error.
+    fn lets_wait_go_on(&self, error: &ClientError) -> bool {
+        // The lease keeps its place in the queue. If a node is only now removing the place of the
+        // last request, that of the next one may go with it. Whether the lease lives, its keeper
+        // knows.
+        error.outcome() == Outcome::Unknown || error.is_missing_lease() || !self.is_permanent(error)
+    }
+
+    /// Requests the lock once; `None` if it was acquired and is no longer held.
+    async fn acquire_once(
+        &self,
+        ns: &str,
+        name: &str,
+        body: &LockAcquire,
+        wait: Duration,
+    ) -> Result<Option<LockHeld>, ClientError> {
+        let timeout = self.inner.options.timeout;
+        let repeat = Idempotency::Generated.repeat(&self.inner.env);
+        let mut call = Call::new(Method::POST, lock_path(ns, name)?, repeat).json(body);
+        call.timeout = Some(timeout + wait);
+        call.try_timeout = Some((timeout / 3).max(Duration::from_secs(1)) + wait);
+        let answer = self.call_lock(ns, name, call).await?;
+        let held: LockHeld = answer.json()?;
+        // A node that did not know the result of an earlier try may have left the queue
+        // since. The same lease then gets the lock anew.
+        let is_held = answer.header(KV_REPLAYED).is_none() || self.holds(ns, name, &held).await?;
+        Ok(is_held.then_some(held))
     }
 
     async fn holds(&self, ns: &str, name: &str, held: &LockHeld) -> Result<bool, ClientError> {

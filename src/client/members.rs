@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use super::auth::Authorization;
 use super::call::{Call, Repeat};
 use super::endpoint;
 use super::retry::classify;
 use super::retry_state::RetryState;
+use super::token::Authorization;
 use super::{Answer, Client, ClientError, ExpectedCluster, HttpVersion, Inner, RetryPolicy};
 use crate::limits;
 use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};

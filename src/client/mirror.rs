@@ -1,9 +1,11 @@
 //! A copy of the keys with a prefix, which a background task keeps current.
 //!
 //! Promises: a snapshot never has a part of a transaction. While the cluster is unavailable, or the copy is loaded
-//! again because its history is gone, the last state stays readable. The task ends with the last clone of the mirror.
+//! again because its history is gone, the last state stays readable. The task ends with the last clone of the mirror,
+//! or with an error that a node has declared permanent.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +14,13 @@ use futures_util::stream::{BoxStream, StreamExt};
 use tokio::sync::watch;
 
 use super::retry_state::BACKOFF;
-use super::{Change, ChangeKind, Client, ClientError, Row, Since, Unit, WatchRequest};
+use super::watch::{ReceiveOptions, StatusSender};
+use super::{Change, ChangeKind, Client, ClientError, Row, Since, Unit, WatchRequest, WatchStatus};
 use crate::limits::CLIENT_MIRROR_BYTES_MAX;
 use tetrarch_runtime::{Env, Instant};
 
 const MODE_UNSUPPORTED: &str = "mode_unsupported";
+const NAMESPACE_NOT_FOUND: &str = "namespace_not_found";
 
 /// The rows of a [`Mirror`] at one moment, by their whole keys.
 pub type Snapshot = Arc<BTreeMap<Bytes, Row>>;
@@ -25,6 +29,7 @@ pub type Snapshot = Arc<BTreeMap<Bytes, Row>>;
 #[derive(Clone, Debug)]
 pub struct Mirror {
     state: watch::Receiver<State>,
+    status: WatchStatus,
     env: Env,
 }
 
@@ -33,12 +38,14 @@ impl Mirror {
     ///
     /// # Errors
     ///
-    /// The error that has ended the mirror, such as a revoked token or a deleted namespace.
+    /// The error that has ended the mirror, such as a revoked token or a deleted namespace; `not_loaded` before the
+    /// first load of [`Client::mirror_in_background`].
     pub fn snapshot(&self) -> Result<Snapshot, ClientError> {
         self.state.borrow().rows.clone()
     }
 
-    /// Waits until the rows have changed since they were loaded, or since this function last returned. Cancel-safe.
+    /// Waits until the rows have been loaded or changed since the mirror was created, or since this function last
+    /// returned. Cancel-safe.
     ///
     /// # Errors
     ///
@@ -56,6 +63,22 @@ impl Mirror {
     pub fn age(&self) -> Duration {
         self.env.clock.now().since(self.state.borrow().confirmed_at)
     }
+
+    /// Whether the rows may be out of date: the mirror is not connected, is loading, or has ended.
+    pub fn is_stale(&self) -> bool {
+        self.status.is_stale() || self.state.borrow().is_loading
+    }
+
+    /// Returns the last failure, which the mirror retries unless [`Mirror::snapshot`] returns it too; `None` while it
+    /// is connected.
+    pub fn error(&self) -> Option<ClientError> {
+        self.status.error()
+    }
+
+    /// Returns a handle with which a task can wait for outages and their ends.
+    pub fn status(&self) -> WatchStatus {
+        self.status.clone()
+    }
 }
 
 #[derive(Debug)]
@@ -63,9 +86,15 @@ struct State {
     rows: Result<Snapshot, ClientError>,
     bytes: usize,
     confirmed_at: Instant,
+    /// Whether a load is about to replace the rows.
+    is_loading: bool,
 }
 
 impl State {
+    fn new(rows: Result<Snapshot, ClientError>, now: Instant) -> Self {
+        Self { is_loading: rows.is_err(), rows, bytes: 0, confirmed_at: now }
+    }
+
     /// Applies the changes of a unit, and returns whether there were any.
     fn apply(&mut self, changes: Vec<Change>, now: Instant) -> bool {
         self.confirmed_at = now;
@@ -106,9 +135,19 @@ struct Source {
     client: Client,
     ns: String,
     prefix: Bytes,
+    status: StatusSender,
 }
 
 impl Source {
+    fn new(client: &Client, ns: &str, prefix: &[u8]) -> Self {
+        Self {
+            client: client.clone(),
+            ns: ns.to_owned(),
+            prefix: Bytes::copy_from_slice(prefix),
+            status: StatusSender::new(client, "mirror", ns, prefix),
+        }
+    }
+
     /// Returns the present rows, and the units after them.
     async fn load(&self) -> Result<(State, Units), ClientError> {
         match self.load_with(true).await {
@@ -139,7 +178,9 @@ impl Source {
                 "the namespace's mode was switched",
             ))
         };
-        let units = self.client.receive_units(&self.ns, request, has_units);
+        let status = self.status.clone();
+        let options = ReceiveOptions { has_units, is_continued: !request.initial, status };
+        let units = self.client.receive_units(&self.ns, request, options);
         units.map(move |unit| unit.and_then(check)).boxed()
     }
 
@@ -150,7 +191,7 @@ impl Source {
         let mut initial = self.watch(request.clone(), has_units);
         let unit = next_unit(&mut initial).await?;
         let now = client.inner.env.clock.now();
-        let mut state = State { rows: Ok(Snapshot::default()), bytes: 0, confirmed_at: now };
+        let mut state = State::new(Ok(Snapshot::default()), now);
         state.apply(unit.changes, now);
         // Unlike the first watch, this one outlasts any outage.
         let rest = WatchRequest {
@@ -162,39 +203,89 @@ impl Source {
         Ok((state, self.watch(rest, has_units)))
     }
 
-    /// Loads the rows after a watch has ended with an error, unless that is final.
-    async fn reload(&self, mut error: ClientError) -> Result<(State, Units), ClientError> {
+    /// Loads the rows into the state, and retries until an error is permanent.
+    async fn load_into(&self, state: &watch::Sender<State>) -> Result<Units, ClientError> {
+        let is_first = state.borrow().rows.is_err();
+        state.send_if_modified(|state| {
+            state.is_loading = true;
+            false
+        });
         let mut backoff = BACKOFF;
-        // A restore or a switch of the mode has made the cursor useless.
-        let mut is_replaced = matches!(error.code(), Some("invalid_cursor" | MODE_UNSUPPORTED));
-        while is_replaced || error.is_transient() || matches!(error, ClientError::Gone { .. }) {
+        loop {
             tokio::time::sleep(backoff.jittered(&self.client.inner.env.rng)).await;
             backoff.grow();
-            match self.load().await {
-                Err(next) => (error, is_replaced) = (next, false),
-                loaded => return loaded,
+            let error = match Box::pin(self.load()).await {
+                Ok((loaded, units)) => {
+                    state.send_replace(loaded);
+                    return Ok(units);
+                }
+                Err(error) => error,
+            };
+            let awaits_namespace = is_first && error.code() == Some(NAMESPACE_NOT_FOUND);
+            let is_gone = matches!(error, ClientError::Gone { .. });
+            if self.client.is_permanent(&error) && !awaits_namespace && !is_gone {
+                return Err(error);
             }
+            self.status.set_failed(&error);
         }
-        Err(error)
     }
 
-    /// Keeps the state current until it has a final error.
-    async fn follow(&self, mut units: Units, state: &watch::Sender<State>) {
-        while state.borrow().rows.is_ok() {
-            match next_unit(&mut units).await {
-                Ok(unit) => {
-                    let now = self.client.inner.env.clock.now();
-                    state.send_if_modified(|state| state.apply(unit.changes, now));
-                }
-                Err(error) => match Box::pin(self.reload(error)).await {
-                    Ok((loaded, rest)) => {
-                        state.send_replace(loaded);
-                        units = rest;
-                    }
-                    Err(error) => state.send_modify(|state| state.rows = Err(error)),
-                },
+    /// Applies units until their cursor is useless, so that the rows must be loaded again.
+    async fn apply_units(
+        &self,
+        mut units: Units,
+        state: &watch::Sender<State>,
+    ) -> Result<(), ClientError> {
+        let error = loop {
+            if let Err(error) = &state.borrow().rows {
+                return Err(error.clone());
             }
+            let unit = match next_unit(&mut units).await {
+                Ok(unit) => unit,
+                Err(error) => break error,
+            };
+            let now = self.client.inner.env.clock.now();
+            state.send_if_modified(|state| state.apply(unit.changes, now));
+        };
+        // A restore or a switch of the mode has replaced the history.
+        let is_replaced = matches!(error.code(), Some("invalid_cursor" | MODE_UNSUPPORTED));
+        if !is_replaced && !matches!(error, ClientError::Gone { .. }) {
+            return Err(error);
         }
+        self.status.set_failed(&error);
+        Ok(())
+    }
+
+    /// Keeps the state current until an error is permanent. Without units, it begins with a load.
+    async fn follow(
+        &self,
+        units: Option<Units>,
+        state: &watch::Sender<State>,
+    ) -> Result<Infallible, ClientError> {
+        if let Some(units) = units {
+            self.apply_units(units, state).await?;
+        }
+        loop {
+            let units = self.load_into(state).await?;
+            self.apply_units(units, state).await?;
+        }
+    }
+
+    /// Starts the task of a mirror.
+    fn spawn(self, first: State, units: Option<Units>) -> Mirror {
+        let env = self.client.inner.env.clone();
+        let status = self.status.subscribe();
+        let (sender, state) = watch::channel(first);
+        env.tasks.spawn("mirror", async move {
+            let Err(error) = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                ended = self.follow(units, &sender) => ended,
+            };
+            self.status.set_failed(&error);
+            sender.send_modify(|state| state.rows = Err(error));
+        });
+        Mirror { state, status, env }
     }
 }
 
@@ -205,20 +296,18 @@ impl Client {
     ///
     /// When the watch is refused, or the load makes no progress for the client's timeout.
     pub async fn mirror(&self, ns: &str, prefix: &[u8]) -> Result<Mirror, ClientError> {
-        let source = Source {
-            client: self.clone(),
-            ns: ns.to_owned(),
-            prefix: Bytes::copy_from_slice(prefix),
-        };
+        let source = Source::new(self, ns, prefix);
         let (loaded, units) = Box::pin(source.load()).await?;
-        let (sender, state) = watch::channel(loaded);
-        self.inner.env.tasks.spawn("mirror", async move {
-            tokio::select! {
-                biased;
-                () = sender.closed() => {}
-                () = source.follow(units, &sender) => {}
-            }
-        });
-        Ok(Mirror { state, env: self.inner.env.clone() })
+        Ok(source.spawn(loaded, Some(units)))
+    }
+
+    /// Returns a mirror at once, for an application that must start while the cluster is down or the namespace does
+    /// not exist yet. The first [`Mirror::changed`] waits until it is loaded.
+    pub fn mirror_in_background(&self, ns: &str, prefix: &[u8]) -> Mirror {
+        let detail =
+            "the mirror is not loaded yet: wait with `changed`, and see `error` for the cause";
+        let rows = Err(ClientError::not_applied(503, "not_loaded", detail));
+        let state = State::new(rows, self.inner.env.clock.now());
+        Source::new(self, ns, prefix).spawn(state, None)
     }
 }

@@ -63,10 +63,16 @@ impl Pools {
 
     /// Records that a request got no response in time. HTTP/2 finds a dead connection by its pings.
     pub(super) fn note_silence(&self, url: &str) {
-        let mut addresses = self.addresses.lock();
-        let address = addresses.entry(authority(url).to_owned()).or_default();
-        address.silent_at = Some(Instant::now());
+        self.addresses.lock().entry(authority(url).to_owned()).or_default().silent_at =
+            Some(Instant::now());
         if self.version == HttpVersion::Http1 {
+            self.discard(url);
+        }
+    }
+
+    /// Makes the next requests to a URL use new connections, unless its pool is new.
+    pub(super) fn discard(&self, url: &str) {
+        if let Some(address) = self.addresses.lock().get_mut(authority(url)) {
             address.pool.take_if(|(_, created)| created.elapsed() >= limits::CLIENT_POOL_AGE_MIN);
         }
     }

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use reqwest::{Method, header};
 use serde::de::DeserializeOwned;
 
-use super::call::{Call, Repeat, is_left_to_first, is_tried_elsewhere};
+use super::call::{Call, Repeat, is_left_to_first};
 use super::endpoints::Advertised;
 use super::error::{OVERLOADED, may_be_unstored, reason};
 use super::http_client::{HttpClient, SendError};
@@ -25,8 +25,8 @@ use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
 use tetrarch_runtime::{Instant, boxed};
 use tetrarch_wire::{
-    IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE, KV_RECEIPT,
-    KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
+    KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE, KV_RECEIPT, KV_REPLAYED, KV_SERVED_BY,
+    KV_SESSION, Outcome,
 };
 
 /// An HTTP response, read to its end.
@@ -114,7 +114,6 @@ impl Client {
         let deadline = clock.now() + call.timeout.unwrap_or(inner.options.timeout);
         self.refresh_routes(&call, deadline).await;
         let mut state = RetryState::new(clock.now(), deadline);
-        let mut unknown_at = Vec::new();
         loop {
             let now = clock.now();
             let remaining = state.deadline.since(now);
@@ -125,13 +124,16 @@ impl Client {
                 Some(hint) => hint,
                 None => self.choose(&call, now, state.avoid.as_deref()),
             };
+            let token = self.authorization_header();
             let error = match self.attempt(&endpoint, &call, remaining).await {
-                Ok(answer) if answer.status < 400 => {
-                    return Ok(self.succeed(Answer {
-                        is_after_unknown: state.unsure,
-                        unknown_at,
-                        ..answer
-                    }));
+                Ok(answer) if is_success(answer.status) => {
+                    let RetryState { unsure: is_after_unknown, unknown_at, .. } = state;
+                    return Ok(self.succeed(Answer { is_after_unknown, unknown_at, ..answer }));
+                }
+                Ok(Answer { status: 401, .. })
+                    if self.reload_credentials(&endpoint, token.as_ref()) =>
+                {
+                    continue;
                 }
                 Ok(answer) => self.handle_error_response(&mut state, &endpoint, &call, &answer),
                 Err(error) => {
@@ -142,9 +144,8 @@ impl Client {
             if error.is_transient() {
                 self.note_failure(&endpoint);
             }
-            // An eventual namespace does not recognise the retried deletion of a prefix, at any node.
-            let is_undetermined = call.has_open_try && is_left_to_first(&call, &endpoint, &error);
-            let is_final = is_undetermined || !self.repeat_of(&call).allows_after(&error);
+            let is_final =
+                !state.awaits_result(&call, &error) && self.is_final(&call, &endpoint, &error);
             if is_final || (!state.unsure && self.ends_for_overload(&call, &error)) {
                 return Err(state.end(error));
             }
@@ -155,13 +156,7 @@ impl Client {
                 call.try_timeout = Some(remaining);
             }
             if call.changes() && error.outcome() != Outcome::NotApplied {
-                state.unsure = true;
-                if is_left_to_first(&call, &endpoint, &error) {
-                    Box::pin(self.identify_first_node(&mut call, &mut state, &endpoint)).await;
-                } else if !unknown_at.contains(&endpoint) {
-                    unknown_at.push(endpoint.clone());
-                }
-                call.tried_at.get_or_insert_with(|| endpoint.clone());
+                self.record_unknown_try(&mut call, &mut state, &endpoint, &error).await;
             }
             state.record(&endpoint, error, &inner.options.endpoints, clock.now());
             // A cluster that has answered before is probably only briefly unavailable.
@@ -176,6 +171,30 @@ impl Client {
                 return Err(state.give_up());
             }
         }
+    }
+
+    /// Records that a try may have taken effect at an endpoint.
+    async fn record_unknown_try(
+        &self,
+        call: &mut Call<'_>,
+        state: &mut RetryState,
+        endpoint: &str,
+        error: &ClientError,
+    ) {
+        state.unsure = true;
+        if is_left_to_first(call, endpoint, error) {
+            Box::pin(self.identify_first_node(call, state, endpoint)).await;
+        } else if !state.unknown_at.iter().any(|known| known == endpoint) {
+            state.unknown_at.push(endpoint.to_owned());
+        }
+        call.tried_at.get_or_insert_with(|| endpoint.to_owned());
+    }
+
+    /// Whether another try after this error would be useless, or could have a second effect.
+    fn is_final(&self, call: &Call<'_>, endpoint: &str, error: &ClientError) -> bool {
+        // An eventual namespace does not recognise the retried deletion of a prefix, at any node.
+        let is_undetermined = call.has_open_try && is_left_to_first(call, endpoint, error);
+        is_undetermined || !self.repeat_of(call).allows_after(error)
     }
 
     /// Records and returns the answer with which a call succeeds, and reports a possible duplicate.
@@ -293,7 +312,7 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         let call = Call::read(path.to_owned());
         let answer = self.attempt(endpoint, &call, self.inner.options.timeout).await?;
-        if answer.status < 400 { Ok(answer) } else { Err(ClientError::of(&answer, false)) }
+        if is_success(answer.status) { Ok(answer) } else { Err(ClientError::of(&answer, false)) }
     }
 
     fn choose(&self, call: &Call<'_>, now: Instant, avoid: Option<&str>) -> String {
@@ -344,7 +363,7 @@ impl Client {
         self.inner.has_answered.store(true, Ordering::Relaxed);
         let status = response.status().as_u16();
         let headers = std::mem::take(response.headers_mut());
-        let (body, stream) = if call.streams && status < 400 {
+        let (body, stream) = if call.streams && is_success(status) {
             (Bytes::new(), Some(response))
         } else {
             let body = match read_body(&mut response, status).await {
@@ -391,46 +410,6 @@ impl Client {
         }
     }
 
-    pub(super) fn request(
-        &self,
-        http: &HttpClient,
-        endpoint: &str,
-        call: &Call<'_>,
-        timeout: Duration,
-    ) -> reqwest::RequestBuilder {
-        let inner = &self.inner;
-        let url = format!("{endpoint}{}", call.path);
-        let mut request = http.request(call.method.clone(), url);
-        if !call.streams {
-            let server_ms = (timeout.mul_f64(0.9)).as_millis().max(1);
-            request = request.timeout(timeout).header(REQUEST_TIMEOUT, format!("{server_ms}ms"));
-        }
-        if let Some(authorization) = &self.authorization {
-            request = request.header(header::AUTHORIZATION, &**authorization);
-        }
-        if let Some(cluster) = &self.expected {
-            request = request.header(KV_CLUSTER, &cluster.id);
-        }
-        if let (Repeat::Keyed(key), _) | (_, Some(key)) = (&call.repeat, &call.optional_key) {
-            request = request.header(IDEMPOTENCY_KEY, key);
-        }
-        if is_tried_elsewhere(call, endpoint) {
-            request = request.header(KV_TRIED_ELSEWHERE, "?1");
-        }
-        if call.session
-            && let Some(session) = inner.session.get()
-        {
-            request = request.header(KV_SESSION, session);
-        }
-        for (name, value) in &call.headers {
-            request = request.header(*name, value);
-        }
-        match &call.body {
-            Some(body) => request.body(body.clone()),
-            None => request,
-        }
-    }
-
     fn record_headers(&self, call: &Call<'_>, sent: Option<&str>, answer: &Answer) {
         if let Some(session) = answer.header(KV_SESSION) {
             self.inner.session.take_reply(sent, &session);
@@ -439,7 +418,7 @@ impl Client {
             let follows_writers = answer.header(KV_LEADER_ZONE).is_some();
             let leader = self.leader_of(answer);
             self.inner.selector.update_leader(call.target, group, leader, follows_writers);
-        } else if answer.status < 400
+        } else if is_success(answer.status)
             && let Some((ns, _)) = call.target.key()
         {
             self.inner.selector.forget_namespace(ns);
@@ -451,6 +430,11 @@ impl Client {
         let leader = answer.header(KV_LEADER)?;
         Some(self.inner.selector.url(endpoint::address(&leader)))
     }
+}
+
+/// Whether a status is a node's success. That includes 300 for concurrent values, and 304; only proxies redirect.
+const fn is_success(status: u16) -> bool {
+    status <= 300 || status == 304
 }
 
 /// Reads a body to its end; of an error's body at most the size limit of a problem document.

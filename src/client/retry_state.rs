@@ -2,11 +2,12 @@
 //!
 //! Promises: after a try without a response, a call never ends with an error that claims "not
 //! applied" without proof. An error that a node sent takes precedence over a missing response of
-//! another node, since it names the cause.
+//! another node, since it names the cause. After a try that took effect, the outcome stays "applied".
 
 use std::time::Duration;
 
 use super::ClientError;
+use super::call::Call;
 use crate::limits;
 use tetrarch_runtime::{Backoff, Instant};
 
@@ -26,12 +27,16 @@ pub(super) struct RetryState {
     pub(super) accepts_hint: bool,
     /// Whether a try may have taken effect and no node has reported that it did not.
     pub(super) unsure: bool,
+    /// The endpoints at which such a try may have written to an eventual namespace.
+    pub(super) unknown_at: Vec<String>,
     /// Whether the last refusal came from a check before the log, so that it says nothing of an earlier try.
     pub(super) is_from_check: bool,
     /// The leader that deserves an immediate try.
     pub(super) hint: Option<String>,
     /// The endpoint that failed last: another one may answer.
     pub(super) avoid: Option<String>,
+    /// The error of a try that took effect, while further tries fetch its result.
+    applied: Option<ClientError>,
     /// The last error response and its endpoint, unless that endpoint has failed to respond since.
     error_response: Option<(String, ClientError)>,
     /// The last error without a response, if it is newer.
@@ -50,14 +55,24 @@ impl RetryState {
             backoff: BACKOFF,
             accepts_hint: true,
             unsure: false,
+            unknown_at: Vec::new(),
             is_from_check: false,
             hint: None,
             avoid: None,
+            applied: None,
             error_response: None,
             no_response: None,
             refusing: Vec::new(),
             refused_since: None,
         }
+    }
+
+    /// Records whether a failed try took effect. Returns whether another try may get the result of such a try.
+    pub(super) fn awaits_result(&mut self, call: &Call<'_>, error: &ClientError) -> bool {
+        if error.is_applied() && call.can_fetch_result() {
+            self.applied = Some(error.clone());
+        }
+        self.applied.is_some() && error.is_retryable()
     }
 
     /// Records a failed try.
@@ -103,6 +118,9 @@ impl RetryState {
 
     /// The final error of the call, after a last try with this error.
     pub(super) fn end(self, error: ClientError) -> ClientError {
+        if let Some(applied) = self.applied {
+            return applied;
+        }
         // A response that was not decided in the group's log order proves nothing about an earlier
         // try.
         let proves = !error.is_transient() && error.is_group_decision() && !self.is_from_check;

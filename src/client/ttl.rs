@@ -1,11 +1,13 @@
-//! Reads the remaining time of a key, and writes a key without changing that time.
+//! Reads and changes the remaining time of a key, and writes a key without changing that time.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use reqwest::Method;
 
-use super::keys::get_response;
+use super::call::{Call, Idempotency};
+use super::encoding::{Query, duration_text, key_path};
+use super::keys::{get_response, write_response};
 use super::{Client, ClientError, GetResponse, Patch, ReadMode, WriteOptions, WriteResponse};
 use tetrarch_wire as wire;
 
@@ -23,6 +25,11 @@ pub enum Expiry {
     Never,
     /// The key expires in about this time, unless it is written or its lease is renewed.
     In(Duration),
+}
+
+/// Whether a refusal is that of a node which changes a TTL only with a patch, and so does not know `ttl=none` either.
+fn is_from_older_node(problem: &wire::Problem) -> bool {
+    problem.status == 415 || (problem.code == "invalid" && problem.detail.ends_with("not \"none\""))
 }
 
 impl Client {
@@ -65,6 +72,36 @@ impl Client {
         };
         let ttl = answer.number(wire::KV_EXPIRES_IN).map(Duration::from_millis);
         Ok(Some((get_response(answer)?, ttl)))
+    }
+
+    /// Sets the TTL of a key without sending its value; `None` removes its TTL or lease. This is a write: the entity
+    /// tag changes, and watches see a put. Returns `None` if there is no such key.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`]; 412 `precondition_failed` unless the key has the entity tag `if_match`; 422
+    /// `mode_unsupported` in an eventual namespace.
+    pub async fn set_ttl(
+        &self,
+        ns: &str,
+        key: &[u8],
+        ttl: Option<Duration>,
+        if_match: Option<&str>,
+    ) -> Result<Option<WriteResponse>, ClientError> {
+        let mut query = Query::after(key_path(ns, key));
+        query.add("ttl", ttl.map_or_else(|| "none".to_owned(), duration_text));
+        let repeat = Idempotency::Generated.repeat(&self.inner.env);
+        let call = Call::new(Method::PATCH, query.path(), repeat).target(ns, key);
+        match self.call(call.header_if("if-match", if_match)).await {
+            Ok(answer) => Ok(Some(write_response(&answer))),
+            Err(error) if error.is_missing_key() => Ok(None),
+            Err(ClientError::Refused { mut problem, place }) if is_from_older_node(&problem) => {
+                problem.detail =
+                    "the node is too old to change a TTL without a value: upgrade it".to_owned();
+                Err(ClientError::Refused { problem, place })
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Writes a key and keeps its TTL or lease. [`WriteOptions::ttl`] applies only to a key without either.

@@ -3,7 +3,7 @@
 //! Promises: after a failure the watch resumes at another endpoint from its position, and each
 //! change is returned exactly once, in the order of its group. Gaps are reported:
 //! [`Event::Restarted`] when the watch had to start over before it had a position, and
-//! [`ClientError::Gone`], with the cursor from which a new watch may start, when the required
+//! [`ClientError::Gone`](crate::ClientError::Gone), with the cursor from which a new watch may start, when the required
 //! history is gone. Does not promise: any order between changes of different groups.
 //!
 //! In an eventual namespace, each changed key is returned at least once, with its present state.
@@ -30,24 +30,23 @@
 //! # Ok(()) }
 //! ```
 
+mod reconnect;
+mod status;
 mod units;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_stream::stream;
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::TryStreamExt;
 use serde::Deserialize;
 
-use super::call::Call;
+use super::Client;
 use super::encoding::{Query, space_path};
-use super::lines::Lines;
-use super::retry_state::BACKOFF;
 use super::row::{Fields, Row};
-use super::{Client, ClientError};
-use crate::limits;
-use tetrarch_wire::{KV_CURSOR, NDJSON};
+pub(crate) use reconnect::ReceiveOptions;
+pub(crate) use status::StatusSender;
+pub use status::{Watch, WatchStatus};
 pub use units::Unit;
 
 /// The start of a watch.
@@ -293,135 +292,20 @@ impl WatchRequest {
 }
 
 impl Client {
-    /// Watches the changes of a namespace. The stream ends only after an error, which is final.
-    pub fn watch(
-        &self,
-        ns: &str,
-        request: WatchRequest,
-    ) -> impl Stream<Item = Result<Event, ClientError>> + Send + 'static {
-        self.receive_watch(ns, request, false).try_filter_map(|received| {
+    /// Watches the changes of a namespace. The stream ends only after an error, which is final: a failure of its first
+    /// connection, or later a permanent error of a node. It retries all others, and is [stale](Watch::is_stale)
+    /// meanwhile.
+    pub fn watch(&self, ns: &str, request: WatchRequest) -> Watch<Event> {
+        let status = StatusSender::new(self, "watch", ns, &request.prefix);
+        let options =
+            ReceiveOptions { has_units: false, is_continued: false, status: status.clone() };
+        let events = self.receive_watch(ns, request, options).try_filter_map(|received| {
             std::future::ready(Ok(match received {
                 Received::Event(event) => Some(event),
                 Received::Commit(_) => None,
             }))
-        })
-    }
-
-    /// Receives a watch over as many connections as it needs.
-    fn receive_watch(
-        &self,
-        ns: &str,
-        request: WatchRequest,
-        has_units: bool,
-    ) -> impl Stream<Item = Result<Received, ClientError>> + Send + use<> {
-        let (client, ns) = (self.clone(), ns.to_owned());
-        let mut position =
-            Position { returns_existing: request.initial, has_units, ..Position::default() };
-        stream! {
-            let (mut begun, mut backoff) = (false, BACKOFF);
-            let mut last_line_at = client.inner.env.clock.now();
-            loop {
-                let lines = client.open_watch(&ns, &request, &mut position, begun).await;
-                let now = client.inner.env.clock.now();
-                let mut lines = match lines {
-                    Ok((lines, restarted)) => {
-                        if restarted {
-                            backoff.grow();
-                            yield Ok(Received::Event(Event::Restarted));
-                        } else {
-                            backoff = BACKOFF;
-                        }
-                        begun = true;
-                        lines
-                    }
-                    Err(error) => {
-                        let waited = now.since(last_line_at);
-                        let in_time = request.patience.is_none_or(|timeout| waited < timeout);
-                        if begun && in_time && error.is_transient() {
-                            continue;
-                        }
-                        yield Err(error);
-                        return;
-                    }
-                };
-                while let Ok(Some(line)) = lines.next().await {
-                    last_line_at = client.inner.env.clock.now();
-                    let Ok(line) = serde_json::from_slice::<Line>(&line) else { break };
-                    match position.take(line) {
-                        Ok(Some(event)) => yield Ok(event),
-                        Ok(None) => {}
-                        Err(()) => break,
-                    }
-                }
-                // Another endpoint may work better.
-                client.inner.selector.back_off(lines.endpoint(), client.inner.env.clock.now());
-                client.note_failure(lines.endpoint());
-                tokio::time::sleep(backoff.jittered(&client.inner.env.rng)).await;
-            }
-        }
-    }
-
-    /// Connects again from the watch's position. Returns whether the watch had to start over.
-    async fn open_watch(
-        &self,
-        ns: &str,
-        request: &WatchRequest,
-        position: &mut Position,
-        begun: bool,
-    ) -> Result<(Lines, bool), ClientError> {
-        // In an eventual namespace, only a node that is away may have what the watch has shown.
-        let restart = match self.resume_watch(ns, request, position, begun).await {
-            Err(ClientError::Refused { problem, .. })
-                if problem.code == "session_behind" && problem.restart.is_some() =>
-            {
-                problem.restart
-            }
-            resumed => return resumed,
-        };
-        let (returns_existing, cursor) = (request.initial, restart.filter(|_| !request.initial));
-        let has_units = position.has_units;
-        let mut fresh = Position { cursor, returns_existing, has_units, ..Position::default() };
-        let lines = self.request_watch(ns, request, &mut fresh).await?;
-        *position = fresh;
-        Ok((lines, true))
-    }
-
-    async fn resume_watch(
-        &self,
-        ns: &str,
-        request: &WatchRequest,
-        position: &mut Position,
-        begun: bool,
-    ) -> Result<(Lines, bool), ClientError> {
-        if position.rest_of_existing.is_some() {
-            match self.request_watch(ns, request, position).await {
-                Err(ClientError::Gone { .. }) => position.rest_of_existing = None,
-                opened => return Ok((opened?, false)),
-            }
-        }
-        let fixed = matches!(request.since, Since::Start | Since::Cursor(_)) && !request.initial;
-        let restarted = begun && !position.is_known() && !fixed;
-        if !position.is_known() {
-            position.cursor = None;
-            position.returned.clear();
-        }
-        Ok((self.request_watch(ns, request, position).await?, restarted))
-    }
-
-    async fn request_watch(
-        &self,
-        ns: &str,
-        request: &WatchRequest,
-        position: &mut Position,
-    ) -> Result<Lines, ClientError> {
-        let path = request.path(ns, position);
-        let answer = self.call(Call::read(path).header("accept", NDJSON).stream()).await?;
-        position.rest_of_existing = None;
-        if position.cursor.is_none() {
-            position.cursor = answer.header(KV_CURSOR);
-        }
-        let lines = Lines::of(answer)?.with_silence_max(limits::CLIENT_WATCH_SILENCE_MAX);
-        Ok(lines.with_pools(std::sync::Arc::clone(&self.inner.http.pools)))
+        });
+        Watch { items: Box::pin(events), status }
     }
 }
 

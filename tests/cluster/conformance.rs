@@ -10,11 +10,13 @@
 mod access;
 mod driver;
 mod eventual;
+pub(crate) mod ingress;
 mod keys;
 mod leases;
 mod lost_responses;
 mod network;
 mod node_faults;
+mod outages;
 mod overload;
 mod routing;
 mod rust_driver;
@@ -65,13 +67,17 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(OneNode, each keys::conditions_guard_writes),
     scenario!(OneNode, each keys::patches_keep_all_digits),
     scenario!(OneNode, each keys::ttl_is_set_kept_and_removed),
+    scenario!(OneNode, each keys::ttl_changes_without_the_value),
     scenario!(OneNode, each keys::scan_follows_its_pages),
     scenario!(OneNode, each keys::rollback_restores_a_version),
     scenario!(OneNode, each keys::batch_has_a_result_for_each_operation),
     scenario!(OneNode, each transactions::conditions_choose_the_branch),
     scenario!(OneNode, each transactions::conflict_runs_the_function_again),
+    scenario!(OneNode, each transactions::applied_transaction_is_no_plain_failure),
     scenario!(OneNode, each watches::watch_starts_at_once_and_resumes),
     scenario!(OneNode, each watches::mirror_shows_whole_transactions),
+    scenario!(OneNode, each outages::streams_and_leases_outlast_a_proxy),
+    scenario!(OneNode, each outages::mirror_waits_for_its_namespace),
     scenario!(OneNode, each leases::keys_end_with_their_lease),
     scenario!(OneNode, each leases::waiter_gets_a_higher_token),
     scenario!(OneNode, each leases::revoked_lock_is_lost_and_fenced),
@@ -96,6 +102,8 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(FailingNodes, all node_faults::all_nodes_killed),
     scenario!(Secure, each access::user_is_limited_to_a_prefix),
     scenario!(Secure, each access::wrong_ca_sends_nothing),
+    scenario!(Secure, each access::refused_certificate_is_named),
+    scenario!(Secure, each outages::streams_wait_for_a_new_token),
     scenario!(Secure, each access::rotated_ca_is_read_again),
     scenario!(Secure, each network::slow_connection_setup_succeeds),
     scenario!(Secure, each access::revoked_token_ends_everything),

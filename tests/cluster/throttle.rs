@@ -26,7 +26,8 @@ pub(crate) async fn refusing_proxy(
         if let Some(code) = refusal(head.uri.path(), body.len()) {
             let problem = json!({"type": "", "title": "", "status": 503, "detail": "busy", "code": code,
                 "outcome": "not_applied", "request_id": ""});
-            return (StatusCode::SERVICE_UNAVAILABLE, axum::Json(problem)).into_response();
+            let media_type = [("content-type", "application/problem+json")];
+            return (StatusCode::SERVICE_UNAVAILABLE, media_type, problem.to_string()).into_response();
         }
         let url = format!("{node}{}", head.uri.path_and_query().unwrap());
         let answer = api.request(head.method, &url).headers(head.headers).body(body).send().await;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tetrarch::client::Patch;
 use tetrarch::wire::TokenRequest;
 
+use crate::conformance::ingress::{Ingress, Response};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{require_tool, tetrarch};
 use crate::support::node::binary;
@@ -54,6 +55,15 @@ async fn line(file: &Path, count: usize) -> String {
     })
     .await;
     text.lines().nth(count - 1).unwrap().to_owned()
+}
+
+/// Waits until the watch has printed a text on standard error.
+async fn wait_logged(dir: &Path, text: &str) {
+    wait_until(&format!("the watch says {text:?}"), async || {
+        let log = fs::read_to_string(dir.join("log")).unwrap();
+        log.contains(text).then_some(()).ok_or(log)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,9 +202,37 @@ async fn command_follows_a_large_set_with_a_rotated_token() {
     let args = ["--ns=sets", "--token-file=token", "", "--", "sh", "-c", "cat >> runs"];
     let _watch = watch(&cluster, dir.path(), &args);
     assert!(line(&runs, 1).await.contains(r#""value_omitted":true"#));
-    fs::write(dir.path().join("token"), &token).unwrap();
     admin.revoke_token(&old.id).await.unwrap();
-    line(&runs, 2).await;
+    wait_logged(dir.path(), "unauthenticated").await;
+    fs::write(dir.path().join("token"), &token).unwrap();
+    wait_logged(dir.path(), "follows changes again").await;
     add(600..601).await;
-    line(&runs, 3).await;
+    line(&runs, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_forms_outlast_a_proxy_and_report_it() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let ingress = Ingress::start(&cluster).await;
+    for (key, args) in [("events", &["--initial"][..]), ("runs", &["--", "cat"])] {
+        let dir = tempfile::tempdir().unwrap();
+        let output = dir.path().join("output");
+        cluster.api.put_surely(&cluster.url(1), key.as_bytes(), "old".into()).await;
+        let mut command = binary();
+        command.args(["kv", "watch", "--endpoints-only", "--endpoint", &ingress.url(), key]);
+        command.args(args).stdout(fs::File::create(&output).unwrap());
+        let _watch = Group::start(&mut command, dir.path());
+        line(&output, 1).await;
+        ingress.replace(key, Response(404, "text/plain", "not found"), usize::MAX);
+        let cause = format!("the watch is out of date: {} answered HTTP 404", ingress.url());
+        wait_logged(dir.path(), &cause).await;
+        cluster.api.put_surely(&cluster.url(1), key.as_bytes(), "new".into()).await;
+        ingress.restore(key);
+        wait_logged(dir.path(), "follows changes again").await;
+        wait_until("the change is shown", async || {
+            let text = fs::read_to_string(&output).unwrap();
+            text.contains("new").then_some(()).ok_or(text)
+        })
+        .await;
+    }
 }

@@ -205,3 +205,17 @@ async fn replayed_acquisition_counts_only_while_held() {
     let guard = client(&[&url], 60_000).lock("default", "l", &options).await.unwrap();
     assert_eq!(guard.token(), 57);
 }
+
+#[tokio::test]
+async fn lock_wait_outlasts_the_responses_of_a_proxy() {
+    let steps = vec![
+        granted(3_600_000),
+        Step::Answer(404, "not found"),
+        Step::Answer(200, "<html>"),
+        Step::Answer(200, HELD),
+    ];
+    let (url, _) = serve(steps).await;
+    let options = LockOptions { wait: Duration::from_secs(60), ..LockOptions::default() };
+    let guard = client(&[&url], 60_000).lock("default", "l", &options).await.unwrap();
+    assert_eq!(guard.token(), 41);
+}

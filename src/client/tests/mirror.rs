@@ -120,3 +120,17 @@ async fn dropped_mirror_ends_its_task() {
         tokio::task::yield_now().await;
     }
 }
+
+#[tokio::test]
+async fn missing_namespace_ends_a_mirror_only_after_its_first_load() {
+    let missing = || Step::Problem(404, "namespace_not_found", "not_applied");
+    let gone = Step::Problem(410, "history_trimmed", "not_applied");
+    let (url, _) = serve(vec![missing(), Step::Answer(404, ""), loaded(), gone, missing()]).await;
+    let mut mirror = client(&[&url], 60_000).mirror_in_background("n", b"");
+    assert_eq!(mirror.snapshot().unwrap_err().code(), Some("not_loaded"));
+    assert!(mirror.is_stale());
+    mirror.changed().await.unwrap();
+    assert_eq!(keys(&mirror), ["a"]);
+    assert_eq!(mirror.changed().await.unwrap_err().code(), Some("namespace_not_found"));
+    assert!(mirror.is_stale() && mirror.error().is_some());
+}

@@ -99,3 +99,66 @@ async fn an_older_node_gets_a_lock_name_only_if_it_arrives_unchanged() {
     assert_eq!(*script.seen.lock(), [by_query, read, by_path, by_query, read]);
     assert_eq!(script.queries.lock()[0], "name64=L2E&token=7");
 }
+
+#[tokio::test]
+async fn a_redirect_is_no_success() {
+    let (url, _) = serve(vec![Step::Answer(302, "moved"), Step::Answer(308, "moved")]).await;
+    let client = client(&[&url], 60_000);
+    let error = client.put("default", b"a", "v".into()).await.unwrap_err();
+    assert!(error.to_string().contains("redirects") && !error.is_applied(), "{error}");
+    client.get("default", b"a", ReadMode::Usual).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn first_connection_of_a_watch_fails_at_a_proxy() {
+    let page = Step::WithHeader(200, ("content-type", "text/html"), "<html>");
+    for step in [Step::Answer(404, "not found"), page] {
+        let (url, _) = serve(vec![step]).await;
+        let mut watch = client(&[&url], 60_000).watch("default", WatchRequest::default());
+        assert!(matches!(watch.try_next().await, Err(ClientError::Strange { .. })));
+        assert!(watch.is_stale() && watch.error().is_some());
+    }
+}
+
+#[tokio::test]
+async fn open_watch_is_stale_until_a_node_answers_again() {
+    let bookmark = || Step::Lines(vec![r#"{"type":"bookmark","cursor":"c"}"#.to_owned()], false);
+    let steps = vec![bookmark(), Step::Answer(200, "<html>\n"), Step::Answer(403, ""), bookmark()];
+    let (url, _) = serve(steps).await;
+    let mut watch = client(&[&url], 60_000).watch("default", WatchRequest::default());
+    watch.try_next().await.unwrap();
+    let mut status = watch.status();
+    assert!(!status.is_stale());
+    let mut statuses = Vec::new();
+    let observe = async {
+        while status.changed().await {
+            if let Some(ClientError::Strange { status: found, .. }) = status.error() {
+                statuses.push((found, status.is_stale()));
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = observe => panic!("the watch has ended"),
+        event = watch.try_next() => assert!(event.unwrap().is_some()),
+    }
+    assert_eq!(statuses, [(200, true), (403, true)]);
+    assert!(!watch.is_stale() && watch.error().is_none());
+}
+
+#[tokio::test]
+async fn patience_ends_a_watch_that_gets_only_pages() {
+    let (url, _) = serve(vec![Step::Answer(200, "<html>\n")]).await;
+    let request = WatchRequest { patience: Some(Duration::ZERO), ..WatchRequest::default() };
+    client(&[&url], 60_000).watch("default", request).try_next().await.unwrap_err();
+}
+
+#[tokio::test]
+async fn each_cause_is_logged_at_once_and_then_once_a_minute() {
+    let (client, clock) = client_with_clock(&[&free_address().await]);
+    let log = failure_log::FailureLog::new(&client, String::new());
+    let warns = |status| log.warn(&ClientError::Strange { endpoint: String::new(), status });
+    assert_eq!([404, 502, 404].map(warns), [true, true, false]);
+    clock.advance(limits::CLIENT_WARN_EVERY);
+    assert_eq!([404, 404].map(warns), [true, false]);
+}

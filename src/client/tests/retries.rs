@@ -463,3 +463,18 @@ async fn prefix_deletion_is_repeated_only_after_an_answer_of_the_node() {
         assert_eq!((deleted.map_err(|error| error.outcome()), script.seen.lock().len()), expected);
     }
 }
+
+#[tokio::test]
+async fn transaction_that_took_effect_stays_applied_at_the_timeout() {
+    let mut steps = vec![Step::Problem(504, "unacknowledged", "applied"), Step::Answer(404, "")];
+    steps.extend((0..100).map(|_| Step::Problem(503, "unavailable", "not_applied")));
+    let (url, script) = serve(steps).await;
+    let (client, clock) = client_with_clock(&[&url]);
+    let txn = Txn::new().then(ops::add(b"a", 1));
+    let is_retried = || script.keys.lock().len() > 2;
+    let call = Box::pin(client.txn("default", &txn));
+    let error = with_deadline_when(&clock, is_retried, call).await.unwrap_err();
+    assert!(error.is_applied() && error.code() == Some("unacknowledged"), "{error}");
+    let keys = script.keys.lock();
+    assert!(keys.iter().all(|key| key.is_some() && *key == keys[0]), "{keys:?}");
+}

@@ -5,7 +5,7 @@
 use async_stream::stream;
 use futures_util::{Stream, StreamExt};
 
-use super::{Change, Event, Received, WatchRequest};
+use super::{Change, Event, ReceiveOptions, Received, StatusSender, Watch, WatchRequest};
 use crate::error::problem_of;
 use crate::limits::CLIENT_UNIT_BYTES_MAX;
 use crate::row::Row;
@@ -56,12 +56,11 @@ impl Client {
     /// }
     /// # Ok(()) }
     /// ```
-    pub fn watch_units(
-        &self,
-        ns: &str,
-        request: WatchRequest,
-    ) -> impl Stream<Item = Result<Unit, ClientError>> + Send + 'static {
-        self.receive_units(ns, request, true)
+    pub fn watch_units(&self, ns: &str, request: WatchRequest) -> Watch<Unit> {
+        let status = StatusSender::new(self, "watch", ns, &request.prefix);
+        let options =
+            ReceiveOptions { has_units: true, is_continued: false, status: status.clone() };
+        Watch { items: Box::pin(self.receive_units(ns, request, options)), status }
     }
 
     /// Returns the units of a watch. If the namespace has none, each change after the initial state is one.
@@ -69,13 +68,14 @@ impl Client {
         &self,
         ns: &str,
         request: WatchRequest,
-        has_units: bool,
+        options: ReceiveOptions,
     ) -> impl Stream<Item = Result<Unit, ClientError>> + Send + use<> {
+        let has_units = options.has_units;
         let mut pending = Pending { is_initial: request.initial, ..Pending::default() };
         let (env, outage_max) = (self.inner.env.clone(), request.patience);
         // A load that starts over makes progress only once it gets further than before.
         let (mut most_bytes, mut progress_at) = (0, env.clock.now());
-        let mut received = Box::pin(self.receive_watch(ns, request, has_units));
+        let mut received = Box::pin(self.receive_watch(ns, request, options));
         stream! {
             while let Some(next) = received.next().await {
                 if pending.is_initial && matches!(next, Ok(Received::Event(Event::Restarted))) {

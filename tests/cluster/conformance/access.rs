@@ -7,6 +7,7 @@ use tetrarch::wire::{RoleChange, TokenCreated, TokenRequest, UserChange};
 use super::driver::{Driver, SHORT_TIMEOUT_MS, refused};
 use super::leases::{SHORT_TTL_MS, expect_loss, try_lock};
 use crate::support::cluster::Cluster;
+use crate::support::wait::wait_until;
 use crate::tls;
 
 /// Returns a new token of a user who may use only the prefix `own/`.
@@ -43,6 +44,22 @@ pub(super) async fn wrong_ca_sends_nothing(_: &Cluster, driver: &Driver) {
     // Only the CA was wrong, and the key is still absent.
     driver.connect(json!({"TETRARCH_TOKEN": token})).await;
     driver.call("put", put).await;
+}
+
+pub(super) async fn refused_certificate_is_named(_: &Cluster, driver: &Driver) {
+    let files = TempDir::new().unwrap();
+    let other = tls::authority(&files.path().join("certs"));
+    let stranger = other.create_client("stranger", tls::DAY).unwrap();
+    let variables =
+        json!({"TETRARCH_CERT_FILE": stranger.certificate, "TETRARCH_KEY_FILE": stranger.key});
+    driver.connect_with_timeout(variables, SHORT_TIMEOUT_MS).await;
+    let put = json!({"key": "own/stranger", "value": "x"});
+    // On a busy machine the last attempt may fail by the timeout instead.
+    wait_until("the error names the certificate", async || {
+        let detail = driver.expect_unsent(&put).await["detail"].to_string();
+        detail.contains("certificate").then_some(()).ok_or(detail)
+    })
+    .await;
 }
 
 /// The file gets the cluster's CA only after the client was created, as in a rotation.

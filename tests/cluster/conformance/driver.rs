@@ -96,18 +96,18 @@ impl Driver {
         assert!(is_expected, "{op} {request} gave {result:?}, not the error {expected}");
     }
 
-    /// Asserts that a put which cannot be sent is `not_applied`. The Rust client says `unknown` if its deadline
-    /// interrupts a connection attempt, and then tries again.
-    pub(super) async fn expect_unsent(&self, put: &Value) {
+    /// Asserts that a put which cannot be sent is `not_applied`, and returns its error. The Rust client says
+    /// `unknown` if its deadline interrupts a connection attempt, and then tries again.
+    pub(super) async fn expect_unsent(&self, put: &Value) -> Value {
         wait_until("the put is known to be unsent", async || {
             let error = self.try_call("put", put.clone()).await.unwrap_err();
             if self.name == "rust" && error["outcome"] == "unknown" {
                 return Err(error.to_string());
             }
             assert_eq!(error["outcome"], "not_applied", "{error}");
-            Ok(())
+            Ok(error)
         })
-        .await;
+        .await
     }
 
     /// Closes all handles, and creates a client with these variables over the usual ones.

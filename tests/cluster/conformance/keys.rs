@@ -111,6 +111,21 @@ pub(super) async fn ttl_is_set_kept_and_removed(_: &Cluster, driver: &Driver) {
     driver.expect("ttl", json!({"key": "ttl"}), json!(-1)).await;
 }
 
+pub(super) async fn ttl_changes_without_the_value(_: &Cluster, driver: &Driver) {
+    let key = json!({"key": "session"});
+    driver.expect("set_ttl", json!({"key": "session", "ttl_ms": HOUR_MS}), Value::Null).await;
+    let first = driver.call("put", json!({"key": "session", "value": "ada"})).await;
+    let extend = json!({"key": "session", "ttl_ms": HOUR_MS, "if_match": first["etag"]});
+    let extended = driver.call("set_ttl", extend.clone()).await;
+    driver.expect_error("set_ttl", extend, refused("precondition_failed")).await;
+    driver.expect("get", key.clone(), json!({"value": "ada", "etag": extended["etag"]})).await;
+    let left = driver.call("ttl", key.clone()).await;
+    assert!(left.as_u64().is_some_and(|ms| ms.abs_diff(HOUR_MS) < HOUR_MS / 2), "{left}");
+    driver.call("set_ttl", json!({"key": "session", "ttl_ms": null})).await;
+    driver.expect("ttl", key, json!(-1)).await;
+    assert_eq!(driver.stored("session").await, "ada");
+}
+
 pub(super) async fn scan_follows_its_pages(_: &Cluster, driver: &Driver) {
     let entries = Vec::from_iter((0..5).map(|n| json!({"key": format!("page/{n}"), "value": "x"})));
     for entry in &entries {

@@ -52,11 +52,7 @@ impl RustDriver {
             Ok(result) => return json!({"ok": result}),
             Err(error) => error,
         };
-        let code = match &error {
-            ClientError::Key | ClientError::IdempotencyKey => Some("argument"),
-            ClientError::LeaseLost { .. } => Some("lease_lost"),
-            other => other.code(),
-        };
+        let code = code_of(&error);
         json!({"error": {"code": code, "outcome": error.outcome(), "detail": error.to_string()}})
     }
 
@@ -105,6 +101,11 @@ impl RustDriver {
             (Handle::Client(connection), _) => connection.call(request).await,
             (Handle::Watch(events), "next") => next_events(events, request.count).await,
             (Handle::Mirror(mirror), "snapshots") => snapshots(mirror, request).await,
+            (Handle::Mirror(mirror), "status") => {
+                let error = mirror.error();
+                let code = error.as_ref().map(|error| code_of(error).unwrap_or("no_response"));
+                Ok(json!({"is_stale": mirror.is_stale(), "error": code}))
+            }
             (Handle::Lease(lease), "alive") => Ok(json!(lease.is_live())),
             (Handle::Lock(lock, _), "alive") => Ok(json!(lock.is_held())),
             (Handle::Lease(lease), "wait_lost") => lease.lost().map(|_| Ok(Value::Null)).await,
@@ -156,6 +157,15 @@ impl RustDriver {
     }
 }
 
+fn code_of(error: &ClientError) -> Option<&str> {
+    match error {
+        ClientError::Key | ClientError::IdempotencyKey => Some("argument"),
+        ClientError::LeaseLost { .. } => Some("lease_lost"),
+        ClientError::Strange { .. } => Some("bad_response"),
+        other => other.code(),
+    }
+}
+
 async fn open_at(connection: &Connection, request: &Request) -> Result<Handle, ClientError> {
     let Connection { client, ns, .. } = connection;
     let ttl = Duration::from_millis(request.ttl_ms.unwrap_or_default());
@@ -172,6 +182,9 @@ async fn open_at(connection: &Connection, request: &Request) -> Result<Handle, C
             let mut events: Events = client.watch(ns, watch).boxed();
             let first = events.next().await.expect("a watch ends only after an error")?;
             Handle::Watch(iter([Ok(first)]).chain(events).boxed())
+        }
+        "mirror" if request.wait == Some(false) => {
+            Handle::Mirror(client.mirror_in_background(ns, &request.prefix))
         }
         "mirror" => Handle::Mirror(client.mirror(ns, &request.prefix).await?),
         "lease" => Handle::Lease(Box::new(client.keep_lease(ttl, None).await?)),

@@ -4,8 +4,23 @@ use serde_json::json;
 use tetrarch::client::{Txn, ops};
 
 use super::driver::Driver;
+use super::ingress::{Ingress, Response};
 use crate::programs::relay::Relays;
 use crate::support::cluster::Cluster;
+
+const UNACKNOWLEDGED: Response = Response(
+    504,
+    "application/problem+json",
+    r#"{"type":"t","title":"t","status":504,"detail":"d","code":"unacknowledged","outcome":"applied",
+        "request_id":"r"}"#,
+);
+
+const FORBIDDEN: Response = Response(
+    403,
+    "application/problem+json",
+    r#"{"type":"t","title":"t","status":403,"detail":"d","code":"forbidden","outcome":"not_applied",
+        "request_id":"r"}"#,
+);
 
 pub(super) async fn conditions_choose_the_branch(_: &Cluster, driver: &Driver) {
     let written = driver.call("put", json!({"key": "txn/a", "value": "1"})).await;
@@ -35,4 +50,21 @@ pub(super) async fn conflict_runs_the_function_again(cluster: &Cluster, driver: 
         assert_eq!(driver.stored("contended/b").await, expected);
     }
     assert_eq!(driver.stored("contended/a").await, "-2");
+}
+
+/// The client fetches the result with the same idempotency key. If it cannot, the outcome stays `applied`.
+pub(super) async fn applied_transaction_is_no_plain_failure(cluster: &Cluster, driver: &Driver) {
+    let ingress = Ingress::start(cluster).await;
+    driver.connect(ingress.variables()).await;
+    let add = json!({"op": "add", "key": "applied", "amount": "1"});
+    let txn = json!({"when": [], "then": [add], "otherwise": []});
+    ingress.replace("/txn", UNACKNOWLEDGED, 2);
+    driver.expect("txn", txn.clone(), json!({"succeeded": true})).await;
+    ingress.wait_retried("/txn").await;
+    assert_eq!(driver.stored("applied").await, "1");
+
+    ingress.replace("/txn", UNACKNOWLEDGED, 1);
+    ingress.replace("/txn", FORBIDDEN, usize::MAX);
+    driver.expect_error("txn", txn, json!({"code": "unacknowledged", "outcome": "applied"})).await;
+    assert_eq!(driver.stored("applied").await, "2");
 }

@@ -32,18 +32,22 @@ impl Connection {
     /// Creates a client from variables, which the Rust library does not read by itself.
     pub(super) fn new(env: BTreeMap<String, String>, timeout: Duration) -> Self {
         let mut connections = ConnectionOptions::default();
-        let files = env.get("TETRARCH_CA_FILE").map(|file| ClientFiles::default().authority(file));
-        connections.tls = files.map(|files| ClientTls::load(&files).unwrap());
+        if let Some(authority) = env.get("TETRARCH_CA_FILE") {
+            let mut files = ClientFiles::default().authority(authority);
+            files.certificate = env.get("TETRARCH_CERT_FILE").map(Into::into);
+            files.key = env.get("TETRARCH_KEY_FILE").map(Into::into);
+            connections.tls = Some(ClientTls::load(&files).unwrap());
+        }
         let scheme = if connections.tls.is_some() { "https://" } else { "" };
         let endpoints =
             env["TETRARCH_ENDPOINTS"].split(',').map(|at| format!("{scheme}{at}")).collect();
         let pinned = env.contains_key("TETRARCH_ENDPOINTS_ONLY");
         let options = ClientOptions { endpoints, timeout, pinned };
         let mut client = Client::with_connections(connections, options, &Env::system()).unwrap();
-        let token =
-            env.get("TETRARCH_TOKEN_FILE").map(|file| std::fs::read_to_string(file).unwrap());
-        if let Some(token) = token.as_ref().or(env.get("TETRARCH_TOKEN")) {
-            client = client.with_token(token.trim()).unwrap();
+        if let Some(file) = env.get("TETRARCH_TOKEN_FILE") {
+            client = client.with_token_file(file).unwrap();
+        } else if let Some(token) = env.get("TETRARCH_TOKEN") {
+            client = client.with_token(token).unwrap();
         }
         Self { client, ns: env["TETRARCH_NS"].clone(), env, timeout }
     }
@@ -62,6 +66,7 @@ impl Connection {
             "get" => self.get(request).boxed_local(),
             "put" => self.put(request).boxed_local(),
             "add" | "merge" | "set_add" | "set_remove" => self.patch(request).boxed_local(),
+            "set_ttl" => self.set_ttl(request).boxed_local(),
             "add_each" => self.add_each(request).boxed_local(),
             "scan" => self.scan(request).boxed_local(),
             "history" => self.history(request).boxed_local(),
@@ -116,6 +121,13 @@ impl Connection {
             "replayed": written.replayed,
             "maybe_duplicate": duplicate.load(Ordering::Relaxed),
         }))
+    }
+
+    async fn set_ttl(&self, request: &Request) -> Reply {
+        let ttl = request.ttl_ms.map(Duration::from_millis);
+        let if_match = request.if_match.as_deref();
+        let written = self.client.set_ttl(&self.ns, &request.key, ttl, if_match).await?;
+        Ok(written.map(|written| json!({"etag": written.etag})).into())
     }
 
     async fn patch(&self, request: &Request) -> Reply {

@@ -39,7 +39,7 @@ pub(super) struct Request {
     pub(super) members: Vec<String>,
     amount: String,
     read: Option<String>,
-    if_match: Option<String>,
+    pub(super) if_match: Option<String>,
     if_absent: bool,
     lease: Option<String>,
     context: Option<String>,
@@ -54,6 +54,7 @@ pub(super) struct Request {
     pub(super) since: Option<String>,
     pub(super) initial: bool,
     pub(super) count: usize,
+    pub(super) wait: Option<bool>,
 
     // Batches and transactions.
     pub(super) ops: Vec<Self>,

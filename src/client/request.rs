@@ -1,0 +1,52 @@
+//! The HTTP request of one try of a call.
+
+use std::time::Duration;
+
+use reqwest::header;
+
+use super::Client;
+use super::call::{Call, Repeat, is_tried_elsewhere};
+use super::http_client::HttpClient;
+use tetrarch_wire::{IDEMPOTENCY_KEY, KV_CLUSTER, KV_SESSION, KV_TRIED_ELSEWHERE, REQUEST_TIMEOUT};
+
+impl Client {
+    pub(super) fn request(
+        &self,
+        http: &HttpClient,
+        endpoint: &str,
+        call: &Call<'_>,
+        timeout: Duration,
+    ) -> reqwest::RequestBuilder {
+        let inner = &self.inner;
+        let url = format!("{endpoint}{}", call.path);
+        let mut request = http.request(call.method.clone(), url);
+        if !call.streams {
+            let server_ms = (timeout.mul_f64(0.9)).as_millis().max(1);
+            request = request.timeout(timeout).header(REQUEST_TIMEOUT, format!("{server_ms}ms"));
+        }
+        if let Some(authorization) = &self.authorization {
+            request = request.header(header::AUTHORIZATION, &**authorization);
+        }
+        if let Some(cluster) = &self.expected {
+            request = request.header(KV_CLUSTER, &cluster.id);
+        }
+        if let (Repeat::Keyed(key), _) | (_, Some(key)) = (&call.repeat, &call.optional_key) {
+            request = request.header(IDEMPOTENCY_KEY, key);
+        }
+        if is_tried_elsewhere(call, endpoint) {
+            request = request.header(KV_TRIED_ELSEWHERE, "?1");
+        }
+        if call.session
+            && let Some(session) = inner.session.get()
+        {
+            request = request.header(KV_SESSION, session);
+        }
+        for (name, value) in &call.headers {
+            request = request.header(*name, value);
+        }
+        match &call.body {
+            Some(body) => request.body(body.clone()),
+            None => request,
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The credentials of a client: a fixed token, a token file, or a certificate.
+//!
+//! Promises: after a 401, files are read again. A token file that cannot be read leaves the last token in use.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use reqwest::header::HeaderValue;
+
+use super::{Client, ClientError, InvalidToken};
+use tetrarch_runtime::SecretFile;
+
+const UNAUTHENTICATED: &str = "unauthenticated";
+
+/// The token that the clones of a client share.
+pub(super) type Authorization = Arc<Token>;
+
+#[derive(Debug)]
+pub(super) struct Token {
+    /// The `Authorization` header of every request. Its value is not shown by `Debug`.
+    header: Mutex<HeaderValue>,
+    file: Option<PathBuf>,
+}
+
+impl From<&Token> for HeaderValue {
+    fn from(token: &Token) -> Self {
+        token.header.lock().clone()
+    }
+}
+
+fn header_of(token: &str) -> Result<HeaderValue, InvalidToken> {
+    let header = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    let mut header = header.map_err(|_invalid| InvalidToken)?;
+    header.set_sensitive(true);
+    Ok(header)
+}
+
+fn read_header(file: &Path) -> io::Result<HeaderValue> {
+    let token = SecretFile::from(std::fs::read(file)?).text().filter(|token| !token.is_empty());
+    let header = token.ok_or(InvalidToken).and_then(|token| header_of(&token));
+    header.map_err(|invalid| io::Error::new(io::ErrorKind::InvalidData, invalid))
+}
+
+impl Client {
+    /// Returns the client with this token, which authenticates it to a cluster that requires
+    /// authentication.
+    ///
+    /// # Errors
+    ///
+    /// When the token has characters that no token has.
+    pub fn with_token(self, token: &str) -> Result<Self, InvalidToken> {
+        let token = Token { header: Mutex::new(header_of(token)?), file: None };
+        Ok(Self { authorization: Some(Arc::new(token)), ..self })
+    }
+
+    /// Returns the client with the token in a file, which it reads again when a node refuses the token. Open watches
+    /// and mirrors wait until the file has a valid one.
+    ///
+    /// # Errors
+    ///
+    /// When the file cannot be read now, or has no token.
+    pub fn with_token_file(self, file: impl Into<PathBuf>) -> io::Result<Self> {
+        let file = file.into();
+        let token = Token { header: Mutex::new(read_header(&file)?), file: Some(file) };
+        Ok(Self { authorization: Some(Arc::new(token)), ..self })
+    }
+
+    /// Returns the `Authorization` header that the next request gets.
+    pub(super) fn authorization_header(&self) -> Option<HeaderValue> {
+        self.authorization.as_deref().map(HeaderValue::from)
+    }
+
+    /// Reads the credentials again after an endpoint has refused them. Returns whether there is another token now.
+    pub(super) fn reload_credentials(&self, endpoint: &str, refused: Option<&HeaderValue>) -> bool {
+        let Some(token) = &self.authorization else {
+            if self.has_credentials_file() {
+                // Only a new connection presents a new certificate.
+                self.inner.http.pools.discard(endpoint);
+            }
+            return false;
+        };
+        let Some(file) = &token.file else { return false };
+        let Ok(header) = read_header(file) else { return false };
+        let is_new = refused != Some(&header);
+        *token.header.lock() = header;
+        is_new
+    }
+
+    fn has_credentials_file(&self) -> bool {
+        match (&self.authorization, &self.inner.connections.tls) {
+            (Some(token), _) => token.file.is_some(),
+            (None, Some(tls)) => tls.config(&[]).client_auth_cert_resolver.has_certs(),
+            (None, None) => false,
+        }
+    }
+
+    /// Whether an error ends a watch, mirror or lock waiter that is open: a node has refused it, and neither time nor
+    /// new credentials in a file can change that. A response that is not a node's is never permanent.
+    pub(super) fn is_permanent(&self, error: &ClientError) -> bool {
+        let awaits_file = error.code() == Some(UNAUTHENTICATED) && self.has_credentials_file();
+        !error.is_retryable() && !awaits_file
+    }
+}
