@@ -210,6 +210,25 @@ pub struct TraceSummary {
     pub end: Option<TraceEnd>,
 }
 
+/// Reads a line that ends with LF, CR LF or CR, up to the limit of its length. It is empty at the end of the file.
+fn read_line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    for byte in io::Read::bytes(&mut *from).take(BENCH_TRACE_LINE_BYTES_MAX) {
+        line.push(byte?);
+        if has_line_end(&line) {
+            break;
+        }
+    }
+    if line.ends_with(b"\r") && from.fill_buf()?.starts_with(b"\n") {
+        from.consume(1);
+    }
+    Ok(line)
+}
+
+fn has_line_end(line: &[u8]) -> bool {
+    matches!(line.last(), Some(b'\n' | b'\r'))
+}
+
 /// Reads a trace and passes on each request.
 ///
 /// # Errors
@@ -225,13 +244,14 @@ pub fn read(
     let mut end = None;
     for line in 1.. {
         let wrong = |reason: &str| TraceError::Line { line, reason: reason.to_owned() };
-        let mut text = Vec::new();
-        let max = u64::try_from(BENCH_TRACE_LINE_BYTES_MAX).unwrap_or(u64::MAX);
-        io::Read::take(&mut *from, max).read_until(b'\n', &mut text)?;
+        let text = read_line(from)?;
         if text.is_empty() {
             break;
         }
-        let is_complete = text.last() == Some(&b'\n');
+        if text.trim_ascii().is_empty() {
+            continue;
+        }
+        let is_cut = !has_line_end(&text) && text.len() < BENCH_TRACE_LINE_BYTES_MAX;
         match serde_json::from_slice::<TraceLine>(&text) {
             Ok(TraceLine::Head(first)) if head.is_none() => {
                 if first.trace != TRACE_VERSION {
@@ -245,7 +265,7 @@ pub fn read(
             Ok(TraceLine::Missed(gap)) => missing = missing.saturating_add(gap.missed),
             Ok(TraceLine::End(last)) => end = Some(last),
             // The program that wrote it was killed during this line.
-            Err(_) if !is_complete && text.len() < BENCH_TRACE_LINE_BYTES_MAX => break,
+            Err(_) if is_cut && head.is_some() => break,
             Err(error) => return Err(wrong(&error.to_string())),
         }
     }
@@ -279,6 +299,16 @@ mod tests {
         assert_eq!((count, missing, recorded.map(|end| end.missed)), (2, 4, Some(4)));
         let cut = format!("{HEAD}\n{PUT}\n{{\"missed\":7}}\n{}", &PUT[..20]);
         assert_eq!(read_all(&cut).unwrap(), (1, 7, None));
+    }
+
+    #[test]
+    fn blank_lines_and_all_line_ends_are_read() {
+        for end in ["\n", "\r\n", "\r"] {
+            let lines = ["", HEAD, " ", PUT, "", PUT, ""].join(end);
+            assert_eq!(read_all(&lines).unwrap(), (2, 0, None), "{end:?}");
+            let error = read_all(&format!("{lines}nonsense{end}")).unwrap_err().to_string();
+            assert!(error.contains("line 7"), "{end:?}: {error}");
+        }
     }
 
     #[test]
