@@ -3,12 +3,13 @@
 use crate::call::{Call, TERM, header};
 use crate::failure::Failure;
 use crate::limits::ETCD_VERSION;
+use crate::routes::not_served;
 use crate::store::EtcdNamespace;
 use tetrarch_etcd_client::Code;
 use tetrarch_etcd_client::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, AuthStatusRequest, AuthStatusResponse,
-    AuthenticateRequest, AuthenticateResponse, DefragmentRequest, HeaderResponse, Member,
-    MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AuthRoleListRequest, AuthStatusRequest,
+    AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, DefragmentRequest,
+    HeaderResponse, Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 use tetrarch_service::Access;
 
@@ -124,6 +125,19 @@ pub(crate) async fn authenticate(call: &mut Call<'_>) -> Result<AuthenticateResp
             })
         }
     }
+}
+
+/// Lists no roles while the cluster requires no authentication, as a new etcd does. Clients check their connection so.
+pub(crate) async fn role_list(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    _: AuthRoleListRequest,
+) -> Result<HeaderResponse, Failure> {
+    if call.request.access().user().is_some() {
+        return Err(not_served("Auth/RoleList"));
+    }
+    let revision = namespace.revision(&call.context()).await?;
+    Ok(HeaderResponse { header: header(call.service(), namespace, revision) })
 }
 
 /// Returns whether the cluster requires authentication. The epoch of the catalog stands for etcd's revision of the

@@ -40,6 +40,7 @@ const GATEWAY: &[(&str, &str)] = &[
     ("maintenance/defragment", "Maintenance/Defragment"),
     ("auth/authenticate", "Auth/Authenticate"),
     ("auth/status", "Auth/AuthStatus"),
+    ("auth/role/list", "Auth/RoleList"),
     ("lock/lock", "/v3lockpb.Lock/Lock"),
     ("lock/unlock", "/v3lockpb.Lock/Unlock"),
     ("election/campaign", "/v3electionpb.Election/Campaign"),
@@ -185,6 +186,7 @@ async fn execute(call: &mut Call<'_>, method: &str, path: &str) -> Result<Respon
             protocol.respond(&Box::pin(cluster::authenticate(call)).await?, memory)
         }
         "Auth/AuthStatus" => unary!(cluster::auth_status),
+        "Auth/RoleList" => unary!(cluster::role_list),
         "/v3lockpb.Lock/Lock" => unary!(elections::lock),
         "/v3lockpb.Lock/Unlock" => unary!(elections::unlock),
         "/v3electionpb.Election/Campaign" => unary!(elections::campaign),
@@ -200,7 +202,7 @@ async fn execute(call: &mut Call<'_>, method: &str, path: &str) -> Result<Respon
     })
 }
 
-fn not_served(path: &str) -> Failure {
+pub(crate) fn not_served(path: &str) -> Failure {
     let lower = path.to_ascii_lowercase();
     let found = ELSEWHERE.iter().find(|(words, _)| words.iter().any(|word| lower.contains(word)));
     let advice =

@@ -95,6 +95,7 @@ methods! {
     "/etcdserverpb.Maintenance/Defragment": DefragmentRequest => HeaderResponse;
     "/etcdserverpb.Auth/Authenticate": AuthenticateRequest => AuthenticateResponse;
     "/etcdserverpb.Auth/AuthStatus": AuthStatusRequest => AuthStatusResponse;
+    "/etcdserverpb.Auth/RoleList": AuthRoleListRequest => HeaderResponse;
     "/v3lockpb.Lock/Lock": LockRequest => LockResponse;
     "/v3lockpb.Lock/Unlock": UnlockRequest => HeaderResponse;
     "/v3electionpb.Election/Campaign": CampaignRequest => CampaignResponse;
@@ -260,6 +261,7 @@ messages! {
     DefragmentRequest {}
     AuthenticateRequest { 1 name: string, 2 password: string, }
     AuthenticateResponse { 1 header: optional<ResponseHeader>, 2 token: string, }
+    AuthRoleListRequest {}
     AuthStatusRequest {}
     AuthStatusResponse {
         1 header: optional<ResponseHeader>,

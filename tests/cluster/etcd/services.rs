@@ -151,6 +151,7 @@ async fn the_services_check_permissions_and_records_name_the_whole_target() {
     let won = etcd.call(campaign.clone()).await.leader.unwrap();
     etcd.call(CompactionRequest { revision: 2, physical: false }).await;
     let open = etcd.call(AuthStatusRequest {}).await;
+    assert!(etcd.call(AuthRoleListRequest {}).await.header.is_some());
     run(&["auth", "set-role", "--endpoint", &at, "clerk", "--rule", "one/job/:all"]).await;
     run(&["auth", "set-user", "--role", "clerk", "--endpoint", &at, "ann"]).await;
     run(&["auth", "set-user", "--role", "admin", "--endpoint", &at, "root"]).await;
@@ -161,6 +162,7 @@ async fn the_services_check_permissions_and_records_name_the_whole_target() {
     assert_eq!(etcd.refusal(lock(0)).await, "user name is empty");
     etcd.0.authenticate("bob", "wrong").await.unwrap_err();
     etcd.0.authenticate("ann", token.trim()).await.unwrap();
+    assert!(etcd.refusal(AuthRoleListRequest {}).await.contains("tetrarch auth"));
     let closed = etcd.call(AuthStatusRequest {}).await;
     assert!(!open.enabled && closed.enabled && closed.auth_revision > open.auth_revision);
 
