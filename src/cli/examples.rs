@@ -1,8 +1,28 @@
-//! The examples at the end of each command's `--help`.
+//! The beginning and the end of `tetrarch --help`, and the examples at the end of each command's `--help`.
 //!
 //! Promises: every command has an example, and every example parses; the tests of `syntax` check both.
 
 use clap::builder::Styles;
+
+pub(super) const INTRODUCTION: &str = "\
+A replicated key-value store over HTTP in which every node leads part of the writes.
+
+New here? Run `tetrarch dev`, then `tetrarch kv put hello world` in a second terminal.
+Each command has examples in its --help.
+Connection options such as --endpoint may come before or after the command.";
+
+pub(super) const EXIT_CODES: &str = "\
+Exit codes:
+  0  success
+  1  failure, and a write was not applied
+  2  invalid usage or settings
+  3  the outcome of a write is unknown
+  4  not found
+  5  the write took effect, but on fewer nodes than --ack requires, or its result was not printed
+  6  the inspected directory is damaged
+  7  a condition of `kv txn --exit-code` failed
+  `cluster health`: 10 for a warning, 11 for a critical problem, 12 if the health is unknown
+  `lock`: the code of its command, 70 if the lock was lost, 75 if another client holds it";
 
 /// Returns each example as a comment and a command line.
 pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -46,6 +66,10 @@ tetrarch kv rollback --version 77 users/ada
 tetrarch kv rollback --prefix users/ --to 2m --dry-run
 # See when a session expires
 tetrarch kv ttl sessions/42
+# Extend a session
+tetrarch kv expire sessions/42 30m
+# Make a key permanent, unless it has changed
+tetrarch kv expire --if-match 3-4 sessions/42 none
 # Write a key
 tetrarch kv put users/ada admin
 # Write a key that expires

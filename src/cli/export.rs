@@ -1,33 +1,29 @@
-//! `tetrarch kv export` and `kv verify`: reading many keys.
+//! `tetrarch kv export`: reading many keys.
 //!
 //! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot.
 //! It counts and reports what a format cannot carry, and each key that is not as in the snapshot.
-//! Verify reads every key of a file or journal
-//! at **every** endpoint, without routing to leaders, and fails on any difference.
 
-use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::deadline_clock::DeadlineClock;
 use super::import::progress;
 use super::input::open;
-use super::journal::Acked;
 use super::lines::text_lines;
+use super::record_ops::USE_NS_EXPORT;
 use super::records::{Format, OCTETS, Record, bytes_of, record_json};
-use super::source::{self, SourceArgs};
-use super::{CommandError, ConnectionArgs, journal, print, quote, tsv};
+use super::{CommandError, ConnectionArgs, print, quote, tsv};
 use crate::limits;
 use tetrarch_client::{
-    Client, ClientError, Exported, ExportedWithTtl, Item, ReadMode, ScanRequest,
+    Client, ClientError, Exported, ExportedWithTtl, Item, MapPage, Row, ScanRequest,
 };
 use tetrarch_runtime::Env;
-use tetrarch_wire::Sibling;
+use tetrarch_wire::{NamespaceView, Sibling};
 
 #[derive(Debug, Args)]
 pub(super) struct ExportArgs {
@@ -51,30 +47,6 @@ pub(super) struct ExportArgs {
     concurrency: usize,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct VerifyArgs {
-    #[command(flatten)]
-    connection: ConnectionArgs,
-    /// The namespace.
-    #[arg(long, default_value = "default")]
-    ns: String,
-    /// The file that was imported; `-` is standard input.
-    #[arg(required_unless_present = "acked")]
-    file: Option<PathBuf>,
-    #[command(flatten)]
-    source: SourceArgs,
-    /// The journal that `kv import --acked` wrote, in place of the file.
-    #[arg(long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["file", "format", "header", "no_header", "raw"])]
-    acked: Option<PathBuf>,
-    /// Concurrent requests at each endpoint.
-    #[arg(long, default_value_t = 64)]
-    concurrency: usize,
-    /// Prints the counts as JSON, one line for each endpoint.
-    #[arg(long)]
-    json: bool,
-}
-
 fn key_of(line: &[u8]) -> Result<Bytes, CommandError> {
     if let Ok(object @ Value::Object(_)) = serde_json::from_slice::<Value>(line) {
         return bytes_of(&object, "key").map_err(CommandError::usage);
@@ -87,7 +59,10 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
         return Err(CommandError::usage("export supports only the formats ndjson and tsv"));
     }
     let client = args.connection.client(env)?;
-    let source = Source { clock: DeadlineClock::new(client.clone(), env), client, args: &args };
+    // An error recurs in the first read, which reports it.
+    let namespace = client.namespace(&args.ns).await.ok();
+    let source =
+        Source { clock: DeadlineClock::new(client.clone(), env), client, namespace, args: &args };
     let mut output = ExportOutput::default();
     match &args.keys {
         Some(path) => source.export_named(path, &mut output).await?,
@@ -110,6 +85,17 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
         print::note(format!(
             "tsv carries only keys and values: {types} media types and the expiry of {expiries} keys were left \
              out; --format ndjson includes them"
+        ));
+    }
+    if let untyped @ 1.. = output.untyped_maps {
+        let advice = match args.format {
+            Format::Ndjson => {
+                format!("the node did not tell their types; upgrade it, or {USE_NS_EXPORT}")
+            }
+            _ => "--format ndjson keeps them".to_owned(),
+        };
+        print::note(format!(
+            "warning: any counters and sets in {untyped} maps would be imported as plain values: {advice}"
         ));
     }
     if output.omitted > 0 {
@@ -147,9 +133,23 @@ struct ExportOutput {
     missing: u64,
     /// Keys whose deadline could not be read.
     unread: u64,
+    /// Maps that were written without the types of their fields.
+    untyped_maps: u64,
 }
 
 impl ExportOutput {
+    fn add_map(&mut self, row: Row, field_types: Value) {
+        let has_types = field_types.as_object().is_some_and(|types| !types.is_empty());
+        let record = Record {
+            key: row.key,
+            value: row.value.unwrap_or_default(),
+            content_type: row.content_type,
+            field_types: has_types.then_some(field_types),
+            ..Record::default()
+        };
+        self.write(&record, Format::Ndjson);
+    }
+
     fn add(&mut self, key: ExportedWithTtl, args: &ExportArgs) -> Result<(), CommandError> {
         let ExportedWithTtl { exported, ttl_ms, .. } = key;
         self.newer += u64::from(matches!(exported, Exported::Newer(..)));
@@ -200,10 +200,56 @@ impl ExportOutput {
 struct Source<'a> {
     client: Client,
     clock: DeadlineClock,
+    namespace: Option<NamespaceView>,
     args: &'a ExportArgs,
 }
 
+/// A key that was read by its name.
+enum NamedKey {
+    Map(Row, Value),
+    Other(ExportedWithTtl),
+}
+
 impl Source<'_> {
+    fn has_maps(&self) -> bool {
+        self.namespace
+            .as_ref()
+            .is_some_and(|namespace| namespace.data_type.as_deref() == Some("map"))
+    }
+
+    /// Reads a page of maps with the types of their fields; `None` if the format or the node has no such types.
+    async fn map_page(
+        &self,
+        request: &ScanRequest,
+        cursor: Option<&str>,
+    ) -> Result<Option<MapPage>, CommandError> {
+        let may_have_maps = self.has_maps() || self.namespace.is_none();
+        if !may_have_maps || self.args.format != Format::Ndjson {
+            return Ok(None);
+        }
+        match self.client.scan_map_page(&self.args.ns, request, cursor).await {
+            Err(error)
+                if cursor.is_none()
+                    && matches!(error.code(), Some("invalid" | "mode_unsupported")) =>
+            {
+                Ok(None)
+            }
+            page => page.map(Some).map_err(|error| CommandError::read(&error)),
+        }
+    }
+
+    async fn read_named(&self, key: Bytes) -> Result<NamedKey, CommandError> {
+        let request = ScanRequest { prefix: key.clone(), limit: Some(1), ..ScanRequest::default() };
+        if let Some(page) = self.map_page(&request, None).await? {
+            return Ok(match page.maps.into_iter().find(|(row, _)| row.key == key) {
+                Some((row, field_types)) => NamedKey::Map(row, field_types),
+                None => NamedKey::Other(Exported::Missing(key).into()),
+            });
+        }
+        let exported = self.client.export_key_with_ttl(&self.args.ns, key).await;
+        exported.map(NamedKey::Other).map_err(|error| CommandError::read(&error))
+    }
+
     fn concurrency(&self) -> usize {
         self.args.concurrency.clamp(1, limits::IMPORT_CONCURRENCY_MAX)
     }
@@ -221,17 +267,19 @@ impl Source<'_> {
         if has_deadline && has_lease && self.args.format == Format::Ndjson {
             self.clock.now().await.map_err(CommandError::failed)?;
         }
+        output.untyped_maps +=
+            u64::from(self.has_maps() && matches!(key.exported, Exported::Value(..)));
         output.add(key, self.args)
     }
 
     /// Streams the items of a scan. Only an eventual value needs its deadline to show that it expires, so a linearizable
     /// namespace can be read while the cluster time is unknown.
-    async fn items_for_tsv(
+    fn items_for_tsv(
         &self,
         request: ScanRequest,
     ) -> BoxStream<'static, Result<(Item, Option<u64>), ClientError>> {
         let (client, name) = (&self.client, &self.args.ns);
-        if client.namespace(name).await.is_ok_and(|namespace| namespace.mode == "linearizable") {
+        if self.namespace.as_ref().is_some_and(|namespace| namespace.mode == "linearizable") {
             client.scan_stream(name, request).map_ok(|item| (item, None)).boxed()
         } else {
             client.scan_stream_with_deadlines(name, request).boxed()
@@ -242,6 +290,18 @@ impl Source<'_> {
         let prefix = self.args.prefix.clone().into();
         let request = ScanRequest { prefix, ..ScanRequest::default() };
         let bar = progress(None);
+        let mut cursor = None;
+        while let Some(page) = self.map_page(&request, cursor.as_deref()).await? {
+            for (row, field_types) in page.maps {
+                output.add_map(row, field_types);
+                bar.inc(1);
+            }
+            cursor = page.next;
+            if cursor.is_none() {
+                bar.finish_and_clear();
+                return Ok(());
+            }
+        }
         let keys = match self.args.format {
             Format::Ndjson => {
                 self.client.export_with_ttls(&self.args.ns, request, self.concurrency()).boxed()
@@ -254,7 +314,7 @@ impl Source<'_> {
                     }
                     Item::Prefix(_) => Ok(None),
                 };
-                self.items_for_tsv(request).await.try_filter_map(value).boxed()
+                self.items_for_tsv(request).try_filter_map(value).boxed()
             }
         };
         let mut keys = keys.map_err(|error| CommandError::read(&error));
@@ -276,14 +336,14 @@ impl Source<'_> {
         let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| tsv::is_blank(line)));
         let reads = stream::iter(lines).map(async |line| {
             let key = key_of(&line.map_err(|e| CommandError::file("read", keys, &e))?)?;
-            self.client
-                .export_key_with_ttl(&self.args.ns, key)
-                .await
-                .map_err(|error| CommandError::read(&error))
+            self.read_named(key).await
         });
         let mut reads = std::pin::pin!(reads.buffered(self.concurrency()));
-        while let Some(exported) = reads.try_next().await? {
-            self.add(exported, output).await?;
+        while let Some(key) = reads.try_next().await? {
+            match key {
+                NamedKey::Map(row, field_types) => output.add_map(row, field_types),
+                NamedKey::Other(exported) => self.add(exported, output).await?,
+            }
         }
         Ok(())
     }
@@ -298,105 +358,4 @@ fn single(key: &[u8], siblings: Option<&Vec<Sibling>>) -> Result<(), CommandErro
         "key \"{key}\" has {count} concurrent values: merge them first (kv put --context), or export \
          all of them with `tetrarch ns export`"
     )))
-}
-
-/// What a file says that the cluster must have.
-#[derive(Default)]
-struct Expected {
-    /// The hash of each key's last value.
-    hashes: Acked,
-    /// The deadlines of those of these values that have one.
-    deadlines: HashMap<Vec<u8>, u64>,
-    malformed: u64,
-}
-
-fn read_expected(mut records: source::Source) -> Expected {
-    let mut expected = Expected::default();
-    let mut malformed = 0_usize;
-    for record in records.by_ref() {
-        match record {
-            Ok(record) => {
-                expected.hashes.insert(record.key.to_vec(), journal::hash(&record.value));
-                match record.expires_at_ms {
-                    Some(at_ms) => expected.deadlines.insert(record.key.to_vec(), at_ms),
-                    None => expected.deadlines.remove(&record.key[..]),
-                };
-            }
-            Err(bad) => {
-                malformed += 1;
-                if malformed <= limits::IMPORT_FAILURES_SHOWN {
-                    print::note(format!("line {}: {}", bad.line, bad.reason));
-                }
-            }
-        }
-    }
-    records.omissions().take_notes().into_iter().for_each(print::note);
-    Expected { malformed: malformed as u64, ..expected }
-}
-
-/// Reads what the endpoints must have, and counts the records that cannot be checked.
-async fn expected(args: &VerifyArgs, env: &Env) -> Result<(Acked, u64), CommandError> {
-    if let Some(path) = &args.acked {
-        let acked =
-            journal::load(path).map_err(|error| CommandError::file("read", path, &error))?;
-        return Ok((acked, 0));
-    }
-    args.source.check()?;
-    let records = args.source.open(args.file.clone().unwrap_or_default(), env).await?;
-    let Expected { mut hashes, deadlines, malformed } =
-        env.tasks.blocking(move || read_expected(records)).await;
-    if !deadlines.is_empty() {
-        let clock = DeadlineClock::new(args.connection.client(env)?, env);
-        let now_ms = clock.now().await.map_err(CommandError::failed)?.now_ms;
-        hashes.retain(|key, _| deadlines.get(key).is_none_or(|at_ms| *at_ms > now_ms));
-    }
-    Ok((hashes, malformed))
-}
-
-pub(super) async fn verify(args: VerifyArgs, env: &Env) -> Result<(), CommandError> {
-    let (acked, mut wrong) = expected(&args, env).await?;
-    for endpoint in &args.connection.endpoints {
-        let client = args.connection.client_at(env, endpoint)?;
-        let bar = progress(u64::try_from(acked.len()).ok());
-        let (client, bar, ns) = (&client, &bar, &args.ns);
-        let concurrency = args.concurrency.clamp(1, limits::IMPORT_CONCURRENCY_MAX);
-        let mut checks = std::pin::pin!(
-            stream::iter(&acked)
-                .map(async |(key, hash)| {
-                    let response = client.get(ns, key, ReadMode::Usual).await;
-                    bar.inc(1);
-                    (key, *hash, response)
-                })
-                .buffer_unordered(concurrency)
-        );
-        let (mut right, mut missing, mut different, mut failed) = (0_u64, 0_u64, 0_u64, 0_u64);
-        while let Some((key, hash, response)) = checks.next().await {
-            let (count, what) = match response {
-                Ok(Some(response)) if journal::hash(&response.value) == hash => (&mut right, None),
-                Ok(Some(_)) => (&mut different, Some("has a different value".to_owned())),
-                Ok(None) => (&mut missing, Some("does not exist".to_owned())),
-                Err(error) => (&mut failed, Some(format!("could not be read: {error}"))),
-            };
-            *count += 1;
-            if let Some(what) = what
-                && missing + different + failed <= 20
-            {
-                let key = quote::key(key);
-                bar.suspend(|| print::note(format!("{endpoint}: \"{key}\" {what}")));
-            }
-        }
-        bar.finish_and_clear();
-        if args.json {
-            print::json(&json!({"endpoint": endpoint, "right": right, "missing": missing,
-                "different": different, "unreadable": failed}));
-        } else {
-            print::line(format!(
-                "{endpoint}: {right} of {} correct, {missing} missing, {different} different, \
-                 {failed} unreadable",
-                acked.len()
-            ));
-        }
-        wrong += missing + different + failed;
-    }
-    if wrong == 0 { Ok(()) } else { Err(CommandError::failed(format!("{wrong} checks failed"))) }
 }

@@ -20,10 +20,12 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::deadline_clock::DeadlineClock;
+use super::import_target::ImportTarget;
 use super::journal::{self, Acked, Journal};
 use super::load::{Counts, Import};
 use super::records::Record;
-use super::source::{Source, SourceArgs};
+use super::resume::Resume;
+use super::source::{Input, Source, SourceArgs};
 use super::{CommandError, ConnectionArgs};
 use crate::limits;
 use tetrarch_client::limits::{CLIENT_BATCH_BYTES_MAX, CLIENT_BATCH_OPS_MAX};
@@ -82,6 +84,8 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         }
         _ => Acked::new(),
     };
+    let client = args.connection.client(env)?.with_throttle().with_minimal_patches(true);
+    let input = args.source.open(args.file, env).await?;
     let journal = match args.resume.as_ref().or(args.acked.as_ref()) {
         Some(path) => {
             let opened = Journal::open(path);
@@ -90,10 +94,11 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         }
         None => None,
     };
-    let client = args.connection.client(env)?.with_throttle();
-    let records = args.source.open(args.file, env).await?;
+    let is_complete = journal.as_ref().is_some_and(|(_, journal)| journal.lock().was_complete);
+    let (records, resume) = env.tasks.blocking(move || resume(input, done, is_complete)).await?;
     let import = Arc::new(Import {
         clock: DeadlineClock::new(client.clone(), env),
+        target: ImportTarget::new(client.clone(), args.ns.clone(), env),
         client,
         ns: args.ns,
         repeat_unknown: args.repeat_unknown,
@@ -116,7 +121,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     }
     let reader = Arc::clone(&import);
     let mut reading =
-        std::pin::pin!(env.tasks.blocking(move || read(&reader, records, &done, &workers)));
+        std::pin::pin!(env.tasks.blocking(move || read(&reader, records, resume, &workers)));
     tokio::select! {
         () = &mut reading => {}
         () = import.stop.cancelled() => {
@@ -130,8 +135,24 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     import.finish(env.clock.now().since(started), args.json)
 }
 
+/// Returns the records of an input, and which of them the journal makes needless.
+fn resume(input: Input, done: Acked, is_complete: bool) -> Result<(Source, Resume), CommandError> {
+    let resume = match &input {
+        Input::Whole(file) if !done.is_empty() => {
+            Resume::of_file(&done, is_complete, file.records()?.flatten())
+        }
+        _ => Resume::of_stream(done),
+    };
+    Ok((input.into_records()?, resume))
+}
+
 /// Reads all records and passes each to the worker of its key.
-fn read(import: &Import, mut records: Source, done: &Acked, workers: &[mpsc::Sender<Record>]) {
+fn read(
+    import: &Import,
+    mut records: Source,
+    mut resume: Resume,
+    workers: &[mpsc::Sender<Record>],
+) {
     let count = u64::try_from(workers.len()).unwrap_or(1).max(1);
     loop {
         let record = records.next();
@@ -143,11 +164,11 @@ fn read(import: &Import, mut records: Source, done: &Acked, workers: &[mpsc::Sen
         if let Ok(record) = &record {
             import.count_record(record);
         }
-        match record {
-            Ok(record) if done.get(&record.key[..]) == Some(&journal::hash(&record.value)) => {
+        match record.map(|record| resume.select(record)) {
+            Ok(None) => {
                 import.counts.skipped.fetch_add(1, Ordering::Relaxed);
             }
-            Ok(record) => {
+            Ok(Some(record)) => {
                 let worker = usize::try_from(journal::hash(&record.key) % count).unwrap_or(0);
                 let worker = workers.get(worker).expect("a remainder is below the count");
                 if worker.blocking_send(record).is_err() {

@@ -214,10 +214,11 @@ impl RereadableInput {
         Ok(Encoding::of(&first_bytes(&mut self.reread()?)?))
     }
 
-    /// Reads the input from the beginning, converted to UTF-8.
-    pub(super) fn into_text(mut self, encoding: Encoding) -> io::Result<Box<dyn BufRead + Send>> {
-        self.file.seek(SeekFrom::Start(self.start))?;
-        encoding.decode(BufReader::with_capacity(READ_BYTES, self.file))
+    /// Reads the input from the beginning, converted to UTF-8. No earlier reader may be used afterwards.
+    pub(super) fn text(&self, encoding: Encoding) -> io::Result<Box<dyn BufRead + Send>> {
+        let mut file = self.file.try_clone()?;
+        file.seek(SeekFrom::Start(self.start))?;
+        encoding.decode(BufReader::with_capacity(READ_BYTES, file))
     }
 }
 

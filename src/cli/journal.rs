@@ -3,9 +3,10 @@
 //! Why it exists: an interrupted import can continue (`--resume`), and `kv verify` can check for
 //! each key whether the acknowledged value exists.
 //!
-//! Promises: a line is written only after the acknowledgement. An incomplete last line is removed
+//! Promises: a value's line is written only after the acknowledgement. An incomplete last line is removed
 //! when the journal is opened again. A line is the xxh3-64 of the value in 16 hex digits, a tab,
-//! and the percent-encoded key.
+//! and the percent-encoded key. The journal ends with [`COMPLETE`] only while it lists every write that may have
+//! taken effect.
 
 use std::collections::HashMap;
 use std::fs::OpenOptions;
@@ -18,6 +19,12 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The newest acknowledged hash of each key.
 pub(super) type Acked = HashMap<Vec<u8>, u64>;
 
+/// The hash of a key that was deleted, or whose value is being written in several requests.
+pub(super) const NO_VALUE: u64 = 0;
+
+/// The end of a complete journal. It has no line end, so every release skips it, and removes it before it appends.
+const COMPLETE: &str = "# complete";
+
 pub(super) fn hash(value: &[u8]) -> u64 {
     xxh3_64(value)
 }
@@ -26,6 +33,8 @@ pub(super) fn hash(value: &[u8]) -> u64 {
 #[derive(Debug)]
 pub(super) struct Journal {
     file: BufWriter<std::fs::File>,
+    /// Whether it lists all writes of the earlier imports.
+    pub(super) was_complete: bool,
 }
 
 impl Journal {
@@ -35,11 +44,15 @@ impl Journal {
         let mut file = options.create(true).truncate(false).read(true).write(true).open(path)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        let whole = bytes.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
+        let whole = bytes.iter().rposition(|b| matches!(b, b'\n' | b'\r')).map_or(0, |at| at + 1);
         let whole = u64::try_from(whole).unwrap_or(u64::MAX);
         file.set_len(whole)?;
         file.seek(SeekFrom::Start(whole))?;
-        Ok(Self { file: BufWriter::new(file) })
+        let has_end = bytes.ends_with(COMPLETE.as_bytes());
+        if has_end {
+            file.sync_all()?;
+        }
+        Ok(Self { file: BufWriter::new(file), was_complete: has_end || bytes.is_empty() })
     }
 
     pub(super) fn append(&mut self, key: &[u8], hash: u64) -> std::io::Result<()> {
@@ -48,6 +61,14 @@ impl Journal {
 
     pub(super) fn flush(&mut self) -> std::io::Result<()> {
         self.file.flush()
+    }
+
+    /// Ends the journal of an import. `is_certain` says whether the outcome of each of its writes is known.
+    pub(super) fn close(&mut self, is_certain: bool) -> std::io::Result<()> {
+        if self.was_complete && is_certain {
+            self.file.write_all(COMPLETE.as_bytes())?;
+        }
+        self.flush()
     }
 }
 
@@ -59,9 +80,15 @@ pub(super) fn load(path: &Path) -> std::io::Result<Acked> {
         let why = "it is JSON, not a journal; name a file of records without a flag before it";
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, why));
     }
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let whole = text.rfind('\n').map_or("", |at| text.get(..at).unwrap_or_default());
     let mut acked = Acked::new();
     for (number, line) in whole.lines().enumerate() {
+        // An editor has added a line end, or journals were concatenated.
+        let line = line.trim_start_matches(COMPLETE).trim();
+        if line.is_empty() {
+            continue;
+        }
         let parsed = line
             .split_once('\t')
             .and_then(|(hash, key)| Some((u64::from_str_radix(hash, 16).ok()?, key)));
@@ -97,6 +124,17 @@ mod tests {
         let acked = load(&path).unwrap();
         assert_eq!(acked.get(&b"a\t\n"[..]), Some(&hash(b"3")));
         assert_eq!(acked.get(&b"b"[..]), Some(&hash(b"2")));
+    }
+
+    #[test]
+    fn a_journal_that_an_editor_has_saved_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("acked");
+        for end in ["\r\n", "\r", " \n"] {
+            std::fs::write(&path, format!("01\ta{end}02\tb{end}{COMPLETE}{end}")).unwrap();
+            assert!(!Journal::open(&path).unwrap().was_complete);
+            assert_eq!(load(&path).unwrap(), Acked::from([(b"a".to_vec(), 1), (b"b".to_vec(), 2)]));
+        }
     }
 
     #[test]

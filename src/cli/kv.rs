@@ -138,7 +138,7 @@ pub(super) struct PatchArgs {
 }
 
 /// Restores the quotation marks of ETags, which a shell removes.
-fn quoted_tags(text: &str) -> String {
+pub(super) fn quoted_tags(text: &str) -> String {
     let quoted = |tag: &str| match tag.trim() {
         bare if matches!(bare, "" | "*") || bare.contains('"') => tag.to_owned(),
         bare => format!("\"{bare}\""),
@@ -391,7 +391,12 @@ impl PatchArgs {
     }
 }
 
-fn show(target: &KeyArgs, response: &WriteResponse, name: &str, value: impl serde::Serialize) {
+pub(super) fn show(
+    target: &KeyArgs,
+    response: &WriteResponse,
+    name: &str,
+    value: impl serde::Serialize,
+) {
     let LogPosition { group, index, served_by } = response.place;
     let (key, key64) = tetrarch_client::to_text(&target.bytes().unwrap_or_default());
     let mut answer = json!({name: value, "etag": response.etag, "revision": response.revision,

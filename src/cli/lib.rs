@@ -27,9 +27,12 @@ mod error;
 mod etcd;
 mod eventual;
 mod examples;
+mod expire;
 mod export;
+mod habits;
 mod history;
 mod import;
+mod import_target;
 mod init;
 mod input;
 mod inspect;
@@ -52,8 +55,10 @@ mod output;
 mod print;
 mod quote;
 mod readmit;
+mod record_ops;
 mod records;
 mod recover;
+mod resume;
 mod rollback;
 mod scan;
 mod serve;
@@ -64,6 +69,7 @@ mod syntax;
 mod top;
 mod tsv;
 mod txn_batch;
+mod verify;
 mod watch_command;
 mod watch_status;
 
@@ -80,19 +86,9 @@ use tetrarch_config::Config;
 use tetrarch_config::units::duration;
 use tetrarch_runtime::{Env, planted};
 
-/// A replicated key-value store over HTTP in which every node leads part of the writes.
-///
-/// Exit codes: 0 success; 1 failure, and a write was not applied; 2 invalid usage or settings; 3 the
-/// outcome of a write is unknown; 4 not found; 5 the write took effect, but on fewer nodes than `--ack`
-/// requires, or its result could not be printed; 6 the inspected directory is damaged; 7 a
-/// condition of `kv txn --exit-code` failed. `lock` exits with the code of its command, with 70 if
-/// the lock was lost, and with 75 if another client holds it. `cluster health` exits with 10 for a
-/// warning, 11 for a critical problem, and 12 if the health is unknown.
 #[derive(Debug, Parser)]
 #[command(name = "tetrarch", version = planted::version())]
-#[command(after_help = "\
-New here? Run `tetrarch dev`, then `tetrarch kv put hello world` in a second terminal.
-Each command has examples in its --help. Connection options such as --endpoint may come before or after it.")]
+#[command(about = examples::INTRODUCTION, after_help = examples::EXIT_CODES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -162,6 +158,8 @@ enum KvCommand {
     Get(kv::GetArgs),
     /// Prints the approximate time until a key expires, or `never`.
     Ttl(key::KeyArgs),
+    /// Sets or removes the TTL of a key, and keeps its value.
+    Expire(expire::ExpireArgs),
     /// Writes a key.
     Put(kv::PutArgs),
     /// Deletes a key, or all keys with a prefix.
@@ -195,7 +193,7 @@ enum KvCommand {
     /// Writes all keys, or those listed in a file, to standard output.
     Export(export::ExportArgs),
     /// Compares the keys of an imported file or of an import's journal with those at each endpoint.
-    Verify(export::VerifyArgs),
+    Verify(verify::VerifyArgs),
 }
 
 pub use serve::{CheckNode, RejectedNode, WrongSettings};
@@ -310,6 +308,7 @@ async fn run_kv(command: KvCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         KvCommand::Get(args) => kv::get(args, env).await,
         KvCommand::Ttl(args) => kv::ttl(args, env).await,
+        KvCommand::Expire(args) => expire::run(args, env).await,
         KvCommand::Put(args) => kv::put(args, env).await,
         KvCommand::Delete(args) => kv::delete(args, env).await,
         KvCommand::Patch(args) => kv::patch(args, env).await,
@@ -326,7 +325,7 @@ async fn run_kv(command: KvCommand, env: &Env) -> Result<(), CommandError> {
         KvCommand::Top(args) => top::run(args, env).await,
         KvCommand::Import(args) => import::run(args, env).await,
         KvCommand::Export(args) => export::export(args, env).await,
-        KvCommand::Verify(args) => export::verify(args, env).await,
+        KvCommand::Verify(args) => verify::verify(args, env).await,
     }
 }
 

@@ -44,6 +44,18 @@ pub const IMPORT_MEMBER_NAME_CHARS: usize = 64;
 /// Invalid lines after which an import stops looking for the first record of another store's export.
 pub const IMPORT_DETECTION_ERRORS_MAX: usize = 16;
 
+/// Most counters and elements in one patch of an import. Even the longest ones fit into a line of a batch.
+pub(crate) const IMPORT_PATCH_CELLS_MAX: usize = 256;
+
+/// Longest text of a set or a map that certainly has fewer cells than one put can change.
+pub(crate) const IMPORT_PUT_CELLS_BYTES_MAX: usize = 32 * 1024;
+
+/// How long an import of counters waits until all nodes have the earlier writes.
+pub(crate) const IMPORT_CONVERGENCE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The pause between its comparisons of the nodes.
+pub(crate) const IMPORT_CONVERGENCE_PAUSE: Duration = Duration::from_millis(250);
+
 /// Maximum number of nodes that `dev` starts.
 pub const DEV_NODES_MAX: u64 = 15;
 

@@ -1,32 +1,30 @@
 //! The writes of an import, and the outcome of each record.
 //!
 //! Promises: each record is counted once, by its outcome. A record that has expired by the cluster time is not
-//! written. When that time is unknown, no node answers, the cluster takes no writes, or the namespace does not exist,
-//! the remaining records are not sent.
+//! written, and deletes its key if that has earlier records. When that time is unknown, no node answers, the cluster
+//! takes no writes, or the namespace does not exist, the remaining records are not sent.
+
+mod requests;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::deadline_clock::{DeadlineClock, DeadlineTime};
-use super::journal::{self, Journal};
+use super::import_target::ImportTarget;
+use super::journal::Journal;
 use super::omissions::Omissions;
 use super::records::Record;
 use super::{CommandError, print, quote};
 use crate::limits::IMPORT_FAILURES_SHOWN;
-use tetrarch_client::{BatchOp, BatchResult, Client, ClientError, ops};
+use tetrarch_client::{BatchResult, Client, ClientError};
 use tetrarch_runtime::{Env, limits};
-use tetrarch_wire::Outcome;
-
-/// Tries of a write with an unknown outcome, with `--repeat-unknown`.
-const UNKNOWN_TRIES_MAX: u32 = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Counts {
@@ -66,6 +64,7 @@ pub(super) struct Import {
     pub(super) is_over: CancellationToken,
     pub(super) bar: ProgressBar,
     pub(super) clock: DeadlineClock,
+    pub(super) target: ImportTarget,
     pub(super) env: Env,
 }
 
@@ -91,27 +90,6 @@ fn is_missing_response(error: &ClientError) -> bool {
 /// The reason for which a node with a full disk has refused a write. The client waits out other overload.
 fn overload(result: &BatchResult) -> Option<String> {
     result.detail.clone().filter(|_| result.code.as_deref() == Some("overloaded"))
-}
-
-/// Returns the put of a record that has not expired.
-fn put_of(record: &Record, time: Option<DeadlineTime>) -> BatchOp {
-    let mut op = ops::put(&record.key, &record.value);
-    op.content_type.clone_from(&record.content_type);
-    op.ttl = time.and_then(|time| ttl_text(record, time));
-    BatchOp { op, ..BatchOp::default() }
-}
-
-/// Returns the `ttl` of a record with a deadline: the time left, and the full TTL if that is known.
-fn ttl_text(record: &Record, time: DeadlineTime) -> Option<String> {
-    let left_ms = within_ttl_limits(record.expires_at_ms?.saturating_sub(time.now_ms));
-    Some(match record.ttl_ms.map(within_ttl_limits) {
-        Some(ttl_ms) if time.resumes_ttls && ttl_ms > left_ms => format!("{left_ms}ms/{ttl_ms}ms"),
-        _ => format!("{left_ms}ms"),
-    })
-}
-
-fn within_ttl_limits(ms: u64) -> u128 {
-    Duration::from_millis(ms).clamp(limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX).as_millis()
 }
 
 impl Import {
@@ -151,68 +129,6 @@ impl Import {
         time.inspect_err(|reason| self.stop(format!("the import was stopped: {reason}"))).ok()
     }
 
-    /// Writes records in their order.
-    pub(super) async fn write(&self, mut records: Vec<Record>) {
-        let time = self.time_for(&records).await;
-        if self.is_stopped() {
-            add(&self.counts.not_applied, u64::try_from(records.len()).unwrap_or(u64::MAX));
-            return;
-        }
-        let now_ms = time.map_or(0, |time| time.now_ms);
-        let read = records.len();
-        records.retain(|record| record.expires_at_ms.is_none_or(|at| at > now_ms));
-        add(&self.counts.expired, u64::try_from(read - records.len()).unwrap_or(u64::MAX));
-        let ops: Vec<_> = records.iter().map(|record| put_of(record, time)).collect();
-        let (answers, acknowledged) = (of(&self.counts.answers), of(&self.counts.acknowledged));
-        let mut refusal = None;
-        let mut results = std::pin::pin!(self.client.batch(&self.ns, stream::iter(ops)));
-        let mut batch_error: Option<ClientError> = None;
-        for record in records {
-            let result = match &batch_error {
-                None => results.next().await,
-                Some(_) => None,
-            };
-            let (outcome, reason) = match result {
-                Some(Ok(result)) => {
-                    add(&self.counts.answers, 1);
-                    self.stop_without_namespace(result.code.as_deref());
-                    refusal = refusal.or_else(|| overload(&result));
-                    let applied = result.status < 400;
-                    let outcome = if applied { Outcome::Applied } else { result.outcome };
-                    (outcome, result.detail.unwrap_or_default())
-                }
-                Some(Err(error)) => {
-                    self.stop_without_namespace(error.code());
-                    let failure = (error.outcome(), error.to_string());
-                    // If other requests were answered meanwhile, only this one was slow.
-                    if of(&self.counts.answers) == answers
-                        && !(self.repeat_unknown && failure.0 == Outcome::Unknown)
-                    {
-                        self.stop_if_silent(&error);
-                    }
-                    batch_error = Some(error);
-                    failure
-                }
-                // After an error the remaining records were in the same request, or were not sent.
-                None => match &batch_error {
-                    Some(error) => (error.outcome(), error.to_string()),
-                    None => (Outcome::Unknown, "the response has no result for it".to_owned()),
-                },
-            };
-            match outcome {
-                Outcome::Applied => {
-                    self.acknowledged(&record.key, journal::hash(&record.value));
-                }
-                Outcome::Unknown if self.repeat_unknown && !self.is_stopped() => {
-                    self.write_again(record).await;
-                }
-                Outcome::Unknown => self.fail_write(&self.counts.unknown, &record, &reason),
-                Outcome::NotApplied => self.fail_write(&self.counts.not_applied, &record, &reason),
-            }
-        }
-        self.stop_if_refused(refusal, acknowledged);
-    }
-
     /// Stops the import after a refusal that lasted until the timeout, unless more than the `acknowledged` records
     /// from before it are written by now. Each further request would wait as long.
     fn stop_if_refused(&self, refusal: Option<String>, acknowledged: u64) {
@@ -244,48 +160,16 @@ impl Import {
         self.stop.cancel();
     }
 
-    /// Writes a record again that may already have been written.
-    async fn write_again(&self, record: Record) {
-        let mut last = None;
-        for _ in 0..UNKNOWN_TRIES_MAX {
-            let time = self.time_for(std::slice::from_ref(&record)).await;
-            if time.is_none() && record.expires_at_ms.is_some() {
-                break;
-            }
-            add(&self.counts.repeated, 1);
-            let put = stream::iter([put_of(&record, time)]);
-            match std::pin::pin!(self.client.batch(&self.ns, put)).next().await {
-                Some(Ok(result)) if result.status < 400 => {
-                    return self.acknowledged(&record.key, journal::hash(&record.value));
-                }
-                // The first try may have taken effect even if this one certainly did not.
-                Some(Ok(result)) if result.outcome != Outcome::Unknown => {
-                    let reason = result.detail.unwrap_or_default();
-                    return self.fail_write(&self.counts.unknown, &record, &reason);
-                }
-                Some(Err(error)) if error.outcome() != Outcome::Unknown => {
-                    self.stop_if_silent(&error);
-                    return self.fail_write(&self.counts.unknown, &record, &error.to_string());
-                }
-                unknown => last = unknown.and_then(Result::err),
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        if let Some(error) = last {
-            self.stop_if_silent(&error);
-        }
-        self.fail_write(&self.counts.unknown, &record, "no node could say whether it was written");
-    }
-
-    fn acknowledged(&self, key: &[u8], hash: u64) {
-        if let Some((_, journal)) = &self.journal
-            && let Err(error) = journal.lock().append(key, hash)
+    /// Changes the journal, if there is one. An error stops the import, and leaves the journal as it is.
+    fn with_journal(&self, change: impl FnOnce(&mut Journal) -> std::io::Result<()>) {
+        let Some((_, journal)) = &self.journal else { return };
+        let mut first_error = self.journal_error.lock();
+        if first_error.is_none()
+            && let Err(error) = change(&mut journal.lock())
         {
-            self.journal_error.lock().get_or_insert(error);
+            *first_error = Some(error);
             self.stop.cancel();
         }
-        add(&self.counts.acknowledged, 1);
-        self.bar.inc(1);
     }
 
     /// Counts a write that failed. The note names the key, since a line may have many records.
@@ -305,9 +189,11 @@ impl Import {
 
     /// Prints the outcomes of all records. Fails unless each one was written or did not have to be.
     pub(super) fn finish(&self, took: Duration, as_json: bool) -> Result<(), CommandError> {
-        let flushed = self.journal.as_ref().map_or(Ok(()), |(_, journal)| journal.lock().flush());
-        let journal_error = self.journal_error.lock().take().or(flushed.err());
         let c = &self.counts;
+        // The first try of a repeated write may still take effect.
+        let is_certain = of(&c.unknown) + of(&c.repeated) == 0;
+        self.with_journal(|journal| journal.close(is_certain));
+        let journal_error = self.journal_error.lock().take();
         let (acknowledged, skipped, malformed) =
             (of(&c.acknowledged), of(&c.skipped), of(&c.malformed));
         let (not_applied, unknown, repeated) =
@@ -390,7 +276,7 @@ impl Import {
         if malformed > 0 {
             advice.push(format!(
                 "{malformed} records are malformed and were skipped: correct their lines, listed \
-                 above, and import these"
+                 above, then {again}"
             ));
         }
         advice.join("\n")
@@ -414,6 +300,7 @@ mod tests {
         let client = Client::new(options, &env).unwrap();
         let import = Import {
             clock: DeadlineClock::new(client.clone(), &env),
+            target: ImportTarget::new(client.clone(), String::new(), &env),
             client,
             ns: String::new(),
             repeat_unknown: false,
@@ -426,7 +313,7 @@ mod tests {
             bar: ProgressBar::hidden(),
             env,
         };
-        import.acknowledged(b"k", 0);
+        add(&import.counts.acknowledged, 1);
         for (code, before, stops) in
             [("unavailable", 1, false), ("overloaded", 0, false), ("overloaded", 1, true)]
         {

@@ -270,7 +270,7 @@ fn show(namespaces: &[NamespaceDetails], as_json: bool) {
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header([
-        "name", "id", "kind", "keys", "bytes", "quota", "history", "groups", "topology",
+        "name", "id", "kind", "keys", "bytes", "quota", "history", "groups", "mode", "topology",
     ]);
     for namespace in namespaces {
         let quota = namespace.quota.map_or_else(|| "-".to_owned(), |quota| quota.to_string());
@@ -283,6 +283,7 @@ fn show(namespaces: &[NamespaceDetails], as_json: bool) {
             quota,
             namespace.history.clone(),
             namespace.groups.to_string(),
+            namespace.mode.clone(),
             topology_text(namespace.topology.as_ref()),
         ]);
     }

@@ -30,6 +30,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("init", Purpose::Change),
     ("kv get", Purpose::Read),
     ("kv ttl", Purpose::Read),
+    ("kv expire", Purpose::Change),
     ("kv put", Purpose::Change),
     ("kv delete", Purpose::Change),
     ("kv patch", Purpose::Change),

@@ -63,6 +63,10 @@ pub(super) struct Record {
     pub(super) expires_at_ms: Option<u64>,
     /// The time that a renewal gives a key with an expiry, in milliseconds.
     pub(super) ttl_ms: Option<u64>,
+    /// The counters and sets of a map, in the shape of its value: `{"home":{"visits":"counter"}}`.
+    pub(super) field_types: Option<Value>,
+    /// Whether an import has read an earlier record of the key.
+    pub(super) has_earlier: bool,
     /// Whether the key had a lease whose end is not recorded.
     pub(super) is_leased: bool,
     /// Whether the bytes are not text and may have been read wrongly.
@@ -298,7 +302,7 @@ fn loss(name: &str) -> Option<&'static str> {
     match name {
         "key" | "key64" | "key_b64" | "value" | "value64" | "value_b64" | "content_type"
         | "expires_at_ms" | "lease" | "etag" | "revision" | "created" | "version" | "modified"
-        | "context" | "receipt" => None,
+        | "context" | "receipt" | "field_types" => None,
         "ttl" | "ttl_ms" => Some("a key expires only with expires_at_ms; `kv batch` takes a ttl"),
         "siblings" => Some("only one value of each key is written"),
         "namespace" => Some("all keys are written to the namespace of --ns"),
@@ -331,6 +335,10 @@ fn ndjson(line: &[u8], number: u64, omissions: &mut Omissions) -> Result<Record,
         return Err(format!("expires_at_ms is before 1973: {advice}"));
     }
     let ttl_ms = object.get("ttl_ms").and_then(Value::as_u64).filter(|_| expires_at_ms.is_some());
+    let field_types = object.get("field_types").filter(|types| !types.is_null()).cloned();
+    if field_types.as_ref().is_some_and(|types| !types.is_object()) {
+        return Err("field_types is not an object".to_owned());
+    }
     let (key, value) = (bytes_of(&object, "key")?, bytes_of(&object, "value")?);
     for (name, _) in object.as_object().into_iter().flatten() {
         let is_stored = name == "ttl_ms" && ttl_ms.is_some();
@@ -339,14 +347,14 @@ fn ndjson(line: &[u8], number: u64, omissions: &mut Omissions) -> Result<Record,
         }
     }
     Ok(Record {
-        line: 0,
         key,
         value,
         content_type: content_type.filter(|text| text != OCTETS),
         expires_at_ms,
         ttl_ms,
+        field_types,
         is_leased: expires_at_ms.is_none() && object.get("lease").is_some_and(Value::is_string),
-        is_doubtful: false,
+        ..Record::default()
     })
 }
 
@@ -383,6 +391,9 @@ pub(super) fn record_json(record: &Record) -> Value {
     }
     if let Some(ms) = record.ttl_ms {
         object.insert("ttl_ms".to_owned(), json!(ms));
+    }
+    if let Some(types) = &record.field_types {
+        object.insert("field_types".to_owned(), types.clone());
     }
     Value::Object(object)
 }

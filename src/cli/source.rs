@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::input::{RereadableInput, is_file, open, open_raw};
+use super::input::{Encoding, RereadableInput, is_file, open, open_raw};
 use super::omissions::Omissions;
 use super::other_stores::{Beginning, ExportRecords, Mismatch, Store, beginning, check_all};
 use super::records::{Dialect, Format, Record, RecordError, Records};
@@ -109,6 +109,42 @@ impl Iterator for Source {
     }
 }
 
+/// An input that was examined whole, and can be read again.
+pub(super) struct Examined {
+    input: RereadableInput,
+    file: PathBuf,
+    encoding: Encoding,
+    reader: Reader,
+    dialect: Dialect,
+}
+
+impl Examined {
+    /// Reads the records from the beginning.
+    pub(super) fn records(&self) -> Result<Source, CommandError> {
+        let text = self.input.text(self.encoding);
+        let text = text.map_err(|error| CommandError::file("read", &self.file, &error))?;
+        Ok(match self.reader {
+            Reader::Lines(format) => Source::lines(text, format, self.dialect),
+            Reader::Export(store) => Source::export(text, store),
+        })
+    }
+}
+
+/// An input that is ready to be read.
+pub(super) enum Input {
+    Arriving(Source),
+    Whole(Examined),
+}
+
+impl Input {
+    pub(super) fn into_records(self) -> Result<Source, CommandError> {
+        match self {
+            Self::Arriving(source) => Ok(source),
+            Self::Whole(examined) => examined.records(),
+        }
+    }
+}
+
 /// An input whose format is known well enough to decide whether all of it is read first.
 enum Begun {
     Arriving(Source),
@@ -126,12 +162,13 @@ impl SourceArgs {
     }
 
     /// Opens the records of a file; `-` is standard input. Fails if the input is ambiguous.
-    pub(super) async fn open(self, file: PathBuf, env: &Env) -> Result<Source, CommandError> {
+    pub(super) async fn open(self, file: PathBuf, env: &Env) -> Result<Input, CommandError> {
         let path = file.clone();
         match env.tasks.blocking(move || self.begin(&path)).await? {
-            Begun::Arriving(source) => Ok(source),
+            Begun::Arriving(source) => Ok(Input::Arriving(source)),
             Begun::Whole(pipe) => {
-                with_note_if_slow(env.tasks.blocking(move || self.read_whole(&file, pipe))).await
+                let reading = env.tasks.blocking(move || self.read_whole(&file, pipe));
+                with_note_if_slow(reading).await.map(Input::Whole)
             }
         }
     }
@@ -141,7 +178,7 @@ impl SourceArgs {
     pub(super) fn open_here(self, file: &Path) -> Result<Source, CommandError> {
         match self.begin(file)? {
             Begun::Arriving(source) => Ok(source),
-            Begun::Whole(pipe) => self.read_whole(file, pipe),
+            Begun::Whole(pipe) => self.read_whole(file, pipe)?.records(),
         }
     }
 
@@ -170,17 +207,17 @@ impl SourceArgs {
         Ok(Begun::Arriving(Source::lines(text, Format::Ndjson, Dialect::default())))
     }
 
-    fn read_whole(self, file: &Path, pipe: Option<Text>) -> Result<Source, CommandError> {
+    fn read_whole(self, file: &Path, pipe: Option<Text>) -> Result<Examined, CommandError> {
         let input = match pipe {
             Some(text) => RereadableInput::of_pipe(text, file)?,
             None => RereadableInput::open(file)?,
         };
-        self.examine(input).map_err(|refusal| {
+        self.examine(input, file.to_owned()).map_err(|refusal| {
             CommandError::failed(format!("{}: {refusal}\nnothing was written", file.display()))
         })
     }
 
-    fn examine(self, mut input: RereadableInput) -> Result<Source, Refusal> {
+    fn examine(self, mut input: RereadableInput, file: PathBuf) -> Result<Examined, Refusal> {
         let encoding = encoding(&mut input)?;
         let reader = match self.format {
             Some(format) => Reader::from(format),
@@ -195,7 +232,13 @@ impl SourceArgs {
             Reader::Export(store) => {
                 let text = encoding.decode(input.reread()?)?;
                 if is_export(text, store, self.format.is_none())? {
-                    return Ok(Source::export(input.into_text(encoding)?, store));
+                    return Ok(Examined {
+                        input,
+                        file,
+                        encoding,
+                        reader,
+                        dialect: Dialect::default(),
+                    });
                 }
                 Format::Ndjson
             }
@@ -213,7 +256,13 @@ impl SourceArgs {
         if reading.dialect.empty_columns > 0 {
             print::note("all lines end with a tab, which is removed (--raw keeps it)");
         }
-        Ok(Source::lines(input.into_text(reading.encoding)?, format, reading.dialect))
+        Ok(Examined {
+            input,
+            file,
+            encoding,
+            reader: Reader::Lines(format),
+            dialect: reading.dialect,
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory};
 
 use super::key::NamespaceArgs;
-use super::{Cli, ConnectionArgs, examples};
+use super::{Cli, ConnectionArgs, examples, habits};
 
 /// The heading in `--help` of the flags that say how to reach the cluster.
 pub const CONNECTION_HEADING: &str = "Connection options";
@@ -101,17 +101,18 @@ fn with_environment(command: Command) -> Command {
 /// Parses a command line, which begins with the name of the binary.
 pub(super) fn parse(words: impl Iterator<Item = OsString>) -> Result<ArgMatches, clap::Error> {
     let root = with_environment(command());
-    let (words, suggestions) = {
-        let (mut named, chosen, rest) = split_at_command(&root, words);
-        let unknown = rest.first().and_then(|word| word.to_str());
-        let suggestions = unknown.map(|name| paths_to(chosen, name)).unwrap_or_default();
-        named.extend(rest);
-        (named, suggestions)
-    };
+    let (mut words, chosen, rest) = split_at_command(&root, words);
+    let typed: Vec<&str> = rest.iter().map_while(|word| word.to_str()).collect();
+    let suggestions =
+        typed.first().map(|name| paths_to(chosen, &name.to_lowercase())).unwrap_or_default();
+    let habit =
+        habits::command_for(&typed).filter(|_| matches!(chosen.get_name(), "tetrarch" | "kv"));
+    words.extend(rest);
     root.try_get_matches_from(words).map_err(|mut error| {
         if error.kind() == ErrorKind::InvalidSubcommand && !suggestions.is_empty() {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(suggestions));
         }
+        habits::add_hint(&mut error, habit);
         error
     })
 }

@@ -22,6 +22,8 @@
 //! # Ok(()) }
 //! ```
 
+mod maps;
+
 use async_stream::try_stream;
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
@@ -34,6 +36,8 @@ use super::lines::Lines;
 use super::row::{Fields, Item};
 use super::{Client, ClientError, LogPosition};
 use tetrarch_wire::{KV_CONFIRM, NDJSON, Outcome, Problem};
+
+pub use maps::MapPage;
 
 /// The range of a scan and the fields to return.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -58,4 +58,17 @@ async fn habitual_forms_have_the_expected_effect() {
     run("", &swap, 0).await;
     run("", &swap, 1).await;
     run("default", "kv put --if-match * k 3", 0).await;
+
+    let expiring = json(run("", "kv expire --json k 1h", 0).await);
+    assert_ne!(run("", "kv ttl k", 0).await, "never\n");
+    let persist =
+        |write: &Value| format!("kv expire k none --if-match {}", write["etag"].as_str().unwrap());
+    run("", &persist(&written), 1).await;
+    run("", &persist(&expiring), 0).await;
+    assert_eq!(run("", "kv ttl k", 0).await, "never\n");
+    assert_eq!(run("", "kv get k", 0).await, "3");
+    run("", "kv expire missing 1h", 4).await;
+
+    let namespaces = run("", "ns list", 0).await;
+    assert!(namespaces.contains("linearizable") && namespaces.contains("eventual"), "{namespaces}");
 }

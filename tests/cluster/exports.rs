@@ -1,5 +1,7 @@
 //! `kv import` restores what `kv export` writes: through files and pipes, in every format.
 
+mod exact_copies;
+
 use std::io::Write;
 use std::process::{Output, Stdio};
 

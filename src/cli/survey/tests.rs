@@ -22,7 +22,7 @@ fn import(bytes: &[u8], format: Format, header: Option<bool>) -> Result<Pairs, S
 fn import_from(path: &Path, format: Format, header: Option<bool>) -> Result<Pairs, String> {
     let mut input = RereadableInput::open(path).unwrap();
     let reading = survey(&mut input, format, header).map_err(|refusal| refusal.to_string())?;
-    let text = input.into_text(reading.encoding).unwrap();
+    let text = input.text(reading.encoding).unwrap();
     let pair = |record: Record| (record.key.to_vec(), record.value.to_vec());
     let records = Records::new(text, format, reading.dialect);
     records.map(|r| r.map(pair).map_err(|bad| format!("malformed: {}", bad.reason))).collect()

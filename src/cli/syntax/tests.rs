@@ -65,6 +65,38 @@ fn mistakes_get_the_right_advice() {
 }
 
 #[test]
+fn habits_of_other_tools_get_only_the_right_hint() {
+    for (typed, hint) in [
+        ("kv get p --prefix --keys-only", "kv scan --keys-only"),
+        ("kv get k --cacert=c", "--ca-file"),
+        ("--cacert c get k", "--ca-file"),
+        ("kv get k -w json", "--json"),
+        ("version", "--version"),
+        ("member list", "cluster status"),
+        ("--endpoints a:1 endpoint health", "cluster health"),
+        ("snapshot save f", "backup create"),
+        ("kv keys *", "kv scan --keys-only"),
+        ("kv incr k", "kv patch --add 1"),
+        ("EXPIRE k 5", "kv expire KEY DURATION"),
+        ("kv persist k", "kv expire KEY none"),
+    ] {
+        let error = meaning(typed).unwrap_err();
+        let tips: Vec<_> = error.lines().filter(|line| line.contains("tip:")).collect();
+        assert!(matches!(tips[..], [tip] if tip.contains(hint)), "{typed}: {error}");
+    }
+}
+
+#[test]
+fn help_opens_with_how_to_start_and_ends_with_exit_codes() {
+    for flag in ["-h", "--help"] {
+        let help = meaning(flag).unwrap_err();
+        let places = ["New here?", "Commands:", "Options:", "Exit codes:"]
+            .map(|text| help.find(text).unwrap());
+        assert!(places.is_sorted(), "{help}");
+    }
+}
+
+#[test]
 fn no_hidden_command_can_be_suggested() {
     // clap suggests and completes hidden commands too, so there must be none.
     assert!(leaves(&command(), "").iter().all(|(_, leaf)| !leaf.is_hide_set()));

@@ -1,0 +1,92 @@
+//! What an import must know about its namespace before it writes counters and sets.
+//!
+//! Promises: the cluster is asked only when a record needs the answer, and the answer is kept.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::OnceCell;
+
+use crate::limits::{IMPORT_CONVERGENCE_PAUSE, IMPORT_CONVERGENCE_WAIT_MAX};
+use crate::record_ops::USE_NS_EXPORT;
+use tetrarch_client::{Client, lacks};
+use tetrarch_runtime::Env;
+
+/// The version vector of each node.
+type NodeVectors = BTreeMap<u64, String>;
+
+/// The namespace of an import.
+#[derive(Debug)]
+pub(super) struct ImportTarget {
+    client: Client,
+    ns: String,
+    env: Env,
+    data_type: OnceCell<Result<Option<String>, String>>,
+    convergence: OnceCell<Result<(), String>>,
+}
+
+impl ImportTarget {
+    pub(super) fn new(client: Client, ns: String, env: &Env) -> Self {
+        Self {
+            client,
+            ns,
+            env: env.clone(),
+            data_type: OnceCell::new(),
+            convergence: OnceCell::new(),
+        }
+    }
+
+    /// Returns the type of an eventual namespace, or why it is unknown.
+    pub(super) async fn data_type(&self) -> Result<Option<&str>, &str> {
+        let ask = async || match self.client.namespace(&self.ns).await {
+            Ok(namespace) => Ok(namespace.data_type),
+            Err(error) => Err(format!("the type of the namespace cannot be read: {error}")),
+        };
+        self.data_type.get_or_init(ask).await.as_ref().map(Option::as_deref).map_err(String::as_str)
+    }
+
+    /// Waits until every node has the writes that any node has now. A node replaces only the additions that it has, so
+    /// those of an earlier import would otherwise count twice.
+    pub(super) async fn wait_for_earlier_writes(&self) -> Result<(), String> {
+        self.convergence.get_or_init(|| self.poll_convergence()).await.clone()
+    }
+
+    async fn poll_convergence(&self) -> Result<(), String> {
+        let deadline = self.env.clock.now() + IMPORT_CONVERGENCE_WAIT_MAX;
+        let mut earlier = None;
+        loop {
+            let checked = self.vectors().await.and_then(|vectors| {
+                check_received(earlier.get_or_insert_with(|| vectors.clone()), &vectors)
+            });
+            let Err(reason) = checked else { return Ok(()) };
+            if self.env.clock.now() >= deadline {
+                return Err(format!(
+                    "counters could be added twice, since {reason}; wait until `tetrarch ns convergence {}` \
+                     succeeds, or {USE_NS_EXPORT}",
+                    self.ns
+                ));
+            }
+            tokio::time::sleep(IMPORT_CONVERGENCE_PAUSE).await;
+        }
+    }
+
+    async fn vectors(&self) -> Result<NodeVectors, String> {
+        let answer = self.client.convergence(&self.ns).await;
+        let view = answer.map_err(|error| format!("the nodes cannot be compared ({error})"))?;
+        let mut vectors = NodeVectors::new();
+        for member in view.members {
+            let silent = || format!("node {} does not respond", member.node);
+            vectors.insert(member.node, member.vector.ok_or_else(silent)?);
+        }
+        Ok(vectors)
+    }
+}
+
+/// Fails unless each node now has all that any node had earlier.
+fn check_received(earlier: &NodeVectors, now: &NodeVectors) -> Result<(), String> {
+    for (node, vector) in now {
+        if earlier.values().any(|other| lacks(vector, other) != Some(false)) {
+            return Err(format!("node {node} lacks writes that another node has"));
+        }
+    }
+    Ok(())
+}

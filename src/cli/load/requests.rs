@@ -1,0 +1,256 @@
+//! The requests that write the records of an import.
+//!
+//! Promises: a record is sent only when the earlier records of its key have their outcome, and an operation of a
+//! record only when the one before it was acknowledged. An addition is never repeated.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+
+use super::{Import, add, of, overload};
+use crate::journal;
+use crate::record_ops::{
+    Action, USE_NS_EXPORT, action, delete_of, depends_on_type, is_addition, is_large, ops_of,
+    put_of,
+};
+use crate::records::Record;
+use tetrarch_client::{BatchOp, BatchResult, ClientError};
+use tetrarch_wire::Outcome;
+
+/// Tries of a write with an unknown outcome, with `--repeat-unknown`.
+const UNKNOWN_TRIES_MAX: u32 = 20;
+
+/// A record that is being written.
+#[derive(Debug)]
+struct RecordWrite {
+    record: Record,
+    action: Action,
+    /// The operations that were not sent yet.
+    ops: VecDeque<BatchOp>,
+    has_several_ops: bool,
+    /// Whether an operation was acknowledged.
+    has_begun: bool,
+}
+
+/// Returns the outcome of an operation. Only a deletion can miss its key, and has its effect then too.
+fn outcome_of(result: &BatchResult) -> Outcome {
+    let is_done = result.status < 400 || result.code.as_deref() == Some("key_not_found");
+    if is_done { Outcome::Applied } else { result.outcome }
+}
+
+fn reason_of(result: BatchResult, record: &Record) -> String {
+    let detail = result.detail.unwrap_or_default();
+    match result.code.as_deref() {
+        Some("patch_invalid") if is_large(record) => format!("{detail}, or {USE_NS_EXPORT}"),
+        _ => detail,
+    }
+}
+
+impl Import {
+    /// Writes records in their order.
+    pub(crate) async fn write(&self, records: Vec<Record>) {
+        let mut records = records.into_iter().peekable();
+        while records.peek().is_some() {
+            let mut keys = HashSet::new();
+            let mut distinct = Vec::new();
+            while let Some(record) = records.next_if(|record| keys.insert(record.key.clone())) {
+                distinct.push(record);
+            }
+            let mut writes = self.prepare(distinct).await;
+            while !writes.is_empty() {
+                writes = self.send_next_ops(writes).await;
+            }
+        }
+    }
+
+    /// Returns the writes of records with different keys, and counts the records that are not sent.
+    async fn prepare(&self, records: Vec<Record>) -> Vec<RecordWrite> {
+        let time = self.time_for(&records).await;
+        let data_type = self.data_type_for(&records).await;
+        if self.is_stopped() {
+            add(&self.counts.not_applied, records.len() as u64);
+            return Vec::new();
+        }
+        let now_ms = time.map_or(0, |time| time.now_ms);
+        let mut writes = Vec::new();
+        for record in records {
+            let action = action(record.expires_at_ms, record.has_earlier, now_ms);
+            let ops = match action {
+                Action::Write => ops_of(&record, data_type, time),
+                Action::Delete => Ok(vec![delete_of(&record)]),
+                Action::Skip => {
+                    add(&self.counts.expired, 1);
+                    continue;
+                }
+            };
+            match ops {
+                Ok(ops) => {
+                    let has_several_ops = ops.len() > 1;
+                    let ops = ops.into();
+                    writes.push(RecordWrite {
+                        record,
+                        action,
+                        ops,
+                        has_several_ops,
+                        has_begun: false,
+                    });
+                }
+                Err(reason) => self.fail_write(&self.counts.not_applied, &record, &reason),
+            }
+        }
+        self.guard_patches(&writes).await;
+        if self.is_stopped() {
+            add(&self.counts.not_applied, writes.len() as u64);
+            writes.clear();
+        }
+        writes
+    }
+
+    /// Returns the type of an eventual namespace, if a record depends on it. Without the type a record is put, which a
+    /// counter refuses. A map would accept it and lose the types of its fields, so that stops the import.
+    async fn data_type_for(&self, records: &[Record]) -> Option<&str> {
+        if self.is_stopped() || !records.iter().any(depends_on_type) {
+            return None;
+        }
+        let data_type = self.target.data_type().await;
+        if let Err(reason) = data_type
+            && records.iter().any(|record| record.field_types.is_some())
+        {
+            self.stop(format!("the import was stopped, since {reason}"));
+        }
+        data_type.ok().flatten()
+    }
+
+    /// Makes sure that no addition counts twice, and that no resumed import skips a key that was written in part.
+    async fn guard_patches(&self, writes: &[RecordWrite]) {
+        if writes.iter().flat_map(|write| &write.ops).any(is_addition)
+            && let Err(reason) = self.target.wait_for_earlier_writes().await
+        {
+            return self.stop(format!("the import was stopped: {reason}"));
+        }
+        let mut patched = writes.iter().filter(|write| write.has_several_ops).peekable();
+        if patched.peek().is_some() {
+            self.with_journal(|journal| {
+                patched
+                    .try_for_each(|write| journal.append(&write.record.key, journal::NO_VALUE))?;
+                journal.flush()
+            });
+        }
+    }
+
+    /// Sends the next operation of each write. Returns the writes that continue.
+    async fn send_next_ops(&self, mut writes: Vec<RecordWrite>) -> Vec<RecordWrite> {
+        let ops: Vec<_> = writes.iter_mut().filter_map(|write| write.ops.pop_front()).collect();
+        let answers = of(&self.counts.answers);
+        let acknowledged = of(&self.counts.acknowledged);
+        let mut refusal = None;
+        let mut results = std::pin::pin!(self.client.batch(&self.ns, stream::iter(ops)));
+        let mut batch_error: Option<ClientError> = None;
+        let mut continued = Vec::new();
+        for write in writes {
+            let result = match &batch_error {
+                None => results.next().await,
+                Some(_) => None,
+            };
+            let (outcome, reason) = match result {
+                Some(Ok(result)) => {
+                    add(&self.counts.answers, 1);
+                    self.stop_without_namespace(result.code.as_deref());
+                    refusal = refusal.or_else(|| overload(&result));
+                    (outcome_of(&result), reason_of(result, &write.record))
+                }
+                Some(Err(error)) => {
+                    self.stop_without_namespace(error.code());
+                    let failure = (error.outcome(), error.to_string());
+                    // If other requests were answered meanwhile, only this one was slow.
+                    if of(&self.counts.answers) == answers && !self.repeats(&write, failure.0) {
+                        self.stop_if_silent(&error);
+                    }
+                    batch_error = Some(error);
+                    failure
+                }
+                // After an error the remaining records were in the same request, or were not sent.
+                None => match &batch_error {
+                    Some(error) => (error.outcome(), error.to_string()),
+                    None => (Outcome::Unknown, "the response has no result for it".to_owned()),
+                },
+            };
+            match outcome {
+                Outcome::Applied if write.ops.is_empty() => self.acknowledged(&write),
+                Outcome::Applied => continued.push(RecordWrite { has_begun: true, ..write }),
+                _ if self.repeats(&write, outcome) && !self.is_stopped() => {
+                    self.write_again(&write).await;
+                }
+                Outcome::Unknown => self.failed(&self.counts.unknown, &write, &reason),
+                Outcome::NotApplied => self.failed(&self.counts.not_applied, &write, &reason),
+            }
+        }
+        self.stop_if_refused(refusal, acknowledged);
+        continued
+    }
+
+    fn repeats(&self, write: &RecordWrite, outcome: Outcome) -> bool {
+        self.repeat_unknown && outcome == Outcome::Unknown && !write.has_several_ops
+    }
+
+    /// Sends the only operation of a record again, which may already have taken effect.
+    async fn write_again(&self, write: &RecordWrite) {
+        let record = &write.record;
+        let mut last = None;
+        for _ in 0..UNKNOWN_TRIES_MAX {
+            let time = self.time_for(std::slice::from_ref(record)).await;
+            if time.is_none() && record.expires_at_ms.is_some() {
+                break;
+            }
+            add(&self.counts.repeated, 1);
+            let op = match write.action {
+                Action::Delete => delete_of(record),
+                Action::Write | Action::Skip => put_of(record, time),
+            };
+            match std::pin::pin!(self.client.batch(&self.ns, stream::iter([op]))).next().await {
+                Some(Ok(result)) if outcome_of(&result) == Outcome::Applied => {
+                    return self.acknowledged(write);
+                }
+                // The first try may have taken effect even if this one certainly did not.
+                Some(Ok(result)) if result.outcome != Outcome::Unknown => {
+                    return self.fail_write(
+                        &self.counts.unknown,
+                        record,
+                        &reason_of(result, record),
+                    );
+                }
+                Some(Err(error)) if error.outcome() != Outcome::Unknown => {
+                    self.stop_if_silent(&error);
+                    return self.fail_write(&self.counts.unknown, record, &error.to_string());
+                }
+                unknown => last = unknown.and_then(Result::err),
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        if let Some(error) = last {
+            self.stop_if_silent(&error);
+        }
+        self.fail_write(&self.counts.unknown, record, "no node could say whether it was written");
+    }
+
+    fn acknowledged(&self, write: &RecordWrite) {
+        let (count, hash) = match write.action {
+            Action::Write => (&self.counts.acknowledged, journal::hash(&write.record.value)),
+            Action::Delete | Action::Skip => (&self.counts.expired, journal::NO_VALUE),
+        };
+        self.with_journal(|journal| journal.append(&write.record.key, hash));
+        add(count, 1);
+        self.bar.inc(1);
+    }
+
+    fn failed(&self, count: &AtomicU64, write: &RecordWrite, reason: &str) {
+        let state = if write.has_begun {
+            "its earlier value is gone, and the new one is incomplete: "
+        } else {
+            ""
+        };
+        self.fail_write(count, &write.record, &format!("{state}{reason}"));
+    }
+}

@@ -1,0 +1,258 @@
+//! The operations that write one record of an import.
+//!
+//! Most records are one put. A counter cannot be put, and neither can the counters and sets of a map, or a large set.
+//! They are written by patches.
+//!
+//! Promises: the first operation of a record replaces all that its key holds, so writing a record again adds nothing
+//! twice. Relies on its caller to send each operation only after the one before it was acknowledged.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
+
+use super::deadline_clock::DeadlineTime;
+use super::records::Record;
+use crate::limits::{IMPORT_PATCH_CELLS_MAX, IMPORT_PUT_CELLS_BYTES_MAX};
+use tetrarch_client::{BatchOp, ops, to_text};
+use tetrarch_runtime::limits;
+use tetrarch_wire::{Amount, FieldOp, FieldOps, Op};
+
+/// What to do with a key that a record cannot copy.
+pub(super) const USE_NS_EXPORT: &str =
+    "copy into an empty namespace with `tetrarch ns export` and `tetrarch ns import --as-new`";
+
+/// What a record does to its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Write,
+    /// It has expired, and so replaces the key's earlier records by nothing.
+    Delete,
+    /// It has expired, and what the key holds is not from this input.
+    Skip,
+}
+
+pub(super) fn action(expires_at_ms: Option<u64>, has_earlier: bool, now_ms: u64) -> Action {
+    match expires_at_ms {
+        Some(at) if at <= now_ms && has_earlier => Action::Delete,
+        Some(at) if at <= now_ms => Action::Skip,
+        _ => Action::Write,
+    }
+}
+
+fn line(op: Op) -> BatchOp {
+    BatchOp { op, ..BatchOp::default() }
+}
+
+pub(super) fn delete_of(record: &Record) -> BatchOp {
+    line(ops::delete(&record.key))
+}
+
+fn patch_of(record: &Record, change: Op) -> BatchOp {
+    let (patch, patch64) = to_text(&record.key);
+    line(Op { patch, patch64, ..change })
+}
+
+/// Returns the put of a record that has not expired.
+pub(super) fn put_of(record: &Record, time: Option<DeadlineTime>) -> BatchOp {
+    let mut op = ops::put(&record.key, &record.value);
+    op.content_type.clone_from(&record.content_type);
+    op.ttl = time.and_then(|time| ttl_text(record, time));
+    line(op)
+}
+
+/// Returns the `ttl` of a record with a deadline: the time left, and the full TTL if that is known.
+fn ttl_text(record: &Record, time: DeadlineTime) -> Option<String> {
+    let left_ms = within_ttl_limits(record.expires_at_ms?.saturating_sub(time.now_ms));
+    Some(match record.ttl_ms.map(within_ttl_limits) {
+        Some(ttl_ms) if time.resumes_ttls && ttl_ms > left_ms => format!("{left_ms}ms/{ttl_ms}ms"),
+        _ => format!("{left_ms}ms"),
+    })
+}
+
+fn within_ttl_limits(ms: u64) -> u128 {
+    Duration::from_millis(ms).clamp(limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX).as_millis()
+}
+
+fn integer(record: &Record) -> Option<i128> {
+    std::str::from_utf8(&record.value).ok()?.parse().ok()
+}
+
+/// Whether a set or a map may have more elements and fields than one put can write or replace.
+pub(super) fn is_large(record: &Record) -> bool {
+    record.value.len() > IMPORT_PUT_CELLS_BYTES_MAX
+}
+
+fn is_large_array(record: &Record) -> bool {
+    is_large(record) && record.value.starts_with(b"[")
+}
+
+/// Whether the operations of a record depend on the type of the namespace.
+pub(super) fn depends_on_type(record: &Record) -> bool {
+    record.field_types.is_some() || integer(record).is_some() || is_large_array(record)
+}
+
+/// Whether an operation adds to a counter.
+pub(super) fn is_addition(line: &BatchOp) -> bool {
+    let mut fields = line.op.fields.iter().flat_map(BTreeMap::values);
+    line.op.add.is_some() || fields.any(|field| field.add.is_some())
+}
+
+/// Returns the operations of a record that has not expired, or why it cannot be written. `data_type` is that of an
+/// eventual namespace.
+pub(super) fn ops_of(
+    record: &Record,
+    data_type: Option<&str>,
+    time: Option<DeadlineTime>,
+) -> Result<Vec<BatchOp>, String> {
+    match (data_type, &record.field_types) {
+        (Some(name @ ("counter" | "set" | "map")), _) if record.expires_at_ms.is_some() => {
+            Err(format!("a {name} cannot expire: remove expires_at_ms"))
+        }
+        (Some("counter"), _) => {
+            let add = Some(amount(&String::from_utf8_lossy(&record.value))?);
+            Ok(vec![delete_of(record), patch_of(record, Op { add, ..Op::default() })])
+        }
+        (Some("set"), _) if is_large_array(record) => large_set_ops(record),
+        (Some("map"), Some(field_types)) => map_ops(record, field_types),
+        _ => Ok(vec![put_of(record, time)]),
+    }
+}
+
+fn amount(text: &str) -> Result<Amount, String> {
+    match text.parse::<i128>().map(i64::try_from) {
+        Ok(Ok(number)) => Ok(Amount::Text(number.to_string())),
+        Ok(Err(_)) => {
+            Err(format!("one node cannot add {text}, which exceeds 64 bits: {USE_NS_EXPORT}"))
+        }
+        Err(_) => Err("the value of a counter must be an integer".to_owned()),
+    }
+}
+
+fn elements(array: &[u8]) -> Result<Vec<String>, String> {
+    serde_json::from_slice(array)
+        .map_err(|error| format!("a set must be a JSON array of strings: {error}"))
+}
+
+fn large_set_ops(record: &Record) -> Result<Vec<BatchOp>, String> {
+    let mut all = vec![delete_of(record)];
+    for chunk in elements(&record.value)?.chunks(IMPORT_PATCH_CELLS_MAX) {
+        all.push(patch_of(record, Op { set_add: Some(chunk.to_vec()), ..Op::default() }));
+    }
+    Ok(all)
+}
+
+/// Puts the plain fields of a map, and then adds its counters and sets.
+fn map_ops(record: &Record, field_types: &Value) -> Result<Vec<BatchOp>, String> {
+    let mut patches = FieldPatches::default();
+    let plain = patches.take_fields(&record.value, field_types, &[])?;
+    let mut all = Vec::from_iter(is_large(record).then(|| delete_of(record)));
+    all.push(line(ops::put(&record.key, plain.get().as_bytes())));
+    for fields in patches.patches {
+        all.push(patch_of(record, Op { fields: Some(fields), ..Op::default() }));
+    }
+    Ok(all)
+}
+
+/// The patches that add the counters and sets of a map.
+#[derive(Debug, Default)]
+struct FieldPatches {
+    patches: Vec<FieldOps>,
+    /// The counters and elements in the last patch.
+    cells: usize,
+}
+
+impl FieldPatches {
+    fn push(&mut self, path: &[&str], op: FieldOp, cells: usize) {
+        let path = json!(path).to_string();
+        match self.patches.last_mut() {
+            Some(last) if self.cells + cells <= IMPORT_PATCH_CELLS_MAX => {
+                last.insert(path, op);
+                self.cells += cells;
+            }
+            _ => {
+                self.patches.push(FieldOps::from([(path, op)]));
+                self.cells = cells;
+            }
+        }
+    }
+
+    /// Takes the counters and sets of the object at a path; returns the rest of it, with numbers as they were written.
+    fn take_fields(
+        &mut self,
+        object: &[u8],
+        field_types: &Value,
+        parent: &[&str],
+    ) -> Result<Box<RawValue>, String> {
+        let mut members: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(object)
+            .map_err(|error| format!("field_types needs a JSON object in the value: {error}"))?;
+        for (name, field_type) in field_types.as_object().into_iter().flatten() {
+            // The user may have removed the field from the value.
+            let Some(member) = members.remove(name) else { continue };
+            let path = [parent, &[name.as_str()]].concat();
+            if field_type.is_object() {
+                let rest = self.take_fields(member.get().as_bytes(), field_type, &path)?;
+                members.insert(name.clone(), rest);
+            } else {
+                self.take_field(member.get(), field_type, &path)
+                    .map_err(|reason| format!("field {}: {reason}", path.join(".")))?;
+            }
+        }
+        to_raw_value(&members).map_err(|error| error.to_string())
+    }
+
+    fn take_field(&mut self, text: &str, field_type: &Value, path: &[&str]) -> Result<(), String> {
+        match field_type.as_str() {
+            Some("counter") => {
+                self.push(path, FieldOp { add: Some(amount(text)?), ..FieldOp::default() }, 1);
+            }
+            Some("set") => {
+                // All chunks but the last fill a patch, so no patch has a path twice.
+                for chunk in elements(text.as_bytes())?.chunks(IMPORT_PATCH_CELLS_MAX) {
+                    let op = FieldOp { set_add: Some(chunk.to_vec()), ..FieldOp::default() };
+                    self.push(path, op, chunk.len());
+                }
+            }
+            _ => return Err(format!("its type is {field_type}, not \"counter\" or \"set\"")),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ops(data_type: &str, value: &str, field_types: Option<Value>) -> Result<Value, String> {
+        let value = value.to_owned().into();
+        let record = Record { key: "k".into(), value, field_types, ..Record::default() };
+        ops_of(&record, Some(data_type), None).map(|ops| json!(ops))
+    }
+
+    #[test]
+    fn a_map_is_put_without_its_counters_and_sets() {
+        let value = r#"{"a.b":{"n":-2,"price":2.50},"tags":["x"]}"#;
+        let types = json!({"a.b": {"n": "counter"}, "tags": "set", "removed": "set"});
+        let fields = json!({r#"["a.b","n"]"#: {"add": "-2"}, r#"["tags"]"#: {"set_add": ["x"]}});
+        let expected = json!([
+            {"put": "k", "value": r#"{"a.b":{"price":2.50}}"#},
+            {"patch": "k", "fields": fields},
+        ]);
+        assert_eq!(ops("map", value, Some(types)), Ok(expected));
+    }
+
+    #[test]
+    fn what_cannot_be_copied_is_refused_before_any_write() {
+        for (data_type, value, field_types, reason) in [
+            ("counter", "9223372036854775808", None, "ns export"),
+            ("counter", "1.5", None, "must be an integer"),
+            ("map", r#"{"n":"1"}"#, Some(json!({"n": "counter"})), "field n: "),
+            ("map", r#"{"n":[1]}"#, Some(json!({"n": "set"})), "array of strings"),
+            ("map", r#"{"n":1}"#, Some(json!({"n": "list"})), "its type is"),
+        ] {
+            let error = ops(data_type, value, field_types).unwrap_err();
+            assert!(error.contains(reason), "{value}: {error}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Which records a resumed import skips.
+//!
+//! The journal has the hash of each key's last acknowledged value. A key may have several records, lines may have
+//! been corrected since, and an import that was killed has made writes that its journal lacks.
+//!
+//! Promises: only the first records of a key are skipped, never one after a record that is written. A key's last
+//! record is skipped only if the journal proves that no other record was written after it.
+
+use std::collections::{HashMap, HashSet};
+
+use super::journal::{self, Acked};
+use super::records::Record;
+
+/// What a look at the whole input has shown of a key in the journal.
+#[derive(Clone, Copy, Debug, Default)]
+struct KeyRecords {
+    count: u64,
+    /// The number of records that have the acknowledged value.
+    matches: u64,
+    /// The position of the last of those among the key's records, from 1.
+    last_match: u64,
+}
+
+impl KeyRecords {
+    /// Returns how many of the records are skipped. In doubt that is all but the last, which is never an older value.
+    fn skipped(self, is_journal_complete: bool) -> u64 {
+        let may_be_overwritten = self.count > 1 && !is_journal_complete;
+        if self.matches != 1 || may_be_overwritten { self.count - 1 } else { self.last_match }
+    }
+}
+
+/// The records that are still to be skipped.
+#[derive(Debug)]
+enum Skips {
+    /// Of an input that is read only once: a key's first record, if it has this value.
+    FirstRecords(Acked),
+    /// So many records of each key.
+    Counted(HashMap<Vec<u8>, u64>),
+}
+
+/// Selects the records to write, in the order of the input.
+#[derive(Debug)]
+pub(super) struct Resume {
+    skips: Skips,
+    /// The hashes of the keys so far.
+    seen: HashSet<u64>,
+}
+
+impl Resume {
+    /// For an input that is read only once. A key with several records is written again from its first one.
+    pub(super) fn of_stream(acked: Acked) -> Self {
+        Self { skips: Skips::FirstRecords(acked), seen: HashSet::new() }
+    }
+
+    /// For an input that can be read twice; `records` is its first reading.
+    pub(super) fn of_file(
+        acked: &Acked,
+        is_journal_complete: bool,
+        records: impl Iterator<Item = Record>,
+    ) -> Self {
+        let mut keys: HashMap<&[u8], KeyRecords> = HashMap::new();
+        for record in records {
+            let Some((key, hash)) = acked.get_key_value(&record.key[..]) else { continue };
+            let found = keys.entry(key.as_slice()).or_default();
+            found.count += 1;
+            if journal::hash(&record.value) == *hash {
+                found.matches += 1;
+                found.last_match = found.count;
+            }
+        }
+        let counts =
+            keys.into_iter().map(|(key, found)| (key.to_vec(), found.skipped(is_journal_complete)));
+        Self { skips: Skips::Counted(counts.collect()), seen: HashSet::new() }
+    }
+
+    /// Takes the next record of the input, and returns it unless it is skipped.
+    pub(super) fn select(&mut self, record: Record) -> Option<Record> {
+        let has_earlier = !self.seen.insert(journal::hash(&record.key));
+        let is_skipped = match &mut self.skips {
+            Skips::FirstRecords(acked) => {
+                acked.remove(&record.key[..]) == Some(journal::hash(&record.value))
+            }
+            Skips::Counted(counts) => match counts.get_mut(&record.key[..]) {
+                None | Some(0) => false,
+                Some(left) => {
+                    *left -= 1;
+                    true
+                }
+            },
+        };
+        (!is_skipped).then_some(Record { has_earlier, ..record })
+    }
+}
+
+#[cfg(test)]
+mod tests;

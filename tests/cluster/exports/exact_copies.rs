@@ -1,0 +1,87 @@
+//! An import leaves each key as its last record says, also when it is repeated, and keeps counters and sets.
+
+use serde_json::{Value, json};
+
+use super::{done, run};
+use crate::support::cluster::{Cluster, Shape};
+
+fn ndjson(records: &[Value]) -> Vec<u8> {
+    records.iter().flat_map(|record| format!("{record}\n").into_bytes()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_key_ends_as_its_last_record_says() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("input");
+    let journal = dir.path().join("journal").display().to_string();
+    let import = format!("kv import --resume {journal} {}", file.display());
+    let verify = format!("kv verify {}", file.display());
+    let long_ago = 1_000_000_000_000_u64;
+    let write_input = |second: Value| {
+        let records = [
+            json!({"key": "order", "value": "new"}),
+            json!({"key": "order", "value": second}),
+            json!({"key": "order", "value": "shipped"}),
+            json!({"key": "session", "value": "old"}),
+            json!({"key": "session", "value": "last", "expires_at_ms": long_ago}),
+            json!({"key": "foreign", "value": "old", "expires_at_ms": long_ago}),
+        ];
+        std::fs::write(&file, ndjson(&records)).unwrap();
+    };
+    done(&url, "kv put foreign kept", b"").await;
+    write_input(json!(2));
+    assert_eq!(run(&url, &import, b"").await.status.code(), Some(1));
+    write_input(json!("paid"));
+    assert!(done(&url, &import, b"").await.starts_with(b"0 acknowledged"));
+    assert_eq!(done(&url, "kv scan", b"").await, b"foreign\tkept\norder\tshipped\n");
+
+    for verify in [verify, format!("kv verify --acked {journal}")] {
+        done(&url, &verify, b"").await;
+        done(&url, "kv put session old", b"").await;
+        assert_eq!(run(&url, &verify, b"").await.status.code(), Some(1), "{verify}");
+        done(&url, "kv delete session", b"").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_copy_keeps_counters_and_sets() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    let tags: Vec<_> = (0..300).map(|number| format!("{number:0120}")).collect();
+    let fields = json!({r#"["a.b","n"]"#: {"add": 21}, "tags": {"set_add": tags},
+        "list": {"put": ["x"]}, "number": {"put": 7}});
+    for (data_type, change) in [
+        ("counter", json!({"patch": "k", "add": -21})),
+        ("set", json!({"patch": "k", "set_add": tags})),
+        ("map", json!({"patch": "k", "fields": fields})),
+    ] {
+        let change = ndjson(&[change]);
+        let copy = format!("{data_type}-copy");
+        for name in [data_type, copy.as_str()] {
+            done(&url, &format!("ns create --mode eventual --type {data_type} {name}"), b"").await;
+        }
+        done(&url, &format!("kv batch --ns {data_type} -"), &change).await;
+        let export = done(&url, &format!("kv export --ns {data_type}"), b"").await;
+        assert_eq!(
+            done(&url, &format!("kv export --ns {data_type} --keys -"), b"k\n").await,
+            export
+        );
+        for _ in 0..2 {
+            done(&url, &format!("kv import --ns {copy}"), &export).await;
+            done(&url, &format!("kv verify --ns {copy} -"), &export).await;
+        }
+        let mut exports = Vec::new();
+        for name in [data_type, copy.as_str()] {
+            done(&url, &format!("kv batch --ns {name} -"), &change).await;
+            exports.push(done(&url, &format!("kv export --ns {name}"), b"").await);
+        }
+        assert_eq!(exports[0], exports[1], "{data_type}");
+    }
+    let export = done(&url, "kv export --ns map-copy", b"").await;
+    let record: Value = serde_json::from_slice(&export).unwrap();
+    assert_eq!(record["field_types"], json!({"a.b": {"n": "counter"}, "tags": "set"}));
+}
