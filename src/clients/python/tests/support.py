@@ -24,6 +24,7 @@ from tetrarch.asyncio import Client
 
 SIMULATED_SECONDS_MAX = 3600
 PROBLEM_JSON = "application/problem+json"
+REQUEST_ID = "Request-Id: 1\r\n"
 
 logging.getLogger("tetrarch").addHandler(logging.NullHandler())
 
@@ -64,7 +65,12 @@ HANG = Response(then="hang")
 def reply(document: object = None, status: int = 200, **headers: object) -> Response:
     body = b"" if document is None else json.dumps(document).encode()
     head = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
-    return Response(f"HTTP/1.1 {status} X\r\nContent-Length: {len(body)}\r\n{head}\r\n".encode() + body)
+    return Response(f"HTTP/1.1 {status} X\r\n{REQUEST_ID}Content-Length: {len(body)}\r\n{head}\r\n".encode() + body)
+
+
+def proxy_reply(status: int, body: str = "", header: str = "Content-Type: text/html") -> Response:
+    """A response without a `Request-Id`."""
+    return Response(f"HTTP/1.1 {status} X\r\nContent-Length: {len(body)}\r\n{header}\r\n\r\n{body}".encode())
 
 
 def problem(status: int, code: str, outcome: str = "not_applied", **fields: object) -> Response:
@@ -72,7 +78,7 @@ def problem(status: int, code: str, outcome: str = "not_applied", **fields: obje
 
 
 def lines(*documents: object, then: str = "close", tail: str = "") -> Response:
-    head = "HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\nConnection: close\r\n\r\n"
+    head = f"HTTP/1.1 200 OK\r\n{REQUEST_ID}Content-Type: application/x-ndjson\r\nConnection: close\r\n\r\n"
     return Response((head + "".join(json.dumps(line) + "\n" for line in documents) + tail).encode(), then)
 
 

@@ -21,7 +21,7 @@ import uvloop
 from support import DROP, HANG, Case, Node, Response, lines, problem, reply, simulated
 from tetrarch.asyncio import Client
 
-OK = b"HTTP/1.1 200 OK\r\n"
+OK = b"HTTP/1.1 200 OK\r\nRequest-Id: 1\r\n"
 LATE_PATCH = """
 import sys, tetrarch
 def client(ca):

@@ -8,7 +8,8 @@ from pathlib import Path
 from unittest import mock
 
 import tetrarch
-from support import DROP, HANG, Case, Node, Response, problem, reply, simulated
+from support import DROP, HANG, Case, Node, Response, problem, proxy_reply, reply, simulated
+from tetrarch._limits import PROBLEM_BYTES_MAX
 
 UNDETERMINED = problem(504, "undetermined", "unknown")
 UNACKNOWLEDGED = problem(504, "unacknowledged", "applied")
@@ -61,6 +62,28 @@ class Retries(Case):
             error = await self.fails(self.client(await self.node(*script), timeout=1).put("k", 1), code, outcome)
             copy = pickle.loads(pickle.dumps(error))
             self.assertEqual((type(copy), vars(copy)), (kind, vars(error)))
+
+    @simulated
+    async def test_success_without_the_headers_of_a_node_is_a_failure(self) -> None:
+        for response in (
+            proxy_reply(200, "<html>"), proxy_reply(204), proxy_reply(200, "x" * (PROBLEM_BYTES_MAX + 1)),
+            proxy_reply(200, '{"code": "key_not_found", "outcome": "not_applied"}'),
+        ):
+            kv = self.client(await self.node(response), timeout=1)
+            for write in kv.put("k", 1), kv.delete("k"), kv.add("k"), kv.set_ttl("k", 1), kv.delete_prefix("k"):
+                await self.fails(write, "bad_response", "unknown")
+            for read in kv.get("k"), kv.watch():
+                error = await self.fails(read, "bad_response")
+                self.assertIsInstance(error, tetrarch.UnavailableError)
+                self.assertIn("must pass on Request-Id and KV-*", error.detail)
+
+    @simulated
+    async def test_success_of_a_proxy_is_retried_and_one_kv_header_suffices(self) -> None:
+        proxy = await self.node(proxy_reply(204))
+        node = await self.node(proxy_reply(204, header="kv-revision: 1"))
+        await self.client(proxy, node).put("k", 1)
+        self.assertEqual(len(node.requests), 1)
+        self.assertEqual(proxy.header("Idempotency-Key"), node.header("Idempotency-Key"))
 
     @simulated
     async def test_failed_read_is_not_applied_and_not_a_missing_key(self) -> None:

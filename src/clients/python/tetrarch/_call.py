@@ -104,7 +104,20 @@ class Reply:
 
     @property
     def ok(self) -> bool:
+        """Whether this is a node's success. A proxy may answer with such a status and forward nothing."""
+        return self._has_success_status and self._has_node_header
+
+    @property
+    def _has_success_status(self) -> bool:
         return 200 <= self.status < 300 or (self.status == 300 and self.call.method == "GET")
+
+    @property
+    def _has_node_header(self) -> bool:
+        return "Request-Id" in self.headers or any(name.lower().startswith("kv-") for name in self.headers)
+
+    @property
+    def _is_proxy_success(self) -> bool:
+        return self._has_success_status and not self._has_node_header
 
     @property
     def etag(self) -> str | None:
@@ -127,6 +140,8 @@ class Reply:
             raise self.unexpected() from cause
 
     def error(self) -> TetrarchError:
+        if self._is_proxy_success:
+            return self.unexpected()
         try:
             error = from_problem(json.loads(self.body), self.status)
         except MALFORMED:
@@ -139,6 +154,10 @@ class Reply:
         outcome: Outcome = "applied" if self.ok else "unknown"
         if self.call.kind == "read" or 400 <= self.status < 500:
             outcome = "not_applied"
+        if self._is_proxy_success:
+            what = "none of a node's headers; check the endpoint: a proxy must pass on Request-Id and KV-*"
         detail = f"{self.address} answered HTTP {self.status} with {what}"
         kind = AppliedError if outcome == "applied" else TetrarchError
-        return kind(code, detail, outcome, self.status, idempotency_key=self.call.idempotency_key)
+        error = kind(code, detail, outcome, self.status, idempotency_key=self.call.idempotency_key)
+        error._is_proxy_success = self._is_proxy_success
+        return error

@@ -19,6 +19,8 @@ class TetrarchError(Exception):
 
     # Whether the response was a node's error document, with its content type. A proxy's JSON can look like one.
     _is_from_node = False
+    # Whether the response had the status of a success, but none of a node's headers.
+    _is_proxy_success = False
 
     def __init__(
         self, code: str, detail: str, outcome: Outcome = "not_applied", status: int | None = None,
@@ -104,6 +106,7 @@ def with_outcome(error: TetrarchError, outcome: Outcome, idempotency_key: str | 
         kind = UnavailableError if is_transient(error) else InvalidRequestError if _is_invalid(error) else TetrarchError
     result = kind(error.code, error.detail, outcome, error.status, error.problem, idempotency_key)
     result._is_from_node = error._is_from_node
+    result._is_proxy_success = error._is_proxy_success
     return result
 
 
@@ -132,6 +135,8 @@ def is_transient(error: TetrarchError) -> bool:
     """Whether another try may succeed."""
     if error.outcome == "applied":
         return False
+    if error._is_proxy_success:
+        return True
     if error.status is None:
         return error.code in ("unreachable", "no_response")
     return error.status in (408, 429) or (error.status >= 500 and error.status not in (501, 507))

@@ -114,7 +114,7 @@ export class Addresses {
     if (this.endpoints.includes(this.current())) return;
     const probe = async (endpoint: string): Promise<void> => {
       const reply = await this.http.ask(endpoint, "/readyz", "anonymous");
-      if (reply?.status === 200 && (await this.#isInCluster(endpoint))) this.noteWorking(endpoint);
+      if (reply?.isSuccess && (await this.#isInCluster(endpoint))) this.noteWorking(endpoint);
     };
     await Promise.all(this.endpoints.map(probe));
   }

@@ -14,6 +14,8 @@ export interface ErrorFields {
   cause?: unknown;
   /** @internal */
   isFromNode?: boolean;
+  /** @internal */
+  isProxySuccess?: boolean;
 }
 
 /** A call failed. Wrong arguments are a `TypeError` or a `RangeError` instead. */
@@ -34,6 +36,8 @@ export class TetrarchError extends Error {
   readonly problem: Readonly<Record<string, unknown>> | null;
   /** @internal Whether `problem` came as `application/problem+json`, which a proxy's own JSON does not. */
   readonly isFromNode: boolean;
+  /** @internal Whether the response had the status of a success, but none of a node's headers. */
+  readonly isProxySuccess: boolean;
 
   constructor(fields: ErrorFields) {
     const { code, outcome, detail, cause, problem } = fields;
@@ -47,6 +51,7 @@ export class TetrarchError extends Error {
     this.idempotencyKey = fields.idempotencyKey ?? null;
     this.problem = problem ?? null;
     this.isFromNode = fields.isFromNode ?? false;
+    this.isProxySuccess = fields.isProxySuccess ?? false;
   }
 }
 
@@ -180,6 +185,7 @@ export function isSilence({ code }: ErrorFields): boolean {
 /** Returns whether the same request may succeed later. */
 export function isTransient(error: ErrorFields): boolean {
   if (error.outcome === "applied") return false;
+  if (error.isProxySuccess) return true;
   const status = error.status ?? 0;
   return isSilence(error) || status === 408 || status === 429 || (status >= 500 && status !== 501 && status !== 507);
 }

@@ -3,8 +3,8 @@
 import { onAbort, Scope } from "./abort.js";
 import { readBody, readLines } from "./body.js";
 import type { Clock } from "./clock.js";
-import { decodeText } from "./encoding.js";
-import { createError, TetrarchError } from "./errors.js";
+import { decodeText, parseObject } from "./encoding.js";
+import { createError, errorOfResponse, TetrarchError } from "./errors.js";
 import { BACKGROUND_REQUEST_MS, BODY_BYTES_MAX, PROBLEM_BYTES_MAX } from "./limits.js";
 import type { Token } from "./settings.js";
 import { Stream } from "./stream.js";
@@ -33,6 +33,8 @@ export interface Request {
 /** A response of any status. */
 export class Reply {
   readonly status: number;
+  /** Whether this is a node's success. 300 is the status of a key with siblings. */
+  readonly isSuccess: boolean;
   body: Uint8Array = new Uint8Array();
   stream: Stream | null = null;
 
@@ -42,11 +44,17 @@ export class Reply {
     private readonly response: RawResponse,
   ) {
     this.status = response.status;
+    this.isSuccess = this.status <= 300 && hasNodeHeader(response.headers);
   }
 
-  /** 300 is the status of a key with siblings. */
-  get isSuccess(): boolean {
-    return this.status <= 300;
+  /** Whether the status is a success's, but a proxy may have answered and forwarded nothing. */
+  get isProxySuccess(): boolean {
+    return this.status <= 300 && !this.isSuccess;
+  }
+
+  /** Whether the node or its proxy has failed, as opposed to refusing the request. */
+  get isServerFailure(): boolean {
+    return this.status >= 500 || this.isProxySuccess;
   }
 
   /** The ETag, without the mark that a compressing proxy adds. */
@@ -70,6 +78,16 @@ export class Reply {
     } catch (cause) {
       throw this.unusable("bad_response", "an unknown body; is it a Tetrarch node?", cause);
     }
+  }
+
+  /** Returns the error of the response, or null for a node's success. */
+  error(): TetrarchError | null {
+    const { address, status, isProxySuccess } = this;
+    if (this.isSuccess) return null;
+    if (!isProxySuccess) return errorOfResponse(status, parseObject(this.body), this.header("content-type"));
+    const advice = "check the endpoint: a proxy must pass on Request-Id and KV-*";
+    const detail = `${address} answered HTTP ${status} with none of a node's headers; ${advice}`;
+    return createError({ code: "bad_response", outcome: "unknown", status, detail, isProxySuccess });
   }
 
   /** Returns the error for a success whose content cannot be used. */
@@ -165,6 +183,10 @@ export class Http {
     this.transport.discardIdle(address);
     this.#streams.forEach((at, stream) => at === address && stream.suspect());
   }
+}
+
+function hasNodeHeader(headers: RawResponse["headers"]): boolean {
+  return headers.has("request-id") || [...headers.keys()].some((name) => name.startsWith("kv-"));
 }
 
 async function receive(request: Request, reply: Reply, chunks: Chunks): Promise<void> {

@@ -56,14 +56,14 @@ export class Members {
       addresses.noteSilence(address);
       return null;
     }
-    if (reply.status >= 500) addresses.noteFailure(address);
+    if (reply.isServerFailure) addresses.noteFailure(address);
     const view = parseObject(reply.body);
     if (reply.isSuccess && Array.isArray(view?.addresses) && typeof view.epoch === "number") {
       addresses.setCluster(typeof view.cluster === "string" ? view.cluster : null);
       this.#take(view.epoch, view.addresses.map(String));
       this.hasSafeRetries = reply.header("kv-safe-retries") !== null;
     }
-    return reply.status;
+    return reply.isProxySuccess ? null : reply.status;
   }
 
   /** Replaces the list. That of a node that lags only adds to it. */

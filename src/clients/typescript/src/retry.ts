@@ -6,11 +6,9 @@
 import { randomBytes } from "node:crypto";
 import type { CallOptions } from "./abort.js";
 import { backoffMs, sleep, stopwatch } from "./clock.js";
-import { parseObject } from "./encoding.js";
 import {
   amend,
   createError,
-  errorOfResponse,
   InvalidRequestError,
   isSilence,
   isTransient,
@@ -125,8 +123,7 @@ export class Tries {
     const reply = await http.send(this.#address, request, this.#tryMs(), this.#signals);
     this.view.session?.advance(session, reply.header("kv-session"));
     if (call.keys) routes?.learn(this.view.namespace, call.keys, reply);
-    const contentType = reply.header("content-type");
-    const error = reply.isSuccess ? null : errorOfResponse(reply.status, parseObject(reply.body), contentType);
+    const error = reply.error();
     if (!error || (error.problem !== null && !isTransient(error) && reply.status !== 401)) {
       addresses.noteWorking(reply.address);
       if (!settings.endpointsOnly) members.follow();

@@ -92,7 +92,7 @@ export class Routes {
       const address = this.addresses.current();
       const reply = await this.http.ask(address, path, "user");
       if (!reply) this.addresses.noteSilence(address);
-      return reply && reply.status < 500 ? reply : null;
+      return reply && !reply.isServerFailure ? reply : null;
     };
     try {
       (await read("/v1/cluster"))?.parse((view: wire.Cluster) => this.#takeCluster(view));

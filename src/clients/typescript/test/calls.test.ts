@@ -44,6 +44,34 @@ test("a failed read is not applied, and a strange 200 is applied", async (t) => 
   await assert.rejects(kv.get("k"), { name: "UnavailableError", idempotencyKey: null });
 });
 
+const PROXY_SUCCESSES = {
+  "a page": { headers: { "content-type": "text/html" }, lines: ["<html>"] },
+  "a bare 204": { status: 204 },
+  "JSON like an error": { json: { code: "key_not_found", outcome: "not_applied" } },
+};
+for (const [name, answer] of Object.entries(PROXY_SUCCESSES)) {
+  test(`${name} without the headers of a node is a failure`, async (t) => {
+    const { kv } = await simulate(t, () => ({ ...answer, isFromProxy: true }));
+    const expected = { code: "bad_response", detail: /must pass on Request-Id and KV-\*/ };
+    await assert.rejects(kv.put("k", "v"), { ...expected, ...UNKNOWN });
+    await assert.rejects(kv.delete("k"), { ...expected, ...UNKNOWN });
+    await assert.rejects(kv.add("k", 1), { ...expected, ...UNKNOWN });
+    await assert.rejects(kv.setTtl("k", 1000), { ...expected, ...UNKNOWN });
+    await assert.rejects(kv.deletePrefix("k"), { ...expected, ...UNKNOWN });
+    await assert.rejects(kv.get("k"), { ...expected, name: "UnavailableError" });
+    await assert.rejects(kv.watch(), { ...expected, name: "UnavailableError" });
+  });
+}
+
+test("a success without the headers of a node is retried, and one KV header suffices", async (t) => {
+  const bare = { status: 204, isFromProxy: true };
+  const { kv, sent } = await simulate(t, inTurn(bare, { ...bare, headers: { "kv-revision": "1" } }));
+  await kv.put("k", "v");
+  assert.equal(sent.length, 2);
+  assert.equal(sent[0]?.headers["idempotency-key"], sent[1]?.headers["idempotency-key"]);
+  assert.notEqual(sent[0]?.host, sent[1]?.host);
+});
+
 test("a frozen node gets a third, then the same bytes go elsewhere", async (t) => {
   const { kv, sent } = await simulate(t, inTurn("frozen", {}), { timeoutMs: 9000 });
   const value = Buffer.from("v");

@@ -28,6 +28,7 @@ async function until(condition: () => boolean): Promise<void> {
 async function serve(t: TestContext, listener: RequestListener, server: Server = createServer()) {
   const sockets: Socket[] = [];
   server.keepAliveTimeout = 0;
+  server.on("request", (_, response) => response.setHeader("request-id", "1"));
   server.on("request", listener).on("connection", (socket) => sockets.push(socket));
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => (server.close(), server.closeAllConnections()));

@@ -59,6 +59,7 @@ const HANG_MS = 60_000;
 
 async function listen(t: TestContext, listener: RequestListener) {
   const server = createServer(listener).listen(0, "127.0.0.1");
+  server.prependListener("request", (_, response) => response.setHeader("request-id", "1"));
   await once(server, "listening");
   const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const settings = await loadSettings({ endpoints: address }, {});

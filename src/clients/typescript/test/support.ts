@@ -65,6 +65,8 @@ interface Scripted {
   status?: number;
   headers?: Record<string, string>;
   json?: unknown;
+  /** Leaves out the `request-id` that every node sends. */
+  isFromProxy?: boolean;
   /** Objects are sent as lines and strings as they are. A number is a pause. */
   lines?: (object | string | number)[];
 }
@@ -109,6 +111,7 @@ class Nodes implements Transport {
     if (answer === "frozen") await sleep(this.clock, Infinity, signal);
     if (typeof answer === "string") throw new Error(answer);
     const all = new Map(Object.entries({ ...(answer.lines && { "content-type": NDJSON }), ...answer.headers }));
+    if (!answer.isFromProxy) all.set("request-id", "1");
     return { status: answer.status ?? 200, headers: all, chunks: this.#chunks(answer, signal) };
   }
 
