@@ -92,6 +92,7 @@ mod members;
 mod mirror;
 mod mode_switch;
 mod namespaces;
+mod origin;
 mod overload;
 mod patch;
 mod pool;

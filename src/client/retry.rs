@@ -363,6 +363,10 @@ impl Client {
         self.inner.has_answered.store(true, Ordering::Relaxed);
         let status = response.status().as_u16();
         let headers = std::mem::take(response.headers_mut());
+        // The responses to other calls are told by their bodies.
+        if is_success(status) && call.target.key().is_some() {
+            super::origin::check_success(endpoint, status, &headers)?;
+        }
         let (body, stream) = if call.streams && is_success(status) {
             (Bytes::new(), Some(response))
         } else {

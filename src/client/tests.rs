@@ -43,6 +43,8 @@ enum Step {
     FollowsWriters(String),
     /// A response with one header.
     WithHeader(u16, (&'static str, &'static str), &'static str),
+    /// A proxy's own 200.
+    MaintenancePage,
     Hang,
     /// Executes the request and closes the connection before the response.
     Lose,
@@ -125,8 +127,9 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
 }
 
 async fn respond(step: Step) -> Response {
-    let response = Response::builder();
+    let response = Response::builder().header(wire::REQUEST_ID, "r");
     match step {
+        Step::MaintenancePage => "<html>maintenance".into_response(),
         Step::Answer(status, body) => response.status(status).body(body.into()).unwrap(),
         Step::Replayed(body) => response.header(KV_REPLAYED, "?1").body(body.into()).unwrap(),
         Step::Problem(status, code, outcome) => {

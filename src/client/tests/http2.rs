@@ -21,8 +21,8 @@ const GOAWAY: u8 = 7;
 /// The flag of a response to SETTINGS and PING, and of the last frame of a request.
 const ACK_OR_END: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// `:status: 200`, compressed.
-const STATUS_200: u8 = 0x88;
+/// `:status: 200` and `request-id: r`, compressed.
+const SUCCESS: &[u8] = b"\x88\x00\x0arequest-id\x01r";
 /// The setting `SETTINGS_MAX_CONCURRENT_STREAMS` with the value 100.
 const SETTINGS_100_STREAMS: [u8; 6] = [0, 3, 0, 0, 0, 100];
 const NO_ERROR: u32 = 0;
@@ -66,7 +66,7 @@ async fn write_frame(
 }
 
 async fn write_response(socket: &mut TcpStream, stream: u32) -> io::Result<()> {
-    write_frame(socket, HEADERS, END_HEADERS | ACK_OR_END, stream, &[STATUS_200]).await
+    write_frame(socket, HEADERS, END_HEADERS | ACK_OR_END, stream, SUCCESS).await
 }
 
 impl Http2Server {
@@ -184,7 +184,7 @@ async fn http1_server(refusal: Option<&'static [u8]>) -> (String, Arc<AtomicUsiz
             if !head.starts_with(b"PRI") {
                 counted.fetch_add(1, Ordering::SeqCst);
                 let answer =
-                    b"HTTP/1.1 201 Created\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+                    b"HTTP/1.1 201 Created\r\nrequest-id: r\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
                 socket.write_all(answer).await.unwrap();
             } else if let Some(refusal) = refusal {
                 socket.write_all(refusal).await.unwrap();

@@ -162,3 +162,12 @@ async fn each_cause_is_logged_at_once_and_then_once_a_minute() {
     clock.advance(limits::CLIENT_WARN_EVERY);
     assert_eq!([404, 404].map(warns), [true, false]);
 }
+
+#[tokio::test]
+async fn success_of_a_proxy_is_no_answer() {
+    let steps = vec![Step::MaintenancePage, Step::Answer(200, "v")];
+    let (url, script) = serve(steps).await;
+    let found = client(&[&url], 60_000).get("default", b"k", ReadMode::Linearizable).await;
+    assert_eq!(found.unwrap().unwrap().value, "v");
+    assert_eq!(script.seen.lock().len(), 2);
+}

@@ -78,7 +78,7 @@ async fn start(
                 let service = service_fn(move |request: Request<hyper::body::Incoming>| {
                     let path = request.uri().path().to_owned();
                     noted.lock().push((request.version(), path, has_certificate));
-                    let response = Response::builder();
+                    let response = Response::builder().header(wire::REQUEST_ID, "r");
                     let response = match &leader {
                         None => response.body(Full::new(Bytes::from("value"))),
                         Some(leader) => response.status(503).header(KV_LEADER, leader).body(
