@@ -220,9 +220,9 @@ impl Bridge {
         sides.rotate_left(to as usize);
         let [(source, source_error), (target, target_error)] = sides;
         let (from, into) = (source.client(), target.client());
-        let has_ttl_lengths = from.has_ttl_lengths().await.map_err(source_error)?
-            && into.has_ttl_lengths().await.map_err(target_error)?;
-        let copy = begin_export(from, &source.ns, since, has_ttl_lengths).await;
+        let is_extended = from.has_extended_exports().await.map_err(source_error)?
+            && into.has_extended_exports().await.map_err(target_error)?;
+        let copy = begin_export(from, &source.ns, since, is_extended).await;
         let copy = copy.map_err(source_error)?;
         let imported = into.import_copy(&target.ns, copy.into_stream()).await;
         self.report(to as usize, &imported.map_err(target_error)?);

@@ -67,9 +67,9 @@ pub(super) struct ExportArgs {
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
     /// Writes a file that `ns import` of an older release can read. A TTL that `ttl=keep` has kept is then
-    /// shorter in the copy.
+    /// shorter in the copy, and a counter's reset can be undone by a concurrent addition.
     #[arg(long)]
-    omit_ttl_lengths: bool,
+    old_format: bool,
     #[command(flatten)]
     other: OtherClusterArgs,
     #[command(flatten)]
@@ -83,13 +83,13 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
             let (ns, file) = operands.get();
             let client = cluster.connection.client(env)?;
             let chunks = chunks(&file).await?;
-            let has_ttl_lengths = client.has_ttl_lengths().await;
-            let has_ttl_lengths = has_ttl_lengths.map_err(|error| CommandError::write(&error))?;
+            let is_extended = client.has_extended_exports().await;
+            let is_extended = is_extended.map_err(|error| CommandError::write(&error))?;
             let damage = Arc::new(OnceLock::new());
-            let chunks = if has_ttl_lengths {
+            let chunks = if is_extended {
                 chunks.left_stream()
             } else {
-                without_ttl_lengths(chunks, Arc::clone(&damage)).right_stream()
+                downgraded(chunks, Arc::clone(&damage)).right_stream()
             };
             let imported = match as_new {
                 true => client.import_copy_as_new(&ns, chunks).await,
@@ -116,22 +116,22 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
 async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.cluster.connection;
     let (ns, target) = args.operands.get();
-    let mut receiver_has_ttl_lengths = !args.omit_ttl_lengths;
+    let mut receiver_takes_extended = !args.old_format;
     let since = match (args.since, &args.since_of) {
         (None, Some(endpoint)) => {
             let clients = args.other.clients(connection, std::slice::from_ref(endpoint), env)?;
             let other = clients.first().expect("each endpoint has a client");
             let failed = |error| CommandError::failed(other_cluster::error_text(endpoint, &error));
             let vector = other.vector(&ns).await.map_err(failed)?.vector;
-            receiver_has_ttl_lengths &= other.has_ttl_lengths().await.map_err(failed)?;
+            receiver_takes_extended &= other.has_extended_exports().await.map_err(failed)?;
             Some(vector)
         }
         (since, _) => since,
     };
     let client: Client = connection.client(env)?;
-    let has_ttl_lengths = receiver_has_ttl_lengths
-        && client.has_ttl_lengths().await.map_err(|error| CommandError::read(&error))?;
-    let copy = begin_export(&client, &ns, since.as_deref(), has_ttl_lengths).await;
+    let is_extended = receiver_takes_extended
+        && client.has_extended_exports().await.map_err(|error| CommandError::read(&error))?;
+    let copy = begin_export(&client, &ns, since.as_deref(), is_extended).await;
     let copy =
         copy.map_err(|error| with_alternative(CommandError::read(&error), &error, "export", &ns))?;
     let bytes = if target == Path::new("-") {
@@ -152,32 +152,32 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         print::note(json!({"bytes": bytes}));
     } else {
         print::note(format!("{bytes} bytes"));
-        if has_ttl_lengths && args.since_of.is_none() {
+        if is_extended && args.since_of.is_none() {
             print::note(
-                "to import it with an older release of `tetrarch`, export it with --omit-ttl-lengths",
+                "to import it with an older release of `tetrarch`, export it with --old-format",
             );
         }
     }
     Ok(())
 }
 
-/// Begins an export, with or without the lengths of TTLs.
+/// Begins an export, as an extended file or in the format of all releases.
 pub(super) async fn begin_export(
     client: &Client,
     ns: &str,
     since: Option<&str>,
-    has_ttl_lengths: bool,
+    is_extended: bool,
 ) -> Result<Copy, ClientError> {
-    if has_ttl_lengths {
-        client.export_copy_with_ttl_lengths(ns, since).await
+    if is_extended {
+        client.export_extended_copy(ns, since).await
     } else {
         client.export_copy(ns, since).await
     }
 }
 
-/// Converts a file for a cluster that cannot decode the lengths of TTLs. A damaged file ends at the damage, which is
+/// Converts a file for a cluster that cannot decode an extended one. A damaged file ends at the damage, which is
 /// stored in `damage`. The node then refuses it as cut off, and says whether it has applied a part.
-fn without_ttl_lengths(
+fn downgraded(
     chunks: impl Stream<Item = std::io::Result<Bytes>>,
     damage: Arc<OnceLock<ExportFormatError>>,
 ) -> impl Stream<Item = std::io::Result<Bytes>> {

@@ -11,8 +11,8 @@
 //! /// Copies into `to` the writes that only `from` has.
 //! # async fn tour(from: Client, to: Client) -> Result<(), ClientError> {
 //! let since = to.vector("carts").await?.vector;
-//! let copy = if from.has_ttl_lengths().await? && to.has_ttl_lengths().await? {
-//!     from.export_copy_with_ttl_lengths("carts", Some(&since)).await?
+//! let copy = if from.has_extended_exports().await? && to.has_extended_exports().await? {
+//!     from.export_extended_copy("carts", Some(&since)).await?
 //! } else {
 //!     from.export_copy("carts", Some(&since)).await?
 //! };
@@ -103,20 +103,20 @@ impl Client {
         self.call(Call::read(query.path())).await?.json()
     }
 
-    /// Returns whether the cluster exports and imports the lengths of TTLs. It does once its upgrade from release
-    /// 0.5.0 is finalized.
+    /// Returns whether the cluster exports and imports extended files, which have the lengths of TTLs and the records of
+    /// counter resets. It does once its upgrade from release 0.5.0 is finalized.
     ///
     /// # Errors
     ///
     /// As [`Client::vector`].
-    pub async fn has_ttl_lengths(&self) -> Result<bool, ClientError> {
+    pub async fn has_extended_exports(&self) -> Result<bool, ClientError> {
         let time = self.cluster_time().await?;
-        Ok(time.is_some_and(|time| time.has_ttl_lengths()))
+        Ok(time.is_some_and(|time| time.has_extended_exports()))
     }
 
     /// Exports a node's writes, without those that the vector `since` covers, in the format that every release
-    /// imports. It has the deadlines of values, but not the lengths of their TTLs: for a receiver that
-    /// [has them](Client::has_ttl_lengths), use [`Client::export_copy_with_ttl_lengths`].
+    /// imports. For a receiver that [takes extended files](Client::has_extended_exports), use
+    /// [`Client::export_extended_copy`].
     ///
     /// # Errors
     ///
@@ -125,13 +125,13 @@ impl Client {
         self.export_file(ns, since, false).await
     }
 
-    /// Does what [`Client::export_copy`] does, and includes the lengths of TTLs. Releases up to 0.5.0 can neither
-    /// write nor import such a file.
+    /// Does what [`Client::export_copy`] does, with the lengths of TTLs and the records of resets. Releases up to
+    /// 0.5.0 can neither write nor import such a file.
     ///
     /// # Errors
     ///
     /// As [`Client::vector`].
-    pub async fn export_copy_with_ttl_lengths(
+    pub async fn export_extended_copy(
         &self,
         ns: &str,
         since: Option<&str>,
@@ -143,14 +143,14 @@ impl Client {
         &self,
         ns: &str,
         since: Option<&str>,
-        has_ttl_lengths: bool,
+        is_extended: bool,
     ) -> Result<Copy, ClientError> {
         let mut query = self.relayed(format!("/v1/ns/{}/export", segment(ns)));
         if let Some(since) = since {
             query.add("since", since);
         }
-        if has_ttl_lengths {
-            query.add("ttl_lengths", "1");
+        if is_extended {
+            query.add("extended", "1");
         }
         let call = Call::new(Method::POST, query.path(), Repeat::Free).stream();
         let Answer { stream, endpoint, status, .. } = self.call(call).await?;

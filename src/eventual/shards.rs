@@ -135,6 +135,7 @@ fn shard_settings(
         tracks_removals: catalog.allows(Feature::TrackedRemovals),
         allows_ttls: catalog.allows(Feature::EventualTtls),
         stores_ttl_lengths: catalog.allows(Feature::TtlLengths),
+        records_resets: catalog.allows(Feature::CounterResets),
         epoch: catalog.epoch,
     }
 }

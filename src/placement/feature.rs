@@ -124,6 +124,8 @@ pub enum Feature {
     HistoryGenerations,
     /// Values of eventual namespaces that have the length of their TTL.
     TtlLengths,
+    /// Resets of eventual counters that record the subtotals which they have seen.
+    CounterResets,
     /// Leaders that are unfit for single groups, and tests of links.
     GroupFitness,
     /// Ceilings, quotas of eventual namespaces, and the overhead of keys and locks.
@@ -187,6 +189,7 @@ impl Feature {
             Self::LeaseLog
             | Self::HistoryGenerations
             | Self::TtlLengths
+            | Self::CounterResets
             | Self::GroupFitness
             | Self::SharedQuotas
             | Self::DeletionVectors => 6,

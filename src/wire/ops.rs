@@ -150,13 +150,13 @@ pub struct Op {
     #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$"))]
     pub lease: Option<String>,
     /// For a put or a patch: how long the key lives, such as `30s`. `keep` keeps its TTL or lease, and `keep,30s`
-    /// also gives a TTL to a key without either.
+    /// also gives a TTL to a key without either. `none` removes both.
     #[serde(default)]
     #[cfg_attr(
         feature = "openapi",
         schema(
             nullable = false,
-            pattern = "^(keep|(keep,|[0-9]{1,15}(ms|s|m|h)/)?[0-9]{1,15}(ms|s|m|h))$"
+            pattern = "^(none|keep|(keep,|[0-9]{1,15}(ms|s|m|h)/)?[0-9]{1,15}(ms|s|m|h))$"
         )
     )]
     pub ttl: Option<String>,

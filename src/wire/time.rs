@@ -49,8 +49,8 @@ impl TimeView {
         self.format >= LEASE_LOG_FORMAT
     }
 
-    /// Returns whether eventual values have the length of their TTL beside their deadline, also in exports.
-    pub const fn has_ttl_lengths(&self) -> bool {
+    /// Returns whether exports of eventual namespaces can have the lengths of TTLs and the records of counter resets.
+    pub const fn has_extended_exports(&self) -> bool {
         self.has_lease_log()
     }
 }

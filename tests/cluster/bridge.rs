@@ -161,7 +161,7 @@ async fn bridges_and_export_files_keep_the_lengths_of_ttls() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("sessions.copy");
     let file = file.to_str().unwrap();
-    for (name, flags) in [("by-file", &[][..]), ("old-format", &["--omit-ttl-lengths"])] {
+    for (name, flags) in [("by-file", &[][..]), ("old-format", &["--old-format"])] {
         create(&other, eventual(name)).await;
         run(&one, &[&["ns", "export", "sessions", file], flags].concat()).await;
         run(&other, &["ns", "import", name, file]).await;

@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tetrarch::model::eventual::{
-    DataType, Dot, KeyChange, LocalError, Member, Members, Op, OpKind, Vector, read,
-};
+use tetrarch::model::eventual::{Dot, KeyChange, LocalError, Member, Members, Op, Vector, read};
 
 use super::first_sync::Goals;
 use super::large_keys::LargeKeys;
@@ -38,6 +36,8 @@ pub struct World {
     pub knew: BTreeMap<Dot, Vector>,
     /// The additions to counters.
     pub added: BTreeMap<Dot, i64>,
+    /// The writes that were made as release 0.5.0 makes them.
+    pub released: BTreeSet<Dot>,
     /// Whether two operations have the same dot.
     pub clash: bool,
     /// Losses that some replica has reported as final.
@@ -51,6 +51,8 @@ pub struct World {
     drift_ms: u64,
     /// Whether replicas track removals, each from a time of its own.
     tracks_removals: bool,
+    /// The time of a replica from which on it records resets. Before, it writes as release 0.5.0.
+    records_resets_from: u64,
     /// By replica, if the history has large keys.
     large_keys: Option<BTreeMap<usize, LargeKeys>>,
     now: u64,
@@ -84,7 +86,9 @@ impl World {
             ops: BTreeMap::new(),
             knew: BTreeMap::new(),
             added: BTreeMap::new(),
+            released: BTreeSet::new(),
             tracks_removals: broken.tracks_removals(seed),
+            records_resets_from: broken.records_resets_from(seed),
             large_keys: broken.has_large_keys(seed).then(BTreeMap::new),
             clash: false,
             finals: BTreeSet::new(),
@@ -164,6 +168,7 @@ impl World {
         let mut write = writes::draw(&mut self.rng, number, &self.seen);
         let wall = self.wall(at);
         self.replicas[at].tracks_removals = self.tracks_removals && wall > 25;
+        self.replicas[at].records_resets = wall >= self.records_resets_from;
         let part = self.large_keys.as_mut().and_then(|all| {
             let large = all.entry(at).or_default();
             large.before_write(&mut self.replicas[at], &mut write, &mut self.rng, wall)
@@ -180,6 +185,9 @@ impl World {
         self.knew.insert(op.dot, self.replicas[at].state.head.vector.clone());
         if let KeyChange::Add(by) = write.change {
             self.added.insert(op.dot, by);
+        }
+        if !self.replicas[at].records_resets {
+            self.released.insert(op.dot);
         }
         let shown = read(ty, &self.replicas[at].state.fields(&write.key));
         self.seen.push((write.key, shown.context));
@@ -383,18 +391,5 @@ impl World {
             self.begin_sync(from, to, true);
             self.take_keys(to, usize::MAX);
         }
-    }
-
-    /// Returns the sums of counters that were never deleted, from the additions of the clients.
-    pub fn sums(&self, survives: impl Fn(Dot) -> bool) -> BTreeMap<Bytes, i64> {
-        let mut sums = BTreeMap::new();
-        for op in self.ops.values().filter(|op| survives(op.dot)) {
-            let OpKind::Write { key, .. } = &op.kind else { continue };
-            if type_of(key) == DataType::Counter {
-                let sum: &mut Option<i64> = sums.entry(key.clone()).or_insert(Some(0));
-                *sum = sum.and_then(|sum| Some(sum + self.added.get(&op.dot)?));
-            }
-        }
-        sums.into_iter().filter_map(|(key, sum)| Some((key, sum?))).collect()
     }
 }

@@ -9,8 +9,8 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use tetrarch::model::eventual::{
-    Cell, CellReader, DataType, Field, FieldChange, FieldEdit, KeyChange, KeyWrite, MapSummary, Op,
-    OpKind, OpOrigin, PartLimits, deletion_part, local,
+    Cell, CellReader, DataType, Field, FieldChange, FieldEdit, FieldKind, KeyChange, KeyWrite,
+    MapSummary, Op, OpKind, OpOrigin, PartLimits, deletion_part, local,
 };
 
 use super::replica::Replica;
@@ -72,6 +72,7 @@ impl LargeKeys {
         let (ty, state) = (type_of(&write.key), &replica.state);
         let origin = OpOrigin {
             tracks_removals: replica.tracks_removals,
+            records_resets: replica.records_resets,
             ..OpOrigin::new(replica.actor, &state.head.vector)
         };
         if ty == DataType::Map {
@@ -93,7 +94,12 @@ impl LargeKeys {
         {
             for change in changes {
                 let same = all.iter().find(|it| it.field == change.field).unwrap();
-                let agrees = change.removes.iter().all(|it| same.removes.contains(it));
+                // A part does not read on to the members that hide an element.
+                let is_element = change.field.kind == FieldKind::Element;
+                let agrees = change.removes.iter().all(|of_part| {
+                    let whole = same.removes.iter().find(|whole| whole.dot == of_part.dot);
+                    whole.is_some_and(|whole| is_element || whole.seen == of_part.seen)
+                });
                 assert!(agrees, "a part has {change:?}, and the whole deletion {same:?}");
             }
         }

@@ -54,6 +54,7 @@ pub struct Replica {
     /// Whether it accepts writes.
     pub retired: bool,
     pub tracks_removals: bool,
+    pub records_resets: bool,
     clock: HybridClock,
     checkpoint: State,
     records: Vec<Bytes>,
@@ -221,6 +222,7 @@ impl Replica {
             sync: None,
             retired: false,
             tracks_removals: false,
+            records_resets: false,
             clock: HybridClock::new(Hlc(0), drift_ms),
             checkpoint: empty,
             records: Vec::new(),
@@ -309,6 +311,7 @@ impl Replica {
         let origin = OpOrigin {
             observed: observed.as_ref(),
             tracks_removals: self.tracks_removals,
+            records_resets: self.records_resets,
             ..OpOrigin::new(self.actor, &vector)
         };
         let mut kind = match local(ty, &self.state, origin, write) {
@@ -324,31 +327,6 @@ impl Replica {
             }
         }
         Ok(self.next_op(kind, wall_ms))
-    }
-
-    /// Returns the operation of a node of release 0.1.0, which does not refuse such a write, but removes
-    /// only the versions that its vector covers.
-    fn partial_removal(
-        &self,
-        ty: DataType,
-        write: &KeyWrite,
-        origin: OpOrigin<'_>,
-    ) -> Result<OpKind, LocalError<std::convert::Infallible>> {
-        let mut all = origin.vector.clone();
-        for cell in self.state.cells.values().flat_map(BTreeMap::values) {
-            for dot in cell.live.keys() {
-                let known = all.0.entry(dot.actor).or_default();
-                *known = (*known).max(dot.counter);
-            }
-        }
-        let mut kind = local(ty, &self.state, OpOrigin { vector: &all, ..origin }, write)?;
-        if let OpKind::Write { changes, .. } = &mut kind {
-            for change in &mut *changes {
-                change.removes.retain(|removed| origin.vector.covers(removed.dot));
-            }
-            changes.retain(|change| change.put.is_some() || !change.removes.is_empty());
-        }
-        Ok(kind)
     }
 
     /// Receives an operation of another replica; returns `false` if it is not applicable yet.

@@ -83,6 +83,15 @@ impl BrokenRule {
         matches!(self, Self::Nothing | Self::HoldsEarly) && !seed.is_multiple_of(4)
     }
 
+    /// Returns the time from which on a history records the resets of counters: at once, after an upgrade, or never.
+    pub const fn records_resets_from(self, seed: u64) -> u64 {
+        match self {
+            Self::Nothing if seed % 4 == 1 => 40,
+            Self::Nothing if self.tracks_removals(seed) => 0,
+            _ => u64::MAX,
+        }
+    }
+
     /// Returns whether a history treats its sets and maps as large ones.
     pub const fn has_large_keys(self, seed: u64) -> bool {
         matches!(self, Self::Nothing) && seed % 3 == 1

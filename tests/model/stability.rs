@@ -4,7 +4,7 @@
 //! `stable_removals`, `can_acknowledge`.
 
 use tetrarch::model::eventual::{
-    Cell, Dot, Field, LostRecord, Op, OpKind, Record, StableRemovals, Vector, can_acknowledge,
+    Cell, Dot, Field, Hlc, LostRecord, Op, OpKind, Record, StableRemovals, Vector, can_acknowledge,
     stable, stable_losses, stable_removals,
 };
 
@@ -44,8 +44,14 @@ impl Replica {
     }
 
     fn removals(&self, at: (&[u8], &Field), cell: &Cell, floor: &Vector) -> StableRemovals {
-        let Ok(found) =
-            stable_removals(&self.state, at, cell, floor, (self.actor.into(), &self.members));
+        let Ok(found) = stable_removals(
+            &self.state,
+            at,
+            cell,
+            floor,
+            (self.actor.into(), &self.members),
+            Hlc(u64::MAX),
+        );
         found
     }
 

@@ -79,10 +79,12 @@ pub fn check(world: &World) -> Verdict {
         }
         losses(state, first, &expected, &mut verdict);
     }
-    for (key, sum) in world.sums(|dot| known.covers(dot)) {
-        if read(type_of(&key), &first.fields(&key)).content != KeyContent::Text(sum.to_string()) {
+    for (key, sum) in super::counters::exact_values(world, &known) {
+        let exact = sum.map_or(KeyContent::Missing, |sum| KeyContent::Text(sum.to_string()));
+        let found = read(type_of(&key), &first.fields(&key)).content;
+        if found != exact {
             verdict.wrong_rows = true;
-            verdict.note(|| format!("counter {key:?} is not {sum}"));
+            verdict.note(|| format!("counter {key:?} is {found:?}, not {exact:?}"));
         }
     }
     for final_loss in world.finals.iter().filter(|(_, dot)| known.covers(*dot)) {
@@ -107,7 +109,7 @@ fn expect<'a>(ops: impl Iterator<Item = &'a Op>) -> Expected {
                     seen.insert((cell_key.clone(), gone.dot));
                 }
             }
-            if let Some(new) = &change.put {
+            if let Some(new) = change.put.as_ref().filter(|_| change.adds_version()) {
                 put.entry(cell_key).or_default().insert(op.dot, (op.hlc, new.content.clone()));
             }
         }
@@ -122,6 +124,12 @@ fn expect<'a>(ops: impl Iterator<Item = &'a Op>) -> Expected {
             let is_lost =
                 |dot: &Dot| Some(*dot) != shown && !seen.contains(&(cell_key.clone(), *dot));
             lost.extend(written.into_iter().filter(is_lost).map(|dot| (cell_key.clone(), dot)));
+        } else {
+            // A counter or an element that was removed while other content of its field hid it.
+            let removed_versions = written.into_iter().map(|dot| (cell_key.clone(), dot));
+            lost.extend(
+                removed_versions.filter(|one| removed.contains(one) && !seen.contains(one)),
+            );
         }
     }
     put.retain(|_, versions| !versions.is_empty());
@@ -146,7 +154,7 @@ fn lost_removals(
         let rivals: Vec<_> = changes
             .iter()
             .filter(|(other, _, _)| other == at || (other.0 == at.0 && at.1 == Field::whole_key()))
-            .filter(|(_, dot, it)| it.put.is_some() && !world.knew[dot].covers(*removal))
+            .filter(|(_, dot, it)| it.adds_version() && !world.knew[dot].covers(*removal))
             .collect();
         let named = |seen| {
             let entry = Removed { dot: *removal, seen };
@@ -233,7 +241,8 @@ fn losses(state: &State, first: &State, expected: &Expected, verdict: &mut Verdi
         for (field, cell) in fields {
             // The marker of a lost removal stays until the next write, like an outranked value.
             let lost = cell.open_removals().filter(|dot| state.record(key, field, *dot).is_some());
-            if cell.removed_unseen.len() > lost.count() {
+            let needed_resets = cell.resets().count() - cell.unused_resets().count();
+            if cell.removed_unseen.len() > lost.count() + needed_resets {
                 verdict.wrong_fates = true;
                 verdict
                     .note(|| format!("{key:?} {field:?} keeps marks: {:?}", cell.removed_unseen));

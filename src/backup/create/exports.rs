@@ -191,7 +191,7 @@ impl BackupReader<'_> {
         let since = (!merge.has.0.is_empty()).then(|| merge.has.to_string());
         // The same catalog format brings the lease log and the lengths of TTLs.
         let export = if self.has_lease_log {
-            route.client.export_copy_with_ttl_lengths(name, since.as_deref()).await
+            route.client.export_extended_copy(name, since.as_deref()).await
         } else {
             route.client.export_copy(name, since.as_deref()).await
         };

@@ -30,7 +30,7 @@ impl ImportRules {
         for op in ops.iter().filter(|op| !vector.covers(op.dot)) {
             let OpKind::Write { key, changes, .. } = &op.kind else { continue };
             for change in changes {
-                match &change.put {
+                match change.put.as_ref().filter(|_| change.adds_version()) {
                     Some(put) => self.check_version(shard, key, &put.content)?,
                     None if change.removes.is_empty() || self.allows_removals(shard) => {}
                     None => return Err(ImportErrorKind::Deletes),

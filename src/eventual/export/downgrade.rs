@@ -1,4 +1,5 @@
-//! Rewrites an export file without the lengths of TTLs, which releases up to 0.5.0 cannot decode.
+//! Rewrites an export file without the lengths of TTLs and the records of counter resets, which releases up to 0.5.0
+//! cannot decode.
 //!
 //! Promises: nothing else changes. The output has its end only if the input was complete and undamaged.
 
@@ -36,7 +37,7 @@ impl ExportDowngrade {
         self.reader.push(piece);
         let mut converted = Vec::new();
         while let Some(mut section) = self.reader.next()? {
-            section.omit_ttl_lengths();
+            section.downgrade();
             converted.extend_from_slice(&self.write(section)?);
         }
         Ok(converted.into())

@@ -91,22 +91,24 @@ impl ExportSection {
         }
     }
 
-    /// Drops the lengths of TTLs, which release 0.5.0 cannot decode.
-    pub(super) fn omit_ttl_lengths(&mut self) {
+    /// Drops the lengths of TTLs and the records of counter resets, which release 0.5.0 cannot decode.
+    pub(super) fn downgrade(&mut self) {
         match self {
-            Self::Ops(ops) => ops.iter_mut().for_each(Op::omit_ttl_lengths),
-            Self::Page(page) => page.omit_ttl_lengths(),
+            Self::Ops(ops) => ops.iter_mut().for_each(Op::downgrade),
+            Self::Page(page) => page.downgrade(),
             Self::Head(_) | Self::End => {}
         }
     }
 }
 
 impl SnapshotPage {
-    /// Drops the lengths of the TTLs of all values, also of lost ones.
-    pub(super) fn omit_ttl_lengths(&mut self) {
+    /// Converts all cells and lost values to what release 0.5.0 can decode.
+    pub(super) fn downgrade(&mut self) {
         for (_, _, cell) in &mut self.entries {
-            cell.omit_ttl_lengths();
+            cell.downgrade();
         }
+        self.entries
+            .retain(|(_, _, cell)| !cell.live.is_empty() || !cell.removed_unseen.is_empty());
         for content in self.lost.iter_mut().filter_map(|lost| lost.content.as_mut()) {
             content.omit_ttl_length();
         }

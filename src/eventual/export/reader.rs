@@ -312,8 +312,8 @@ impl Importer<'_> {
         if !shard.settings().allows_ttls && section.has_deadline() {
             return Err(ImportErrorKind::TtlNotFinalized);
         }
-        if !shard.settings().stores_ttl_lengths {
-            section.omit_ttl_lengths();
+        if !(shard.settings().stores_ttl_lengths && shard.settings().records_resets) {
+            section.downgrade();
         }
         if let Some(head) = self.undecided.take() {
             let sources = &self.sync.merged_sources;
@@ -388,7 +388,7 @@ impl Importer<'_> {
         let turn = tokio::time::timeout(EXPORT_TURN_MAX, self.sync.wait_for_sync_slot()).await;
         let turn = turn.map_err(|_late| ImportErrorKind::Busy)?.ok_or(ImportErrorKind::Busy)?;
         let under_way = self.sync.sync_to(&head.vector).await;
-        let pages = LossesFirst::default();
+        let pages = LossesFirst::of_import();
         self.rows = Some(RowImport { head, next: None, pages, under_way, turn, whole: false });
         Ok(())
     }

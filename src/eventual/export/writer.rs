@@ -28,15 +28,15 @@ use tetrarch_storage::state::CheckpointRows;
 pub struct ExportRequest {
     /// What the receiver has already.
     pub since: Vector,
-    /// Whether values have the length of their TTL beside their deadline. Releases up to 0.5.0 cannot read that.
-    pub has_ttl_lengths: bool,
+    /// Whether the file has the lengths of TTLs and the records of counter resets. Releases up to 0.5.0 cannot read these.
+    pub is_extended: bool,
 }
 
 /// An export file that is being written.
 pub struct NamespaceExport {
     shard: Shard,
     since: Vector,
-    has_ttl_lengths: bool,
+    is_extended: bool,
     vector: Vector,
     /// Bytes that are encoded and not yet returned.
     ready: VecDeque<Bytes>,
@@ -87,7 +87,7 @@ impl NamespaceExport {
 
     /// Begins an export of what the shard has and the receiver lacks. Blocks.
     pub fn begin(shard: Shard, name: &str, cluster: u64, request: ExportRequest) -> Self {
-        let ExportRequest { since, has_ttl_lengths } = request;
+        let ExportRequest { since, is_extended } = request;
         let since = proven_since(&shard, since);
         let vector = (*shard.vector()).clone();
         let head = ExportHeader {
@@ -111,7 +111,7 @@ impl NamespaceExport {
             }
             None => RemainingExport::AllRows { head: Box::new(head) },
         };
-        Self { shard, since, has_ttl_lengths, vector, ready, remaining: Some(remaining) }
+        Self { shard, since, is_extended, vector, ready, remaining: Some(remaining) }
     }
 
     /// Returns what a replica has, at least, after it has imported the whole file.
@@ -179,8 +179,8 @@ impl NamespaceExport {
     ) -> Result<(), ReadError> {
         let read = Arc::clone(&rows);
         let mut page = self.shard.tasks().blocking(move || read.page(from)).await?;
-        if !self.has_ttl_lengths {
-            page.omit_ttl_lengths();
+        if !self.is_extended {
+            page.downgrade();
         }
         let next = page.to.clone();
         self.ready.push_back(writer.page(page));
@@ -193,14 +193,11 @@ impl NamespaceExport {
 
     /// Returns a record of the log as the file has it.
     fn exported(&self, record: Bytes) -> Result<Bytes, ReadError> {
-        if self.has_ttl_lengths {
+        if self.is_extended {
             return Ok(record);
         }
         let mut op = decode_op(&record)?;
-        if !op.has_deadline() {
-            return Ok(record);
-        }
-        op.omit_ttl_lengths();
+        op.downgrade();
         Ok(encode_op(&op))
     }
 

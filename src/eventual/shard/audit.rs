@@ -29,7 +29,7 @@ pub(crate) fn compute_digests(shard_rows: &ShardRows) -> Result<(ShardDigests, u
                 if let Some(at) = shard_rows.get(&rows::lost_at_key(&key, &field, *dot))? {
                     let swept_by = LossPointer::decode(&at)?.swept_by;
                     delta.count_loss(false, (&key, &field, *dot), swept_by);
-                } else if mark.by == *dot {
+                } else if mark.by == *dot && mark.version.is_marker() {
                     delta.count_open_removal(true);
                 }
             }

@@ -78,11 +78,13 @@ struct Removals {
 impl RecentRemovals {
     /// Takes note of an operation, and returns whether it may change what reads return.
     fn observe(&self, namespace: NamespaceId, dot: Dot, changes: &[CellChange]) -> bool {
-        if changes.iter().any(|change| change.put.is_some()) {
+        if changes.iter().any(CellChange::adds_version) {
             return true;
         }
+        let resets_counter = changes.iter().any(|change| change.put.is_some());
+        let leaves_marker = resets_counter || changes.iter().any(CellChange::is_tracked);
         let Removals { all, oldest_first } = &mut *self.0.lock();
-        if changes.iter().any(CellChange::is_tracked) && all.insert((namespace, dot)) {
+        if leaves_marker && all.insert((namespace, dot)) {
             oldest_first.push_back((namespace, dot));
             if all.len() > RECENT_REMOVALS_MAX
                 && let Some(oldest) = oldest_first.pop_front()
@@ -90,7 +92,8 @@ impl RecentRemovals {
                 all.remove(&oldest);
             }
         }
-        changes.iter().flat_map(|it| &it.removes).any(|it| !all.contains(&(namespace, it.dot)))
+        let mut removed = changes.iter().flat_map(|change| &change.removes);
+        resets_counter || removed.any(|removed| !all.contains(&(namespace, removed.dot)))
     }
 }
 

@@ -46,7 +46,7 @@ impl ShardStats {
             bytes: row_bytes as u64,
             marker_bytes: if cell.live.is_empty() { row_bytes as u64 } else { 0 },
             siblings: u64::from(is_register && cell.live.len() > 1),
-            marks: (cell.removed_unseen.len() - cell.open_removals().count()) as u64,
+            marks: cell.removed_unseen.iter().filter(|(dot, mark)| mark.by != **dot).count() as u64,
             open_removals: 0,
             expiring: u64::from(cell.has_deadline()),
             without_effect: if is_register { cell.without_effect() } else { 0 },

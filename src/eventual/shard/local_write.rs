@@ -226,6 +226,7 @@ impl ShardWorker {
             observed: ack.filter(|_| can_confirm).map(|ack| &ack.vector),
             tracks_removals: settings.tracks_removals,
             stores_ttl_lengths: settings.stores_ttl_lengths,
+            records_resets: settings.records_resets,
             is_syncing: batch.writes.is_syncing(),
             ..OpOrigin::new(actor, &head.vector)
         }

@@ -85,7 +85,11 @@ impl WriteBatch {
         if let Some(cell) = &mut cell {
             cell.drop_values(REMOVED_UNSEEN_VALUE_BYTES);
         }
-        let was_open = old.is_some_and(|old| possible_losses(ranked, old).next().is_some());
+        let has_unused_reset = |cell: &Cell| cell.unused_resets().next().is_some();
+        is_open |= cell.as_ref().is_some_and(has_unused_reset);
+        let was_open = old.is_some_and(|old| {
+            possible_losses(ranked, old).next().is_some() || has_unused_reset(old)
+        });
         if is_open || was_open {
             self.put_row(own_rows::open_key(&row), is_open.then(Bytes::new));
         }

@@ -15,6 +15,7 @@ pub(crate) mod digests;
 pub(crate) mod duplicates;
 mod expiry;
 mod expiry_clock;
+mod fates;
 pub(crate) mod idempotency;
 mod key_view;
 mod local_write;
@@ -101,6 +102,8 @@ pub struct ShardSettings {
     pub allows_ttls: bool,
     /// Whether the catalog allows values with the length of their TTL, which release 0.5.0 cannot decode.
     pub stores_ttl_lengths: bool,
+    /// Whether it allows the records of counter resets, which that release cannot decode either.
+    pub records_resets: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
 }

@@ -10,15 +10,18 @@ use bytes::Bytes;
 use super::commit_batch::CommitBatch;
 use super::types::ReadError;
 use super::worker::ShardWorker;
-use crate::limits::{HELD_REMOVALS_CELLS_MAX, MARKER_SHARE_DIVISOR, OPEN_REMOVALS_MAX};
-use tetrarch_model::eventual::{CellChange, OpKind, Record};
+use crate::limits::{
+    EVENTUAL_LOG_AGE_MS, FOREIGN_RESETS_BYTES_MAX, HELD_REMOVALS_CELLS_MAX, MARKER_SHARE_DIVISOR,
+    OPEN_REMOVALS_MAX,
+};
+use tetrarch_model::eventual::{CellChange, Head, Hlc, OpKind, Record};
 use tetrarch_model::usage::overhead_limit;
 use tetrarch_storage::budget::DiskPressure;
 
 impl ShardWorker {
     /// Returns whether further markers may be stored. They must neither fill a quota while a member is away, nor take
     /// the space that a full disk has left for deletions.
-    fn has_room_for_markers(&self, quota: Option<u64>) -> bool {
+    fn may_store_markers(&self, quota: Option<u64>) -> bool {
         let stats = self.inner.live.read().digests.stats;
         let disk = self.inner.shard_rows.state.disk_pressure(&self.inner.log);
         stats.open_removals < OPEN_REMOVALS_MAX
@@ -28,10 +31,21 @@ impl ShardWorker {
             && disk < DiskPressure::Full
     }
 
-    /// Makes the removals of a new operation untracked if the shard has no room for their markers.
+    /// Returns the time from which on the records of resets are kept for additions in other clusters.
+    pub(super) fn resets_kept_from(&self, head: &Head) -> Hlc {
+        let marker_bytes = self.inner.live.read().digests.stats.marker_bytes;
+        let disk = self.inner.shard_rows.state.disk_pressure(&self.inner.log);
+        let is_bridged = self.inner.settings.read().has_foreign_actor(&head.vector);
+        if !is_bridged || marker_bytes >= FOREIGN_RESETS_BYTES_MAX || disk >= DiskPressure::Full {
+            return Hlc(u64::MAX);
+        }
+        Hlc::at_ms(head.hlc.ms().saturating_sub(EVENTUAL_LOG_AGE_MS))
+    }
+
+    /// Makes the removals of a new operation untracked if the shard may not store their markers.
     pub(super) fn limit_open_removals(&self, kind: &mut OpKind, quota: Option<u64>) {
         let OpKind::Write { changes, .. } = kind else { return };
-        if !changes.iter().any(CellChange::is_tracked) || self.has_room_for_markers(quota) {
+        if !changes.iter().any(CellChange::is_tracked) || self.may_store_markers(quota) {
             return;
         }
         for change in changes.iter_mut().filter(|change| change.is_tracked()) {

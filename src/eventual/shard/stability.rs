@@ -18,8 +18,8 @@ use crate::limits::{
     STABILITY_MAX,
 };
 use tetrarch_model::eventual::{
-    Content, Head, LostRecord, OpKind, Record, Vector, can_acknowledge, stable, stable_losses,
-    stable_removals,
+    Content, Head, LostRecord, OpKind, Record, Vector, Version, can_acknowledge, stable,
+    stable_losses, stable_removals,
 };
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -112,6 +112,7 @@ impl ShardWorker {
             batch.is_settled = true;
             return Ok(());
         };
+        let kept_from = self.resets_kept_from(head);
         let all = all_open();
         let from = self.stability_scan_from.take().unwrap_or(all.start);
         let open = batch.writes.scan(&(from..all.end), STABILITY_LOOK_ROWS)?;
@@ -127,7 +128,8 @@ impl ShardWorker {
             let mut found = stable_losses(ranked, &cell, &stable);
             if !batch.writes.is_syncing() {
                 let me = (self.inner.shard_rows.member, &members);
-                let removals = stable_removals(&batch.writes, (&key, &field), &cell, &stable, me)?;
+                let removals =
+                    stable_removals(&batch.writes, (&key, &field), &cell, &stable, me, kept_from)?;
                 found.extend(removals.lost);
                 held.extend(removals.held.map(|change| (key.clone(), change)));
             }
@@ -137,7 +139,6 @@ impl ShardWorker {
                 let swept = cell.removed_unseen.get(&loss.loser).map(|mark| &mark.version);
                 let version = swept.or_else(|| cell.live.get(&loss.loser));
                 if let (Some(version), true) = (version, is_news) {
-                    let is_kept = version.content != Content::ValueDropped;
                     losses.push(LostRecord {
                         key: key.clone(),
                         field: field.clone(),
@@ -145,7 +146,7 @@ impl ShardWorker {
                         hlc: version.hlc,
                         by: loss.by,
                         swept: loss.swept,
-                        content: is_kept.then(|| version.content.clone()),
+                        content: recorded_content(version),
                     });
                 }
             }
@@ -163,4 +164,11 @@ impl ShardWorker {
         }
         if losses.is_empty() { Ok(()) } else { batch.record(&Record::Final(losses)) }
     }
+}
+
+/// Returns the content that the record of a lost version keeps. That of an element would be taken for a removal.
+fn recorded_content(version: &Version) -> Option<Content> {
+    let is_element = version.content == Content::Element && !version.is_marker();
+    let is_kept = !is_element && version.content != Content::ValueDropped;
+    is_kept.then(|| version.content.clone())
 }

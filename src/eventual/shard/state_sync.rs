@@ -234,9 +234,15 @@ impl SnapshotPage {
 pub(crate) struct LossesFirst {
     /// A page with only that cell, as the source had it before it read these losses.
     held: Option<SnapshotPage>,
+    is_import: bool,
 }
 
 impl LossesFirst {
+    /// Begins with the pages of a file.
+    pub(crate) const fn of_import() -> Self {
+        Self { held: None, is_import: true }
+    }
+
     /// Takes the next page of a sync; returns the pages to merge now, in order.
     pub(super) fn order(&mut self, mut page: SnapshotPage) -> Vec<ReceivedPage> {
         let open = page.to.as_ref().and_then(cell_before);
@@ -252,7 +258,10 @@ impl LossesFirst {
                 ..empty(page.buckets.clone())
             });
         }
-        std::iter::once(page).chain(complete).map(ReceivedPage::of).collect()
+        std::iter::once(page)
+            .chain(complete)
+            .map(|page| ReceivedPage::of(page, self.is_import))
+            .collect()
     }
 }
 
@@ -266,10 +275,12 @@ pub(crate) struct ReceivedPage {
     lost: Vec<LostRecord>,
     /// The highest timestamp of a version in the page.
     pub(super) hlc: Hlc,
+    /// Whether it is from a file, which may lack the records of resets.
+    is_import: bool,
 }
 
 impl ReceivedPage {
-    fn of(page: SnapshotPage) -> Self {
+    fn of(page: SnapshotPage, is_import: bool) -> Self {
         let SnapshotPage { vector, from, to, buckets, entries, lost } = page;
         let all = rows::all_cells();
         let range = from.max(all.start)..to.unwrap_or_else(|| all.end.clone()).min(all.end);
@@ -277,7 +288,7 @@ impl ReceivedPage {
         let hlc = versions.map(|version| version.hlc).max().unwrap_or_default();
         let cells = entries.into_iter();
         let cells = cells.map(|entry| (rows::cell_key(&entry.0, &entry.1), entry)).collect();
-        Self { vector, range, buckets, cells, lost, hlc }
+        Self { vector, range, buckets, cells, lost, hlc, is_import }
     }
 
     /// Returns the position at which its merge begins.
@@ -350,7 +361,10 @@ impl ReceivedPage {
         if !is_wanted(self.buckets.as_ref(), &key) {
             return Ok(None);
         }
-        let theirs = theirs.map(|(_, _, cell)| cell.clone());
+        let mut theirs = theirs.map(|(_, _, cell)| cell.clone());
+        if let Some(mine) = mine.as_ref().filter(|_| self.is_import) {
+            theirs = mine.lend_resets(theirs);
+        }
         let merged = merge_cell(mine.clone(), vector, theirs, &self.vector);
         Ok((merged != mine).then_some((key, field, merged)))
     }

@@ -119,6 +119,7 @@ fn settings(nodes: u64) -> ShardSettings {
         tracks_removals: true,
         allows_ttls: true,
         stores_ttl_lengths: true,
+        records_resets: true,
         epoch: 1,
     }
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::limits::OPEN_REMOVALS_MAX;
 use tetrarch_model::eventual::{Content, Fate};
+use tetrarch_model::eventual::{FieldChange, FieldEdit};
 
 fn put(value: &str) -> KeyChange {
     KeyChange::Put { value: text(value), content_type: None }
@@ -53,7 +54,10 @@ impl Replica {
 
 #[tokio::test(start_paused = true)]
 async fn removal_that_leaves_a_concurrent_write_is_lost() {
-    for (data_type, first, removal, other) in cases() {
+    // The reset of a counter removes what it saw, so it never loses.
+    for (data_type, first, removal, other) in
+        cases().into_iter().filter(|case| case.0 != DataType::Counter)
+    {
         for by_rows in [false, true] {
             let case = format!("{data_type:?} {removal:?}, by rows: {by_rows}");
             let all = three_with(data_type, first.clone()).await;
@@ -89,7 +93,9 @@ async fn removal_that_holds_leaves_no_row() {
         let mut all = three_with(data_type, first).await;
         let removed = [all[0].change(removal.clone()).await, all[1].change(removal).await];
         let restarted = all.remove(0).crash(1).await.open();
-        assert_eq!(restarted.shard.stats().open_removals, 1, "{data_type:?}");
+        // A counter has the record of its reset instead of a marker.
+        let (stats, markers) = (restarted.shard.stats(), u64::from(data_type != DataType::Counter));
+        assert_eq!((stats.open_removals, stats.marker_bytes > 0), (markers, true), "{data_type:?}");
         all.push(restarted);
         heal(&all).await;
         assert_equal(&all);
@@ -152,4 +158,44 @@ async fn markers_fill_no_quota_while_a_member_is_away() {
     let usage = replica.shard.usage();
     assert!(usage.bytes == 0 && usage.overhead > quota, "{usage:?}");
     assert!(replica.shard.inner.counts.untracked.load(Ordering::Relaxed) > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reset_holds_beside_an_addition_and_leaves_no_row_in_the_end() {
+    for by_rows in [false, true] {
+        let all = three_with(DataType::Counter, KeyChange::Add(1_000)).await;
+        all[0].change(KeyChange::Add(1)).await;
+        let reset = all[2].change(KeyChange::Delete).await;
+        if by_rows {
+            assert!(all[2].sync_to(&all[0], usize::MAX, None).await);
+        }
+        heal(&all).await;
+        assert_equal(&all);
+        for replica in &all {
+            assert_eq!(replica.value("k").as_deref(), Some("1"));
+            assert_eq!((replica.fate(reset), replica.lost().await), ((Fate::Merged, true), vec![]));
+            replica.audit().await;
+        }
+        all[1].change(KeyChange::Delete).await;
+        heal(&all).await;
+        heal(&all).await;
+        assert!(all.iter().all(|replica| replica.shard.stats().cells == 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hidden_value_is_pending_and_then_listed_as_lost() {
+    let roles = |edit| KeyChange::Fields(vec![FieldChange { path: vec![text("roles")], edit }]);
+    let guest = || vec![text("guest")];
+    let all = three_with(DataType::Map, put("{}")).await;
+    let value = all[0].change(roles(FieldEdit::Put(text("1")))).await;
+    let by = all[1].change(roles(FieldEdit::SetEdit { add: guest(), remove: vec![] })).await;
+    heal(&all).await;
+    assert_eq!(all[2].fate(value), (Fate::Lost { by }, false));
+    assert_eq!(all[2].shard.totals(Bytes::new()).await.unwrap().open, 1);
+    all[2].change(roles(FieldEdit::SetEdit { add: vec![], remove: guest() })).await;
+    heal(&all).await;
+    assert_equal(&all);
+    assert_eq!(all[0].value("k").as_deref(), Some("{}"));
+    assert!(matches!(all[0].lost().await[..], [(lost, ..)] if lost == value));
 }

@@ -58,6 +58,21 @@ fn timeout_and_session(
     Ok(parsed)
 }
 
+/// Returns the refusal of a change with a condition that its route would ignore (RFC 9110, 13.1).
+fn ignored_condition(entry: Option<&RouteEntry>, request: &Request) -> Option<HttpError> {
+    use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
+    if request.method().is_safe() || entry?.has_conditional_writes() {
+        return None;
+    }
+    entry?.need(request.method())?;
+    let conditions = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE];
+    let name = conditions.iter().find(|name| request.headers().contains_key(*name))?;
+    Some(HttpError::invalid(format!(
+        "only writes of single keys evaluate the header {name}, so this request would ignore it: remove the header; a \
+         transaction takes conditions in `if`, and a line of a batch in `if_match` and `if_none_match`"
+    )))
+}
+
 /// Refuses a request that is meant for another cluster, as its header `KV-Cluster` says.
 fn check_cluster(state: &ApiState, headers: &HeaderMap) -> Result<(), HttpError> {
     let Some(wanted) = text_header(headers, wire::KV_CLUSTER)? else { return Ok(()) };
@@ -266,6 +281,7 @@ impl<'a> RequestInProgress<'a> {
             let traced = state.traces.observe_request(handling.route(), request);
             handling.traced = traced.map(Box::new);
         }
+        let refusal = refusal.or_else(|| ignored_condition(entry, request));
         let refusal = refusal.or_else(|| full.map(HttpError::overloaded));
         let preflight = || {
             let headers = request.headers();

@@ -121,7 +121,7 @@ table! {
         delete write::delete_key => Need::Key(Right::Delete),
             [GROUP, NAMESPACE, KEY, READ, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE];
         patch write::patch_key => Need::Patch,
-            [GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, PATCH, EVENTUAL_WRITE];
+            [GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, PATCH, EVENTUAL_WRITE; KeyNotFound];
     }
     KEYS_ROUTE => Request {
         get scan::list => Need::Range(Right::Read),

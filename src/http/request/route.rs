@@ -73,6 +73,11 @@ impl RouteEntry {
         [KEY_ROUTE, KEY64_ROUTE, KEYS_ROUTE, TXN_ROUTE, BATCH_ROUTE].contains(&self.path)
     }
 
+    /// Returns whether its writes evaluate `If-Match` and `If-None-Match`.
+    pub(crate) fn has_conditional_writes(&self) -> bool {
+        [KEY_ROUTE, KEY64_ROUTE].contains(&self.path)
+    }
+
     /// Returns the pattern for an empty rest, which `{*rest}` does not match. The same handlers
     /// refuse such requests, with a reason.
     pub(crate) fn without_rest(&self) -> Option<&'static str> {

@@ -53,7 +53,7 @@ async fn conditional_reads_return_304_or_412() {
         (vec![("if-none-match", weak.as_str())], 304),
         (vec![("if-none-match", "*")], 304),
         (vec![("if-none-match", "\"9-9\"")], 200),
-        (vec![("if-modified-since", future)], 304),
+        (vec![("if-modified-since", future)], 200),
         (vec![("if-modified-since", past)], 200),
         (vec![("if-modified-since", "yesterday")], 200),
         (vec![("if-none-match", "\"9-9\""), ("if-modified-since", future)], 200),

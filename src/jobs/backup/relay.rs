@@ -51,7 +51,7 @@ pub(super) enum Read {
     Changes { group: GroupId, after: u64 },
     Vector { namespace: String },
     Export { namespace: String, since: Vector },
-    ExportWithTtlLengths { namespace: String, since: Vector },
+    ExtendedExport { namespace: String, since: Vector },
 }
 
 /// A message of the node that reads.
@@ -172,12 +172,12 @@ impl Jobs {
             let export = local.export(name, request).await?;
             (export.vector().clone(), streams::export(export, self.service.memory().clone()))
         } else {
-            let ExportRequest { since, has_ttl_lengths } = request;
+            let ExportRequest { since, is_extended } = request;
             let namespace = name.to_owned();
             let catalog = self.service.catalog();
             let is_known = catalog.is_some_and(|catalog| catalog.allows(Feature::TtlLengths));
-            let read = if has_ttl_lengths && is_known {
-                Read::ExportWithTtlLengths { namespace, since }
+            let read = if is_extended && is_known {
+                Read::ExtendedExport { namespace, since }
             } else {
                 Read::Export { namespace, since }
             };

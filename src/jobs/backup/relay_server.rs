@@ -50,7 +50,7 @@ impl Jobs {
         let context = Context::new(self.service.env().clock.now() + timeout, "relay");
         let group = match &request.read {
             Read::Rows { group } | Read::Changes { group, .. } => Some(*group),
-            Read::Vector { .. } | Read::Export { .. } | Read::ExportWithTtlLengths { .. } => None,
+            Read::Vector { .. } | Read::Export { .. } | Read::ExtendedExport { .. } => None,
         };
         let (vector, mut pieces) = match self.read_here(request.read, &context).await {
             Ok(read) => read,
@@ -78,7 +78,7 @@ impl Jobs {
         read: Read,
         context: &Context,
     ) -> Result<(Vector, Pieces), ServiceError> {
-        let has_ttl_lengths = matches!(read, Read::ExportWithTtlLengths { .. });
+        let is_extended = matches!(read, Read::ExtendedExport { .. });
         match read {
             Read::Rows { group } => {
                 let permit =
@@ -104,10 +104,9 @@ impl Jobs {
                 let vector = self.local_namespace(&namespace, context).await?.vector();
                 Ok((Vector::clone(&vector), stream::empty().boxed()))
             }
-            Read::Export { namespace, since } | Read::ExportWithTtlLengths { namespace, since } => {
+            Read::Export { namespace, since } | Read::ExtendedExport { namespace, since } => {
                 let local = self.local_namespace(&namespace, context).await?;
-                let export =
-                    local.export(&namespace, ExportRequest { since, has_ttl_lengths }).await?;
+                let export = local.export(&namespace, ExportRequest { since, is_extended }).await?;
                 Ok((
                     export.vector().clone(),
                     streams::export(export, self.service.memory().clone()),

@@ -25,18 +25,24 @@ pub fn apply(cell: Option<Cell>, dot: Dot, hlc: Hlc, change: &CellChange) -> Opt
             cell.removed_unseen.remove(&removed.dot);
         } else if let Some(version) = version {
             keep_removed(&mut cell, removed.dot, RemovedUnseen { by: dot, version });
-        } else if let Some(mark) = cell.removed_unseen.get_mut(&removed.dot) {
+        } else if let Some(mark) = cell.removed_unseen.get_mut(&removed.dot)
+            && mark.version.content.reset().is_none()
+        {
             mark.by = first_remover(removed.dot, mark.by, dot);
         }
     }
     if change.is_tracked() {
         keep_removed(&mut cell, dot, RemovedUnseen::marker(dot, hlc));
     }
-    if change.put.is_none() && planted::active(Bug::EventualRemoveUnseen) {
+    if !change.adds_version() && planted::active(Bug::EventualRemoveUnseen) {
         cell.live.clear();
     }
     if let Some(put) = &change.put {
         let version = Version { hlc, ancestor_writes: put.lineage, content: put.content.clone() };
+        if put.content.reset().is_some() {
+            keep_removed(&mut cell, dot, RemovedUnseen { by: dot, version });
+            return cell.present();
+        }
         if put.content.is_value() {
             let count = cell.writes.entry(dot.actor).or_default();
             *count = (*count).max(put.write_count);

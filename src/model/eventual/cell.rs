@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::counter::CounterReset;
 use super::dot::{Actor, Dot, Hlc};
 
 /// The content of one field of one key.
@@ -17,7 +18,7 @@ pub struct Cell {
     pub live: BTreeMap<Dot, Version>,
     /// Versions that were removed although no client had seen them, until their fate is final. They
     /// are lost unless an operation arrives whose client had seen them. The markers of
-    /// [removals](super::removal) are here too.
+    /// [removals](super::removal) and the records of a counter's resets are here too.
     pub removed_unseen: BTreeMap<Dot, RemovedUnseen>,
     /// For a register, the number of writes of each actor since the cell was created. Their sum
     /// less the winner's `ancestor_writes` is the number of writes without effect. Exact as long as
@@ -75,7 +76,7 @@ impl Cell {
 pub struct Version {
     /// When it was written.
     pub hlc: Hlc,
-    /// The number of writes in its history, itself included.
+    /// The number of writes in its history, itself included. For a counter, it can say where the subtotal began.
     pub ancestor_writes: u64,
     /// The value.
     pub content: Content,
@@ -126,6 +127,8 @@ pub enum Content {
         /// The TTL in milliseconds, which a renewal gives the key after a switch to the linearizable mode.
         ttl_ms: u64,
     },
+    /// The record of a counter's reset. Never a live version. Needs catalog format 6.
+    Reset(CounterReset),
 }
 
 impl Content {
@@ -137,7 +140,7 @@ impl Content {
             | Self::ExpiringWithTtl { value, content_type, .. } => {
                 Some((value, content_type.as_deref()))
             }
-            Self::Counter(_) | Self::Element | Self::ValueDropped => None,
+            Self::Counter(_) | Self::Element | Self::ValueDropped | Self::Reset(_) => None,
         }
     }
 
@@ -150,17 +153,4 @@ impl Content {
     pub fn value_bytes(&self) -> usize {
         self.value().map_or(0, |(value, _)| value.len())
     }
-}
-
-/// Returns the sum of a counter; `None` if the cell holds no counter.
-pub(super) fn sum(cell: &Cell) -> Option<i128> {
-    let total = |version: &Version| match version.content {
-        Content::Counter(total) => i128::from(total),
-        Content::Value { .. }
-        | Content::Expiring { .. }
-        | Content::ExpiringWithTtl { .. }
-        | Content::Element
-        | Content::ValueDropped => 0,
-    };
-    (!cell.live.is_empty()).then(|| cell.live.values().map(total).sum())
 }

@@ -13,8 +13,8 @@ use super::cell::Cell;
 use super::cell_reader::CellReader;
 use super::document::DocumentTree;
 use super::limits::OP_CELLS_MAX;
-use super::make_op::OpBuilder;
-use super::op::{Field, OpKind};
+use super::op::{Field, FieldKind, OpKind};
+use super::op_builder::OpBuilder;
 use super::request::{DataType, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection};
 use super::rows::{key_cells, path_cells};
 
@@ -51,7 +51,7 @@ pub(super) fn delete_all<V: CellReader>(
     let key = &builder.write.key;
     let (mut tree, mut cells) = (DocumentTree::default(), 0);
     let fits = view.visit_cells(key, key_cells(key), |field, cell| {
-        if !cell.live.is_empty() {
+        if cell.has_content() {
             cells += 1;
             tree.insert(field, cell);
         }
@@ -82,21 +82,29 @@ pub fn deletion_part<V: CellReader>(
         return Ok(None);
     }
     let key = &write.key;
-    let (mut tree, mut beyond) = (DocumentTree::default(), Vec::new());
+    let mut tree = DocumentTree::default();
+    let mut next = None;
+    let mut live_beyond = 0;
+    let mut last_path = None;
     let (mut cells, mut bytes) = (0, key.len());
     view.visit_cells(key, path_cells(key, from).start..key_cells(key).end, |field, cell| {
-        if !cell.live.is_empty() {
+        if cell.has_content() {
             cells += 1;
             bytes += removal_bytes_max(&field, &cell);
-            if cells > 1 && (cells > limits.cells || bytes > limits.bytes) {
-                beyond.push(field.clone());
+            // A part that ended among the cells of one path could uncover a hidden one.
+            let begins_path = last_path.as_ref().is_some_and(|last| *last != field.path);
+            let is_full = cells > limits.cells || bytes > limits.bytes;
+            if next.is_some() || (begins_path && is_full) {
+                next.get_or_insert_with(|| field.clone());
+                live_beyond += usize::from(!cell.live.is_empty());
             }
+            last_path = Some(field.path.clone());
             tree.insert(field, cell);
         }
-        beyond.len() < LOOKAHEAD_CELLS
+        live_beyond < LOOKAHEAD_CELLS
     })
     .map_err(LocalError::View)?;
-    let Some(next) = beyond.into_iter().next() else { return Ok(None) };
+    let Some(next) = next else { return Ok(None) };
     let write = KeyWrite { idempotency_key: None, ..write.clone() };
     let mut builder = OpBuilder::new(OpOrigin { tracks_removals: false, ..origin }, &write);
     tree.clear(&[], &mut builder);
@@ -106,5 +114,9 @@ pub fn deletion_part<V: CellReader>(
 
 fn removal_bytes_max(field: &Field, cell: &Cell) -> usize {
     let names: usize = field.path.iter().map(|name| name.len() + 2).sum();
-    names + (1 + cell.live.len() + cell.open_removals().count()) * ENTRY_BYTES_MAX
+    let removed = 1 + cell.live.len() + cell.open_removals().count();
+    // A subtotal in the record of a reset takes a dot and an integer.
+    let earlier: usize = cell.resets().map(|(_, reset)| 1 + reset.subtotals.len()).sum();
+    let subtotals = if field.kind == FieldKind::Counter { cell.live.len() + earlier } else { 0 };
+    names + (removed + 2 * subtotals) * ENTRY_BYTES_MAX
 }

@@ -95,6 +95,7 @@ fn write_content(hash: &mut Xxh3, content: &Content) {
             hash.update(&total.to_le_bytes());
         }
         Content::Element => hash.update(&[2]),
-        Content::ValueDropped => hash.update(&[3]),
+        // Neither is ever live.
+        Content::ValueDropped | Content::Reset(_) => hash.update(&[3]),
     }
 }

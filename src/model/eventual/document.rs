@@ -6,7 +6,8 @@
 //! field can be recognised. An array is one register.
 //!
 //! Concurrent writes may give one path several kinds of content. A read returns the first of
-//! object, set, counter and register; the others stay until the field is written or removed.
+//! object, set, counter and register; the others are hidden. A write to the field removes them as
+//! unseen, so that none returns when the content above it goes.
 //!
 //! Promises: a read returns what was written, with members in the order of their names. Relies on
 //! `local` for which versions may be removed.
@@ -18,9 +19,11 @@ use bytes::Bytes;
 use super::cell::{Cell, Content};
 use super::cell_reader::CellReader;
 use super::deletion::delete_all;
-use super::make_op::{OpBuilder, bounded, element, unsupported};
+use super::dot::Dot;
+use super::make_op::{bounded, element, unsupported};
 use super::map_summary::ELEMENT_BYTES;
 use super::op::{Field, FieldKind};
+use super::op_builder::OpBuilder;
 use super::patch_reader::PatchReader;
 use super::request::{DataType, FieldChange, FieldEdit, KeyChange, LocalError, OpRejection};
 use crate::eventual::limits::OP_CELLS_MAX;
@@ -37,17 +40,27 @@ pub(super) struct DocumentTree {
     children: BTreeMap<Bytes, Self>,
 }
 
-/// The kind of content that a read returns for a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NodeKind {
+/// The kind of content that a read returns for a node. It prefers the later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum NodeKind {
     Missing,
-    Object,
-    Set,
-    Counter,
     Register,
+    Counter,
+    Set,
+    Object,
 }
 
 impl NodeKind {
+    /// Returns the kind of content of which a cell is a part.
+    pub(super) const fn of(cell: FieldKind) -> Self {
+        match cell {
+            FieldKind::Exists => Self::Object,
+            FieldKind::Register => Self::Register,
+            FieldKind::Counter => Self::Counter,
+            FieldKind::Element => Self::Set,
+        }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Missing => "nothing",
@@ -94,27 +107,65 @@ impl DocumentTree {
 
     /// Removes everything in this node.
     pub(super) fn clear(&self, path: &[Bytes], builder: &mut OpBuilder<'_>) {
-        let cells = [
+        let shown = self.shape();
+        for (field, cell) in self.own_cells(path) {
+            self.remove_cell(&field, cell, shown, builder);
+        }
+        for (name, child) in &self.children {
+            child.clear(&within(path, name), builder);
+        }
+    }
+
+    /// Removes the content of this node that a change of what it shows could uncover. An object whose `Exists` cell is
+    /// live stays an object until it is removed as a whole.
+    fn remove_hidden(&self, path: &[Bytes], builder: &mut OpBuilder<'_>) {
+        if path.is_empty() || is_live(self.exists.as_ref()) {
+            return;
+        }
+        let shown = self.shape();
+        for (field, cell) in self.own_cells(path) {
+            if NodeKind::of(field.kind) < shown && is_live(Some(cell)) {
+                self.remove_cell(&field, cell, shown, builder);
+                builder.untracked.insert(field);
+            }
+        }
+    }
+
+    /// Returns the cells of this node, without those of its members.
+    fn own_cells<'a>(&'a self, path: &'a [Bytes]) -> impl Iterator<Item = (Field, &'a Cell)> {
+        let single = [
             (FieldKind::Exists, &self.exists),
             (FieldKind::Register, &self.register),
             (FieldKind::Counter, &self.counter),
         ];
-        let is_shown = self.shape() == NodeKind::Register;
-        for (kind, cell) in cells {
-            let Some(cell) = cell else { continue };
-            let winner = cell.winner().map(|(dot, _)| dot);
-            let is_value = kind == FieldKind::Register;
-            builder.remove(&field(path, kind), cell, |dot| {
-                !is_value || (is_shown && winner == Some(dot))
-            });
-        }
-        for (name, cell) in &self.elements {
-            let mut element = field(path, FieldKind::Element);
-            element.path.push(name.clone());
-            builder.remove(&element, cell, |_| true);
-        }
-        for (name, child) in &self.children {
-            child.clear(&within(path, name), builder);
+        let single =
+            single.into_iter().filter_map(|(kind, cell)| Some((field(path, kind), cell.as_ref()?)));
+        let elements = self.elements.iter().map(|(name, cell)| {
+            (Field { path: within(path, name), kind: FieldKind::Element }, cell)
+        });
+        single.chain(elements)
+    }
+
+    /// Removes a cell of this node. Only what a read returns counts as seen.
+    fn remove_cell(
+        &self,
+        field: &Field,
+        cell: &Cell,
+        shown: NodeKind,
+        builder: &mut OpBuilder<'_>,
+    ) {
+        builder.remove(field, cell, |dot| match field.kind {
+            FieldKind::Register => self.shown_register(shown) == Some(dot),
+            kind => NodeKind::of(kind) == shown,
+        });
+    }
+
+    /// Returns the version of the register that a read returns, by itself or as the integer from which a counter counts.
+    fn shown_register(&self, shown: NodeKind) -> Option<Dot> {
+        match shown {
+            NodeKind::Register => self.register.as_ref()?.winner().map(|(dot, _)| dot),
+            NodeKind::Counter => self.counter.as_ref()?.base().map(|(dot, _)| dot),
+            NodeKind::Missing | NodeKind::Set | NodeKind::Object => None,
         }
     }
 }
@@ -187,6 +238,9 @@ fn put(
         let cell = here.and_then(|tree| tree.register.as_ref());
         let mut text = Vec::with_capacity(value.bytes());
         value.write(&mut text);
+        if let Some(integer) = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()) {
+            builder.set_base(&field(path, FieldKind::Counter), integer);
+        }
         let content = Content::Value { value: text.into(), content_type: None };
         builder.put(&field(path, FieldKind::Register), cell, content);
     }
@@ -205,6 +259,8 @@ fn merge(
         clear(path, here, builder);
         let cell = here.and_then(|tree| tree.exists.as_ref());
         builder.present(&field(path, FieldKind::Exists), cell);
+    } else {
+        remove_hidden(path, here, builder);
     }
     for (name, value) in members {
         let child = here.and_then(|tree| tree.children.get(name.as_bytes()));
@@ -228,6 +284,12 @@ fn clear(path: &[Bytes], here: Option<&DocumentTree>, builder: &mut OpBuilder<'_
     }
 }
 
+fn remove_hidden(path: &[Bytes], here: Option<&DocumentTree>, builder: &mut OpBuilder<'_>) {
+    if let Some(tree) = here {
+        tree.remove_hidden(path, builder);
+    }
+}
+
 /// Changes one field; returns how many bytes that may add.
 fn edit(
     tree: &DocumentTree,
@@ -235,6 +297,11 @@ fn edit(
     builder: &mut OpBuilder<'_>,
 ) -> Result<usize, OpRejection> {
     let here = tree.at(&change.path);
+    for depth in 1..change.path.len() {
+        let around = change.path.get(..depth).unwrap_or_default();
+        let object = tree.at(around).filter(|parent| parent.shape() == NodeKind::Object);
+        remove_hidden(around, object, builder);
+    }
     if change.edit == FieldEdit::Delete {
         clear(&change.path, here, builder);
         return Ok(0);
@@ -257,12 +324,14 @@ fn edit(
         }
         FieldEdit::Add(by) => {
             expect(NodeKind::Counter, &change.path, here)?;
+            remove_hidden(&change.path, here, builder);
             let cell = here.and_then(|tree| tree.counter.as_ref());
             builder.add(&field(&change.path, FieldKind::Counter), cell, *by)?;
             Ok(0)
         }
         FieldEdit::SetEdit { add, remove } => {
             expect(NodeKind::Set, &change.path, here)?;
+            remove_hidden(&change.path, here, builder);
             if add.len() + remove.len() > OP_CELLS_MAX {
                 return Err(OpRejection::TooMany { limit: OP_CELLS_MAX });
             }

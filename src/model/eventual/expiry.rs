@@ -90,7 +90,11 @@ impl Content {
             Self::Expiring { deadline_ms, .. } | Self::ExpiringWithTtl { deadline_ms, .. } => {
                 Some(*deadline_ms)
             }
-            Self::Value { .. } | Self::Counter(_) | Self::Element | Self::ValueDropped => None,
+            Self::Value { .. }
+            | Self::Counter(_)
+            | Self::Element
+            | Self::ValueDropped
+            | Self::Reset(_) => None,
         }
     }
 
@@ -121,14 +125,6 @@ impl Cell {
         let (dot, _) = self.shown(ty).find(|(_, deadline)| *deadline == Some(deadline_ms))?;
         let version = self.live.get(&dot)?;
         Some(Lifetime { deadline_ms, ttl_ms: version.content.ttl_ms(version.hlc) })
-    }
-
-    /// Drops the lengths of the TTLs of all versions.
-    pub fn omit_ttl_lengths(&mut self) {
-        let removed = self.removed_unseen.values_mut().map(|removed| &mut removed.version);
-        for version in self.live.values_mut().chain(removed) {
-            version.content.omit_ttl_length();
-        }
     }
 
     /// Returns whether a live version has a deadline.
@@ -181,14 +177,6 @@ impl Op {
         let OpKind::Write { changes, .. } = &self.kind else { return false };
         let mut puts = changes.iter().filter_map(|change| change.put.as_ref());
         puts.any(|put| put.content.deadline_ms().is_some())
-    }
-
-    /// Drops the lengths of the TTLs of the values that the operation puts.
-    pub fn omit_ttl_lengths(&mut self) {
-        let OpKind::Write { changes, .. } = &mut self.kind else { return };
-        for put in changes.iter_mut().filter_map(|change| change.put.as_mut()) {
-            put.content.omit_ttl_length();
-        }
     }
 }
 

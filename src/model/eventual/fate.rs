@@ -173,7 +173,7 @@ pub fn stable_losses(ranked: bool, cell: &Cell, stable: &Vector) -> Vec<Loss> {
 
 /// Returns the losses of a cell by present knowledge.
 pub fn losses(ranked: bool, cell: &Cell) -> impl Iterator<Item = Loss> + '_ {
-    // Counters are summed and elements are joined: only values and removals can be lost.
+    // Counters are summed and elements are joined: only values and removals can be outranked.
     let shown = cell.winner().filter(|(_, version)| ranked && version.content.is_value());
     let winner = shown.map(|(dot, _)| dot);
     let marks = cell.removed_unseen.iter().filter(|(dot, mark)| mark.by != **dot);

@@ -16,7 +16,7 @@
 //! Promises: the result depends on the arguments alone. Relies on its caller to give the operation
 //! the next dot of the actor, and a timestamp above all that the node has observed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -25,13 +25,12 @@ use super::cell_reader::CellReader;
 use super::deletion::delete_all;
 use super::document;
 use super::dot::Dot;
-use super::op::{CellChange, Field, FieldKind, OpKind, Put, Removed};
-use super::removal::survivor;
+use super::op::{Field, FieldKind, OpKind, Removed};
+use super::op_builder::OpBuilder;
 use super::request::{DataType, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection};
 use crate::eventual::limits::{FIELD_BYTES_MAX, OP_CELLS_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use crate::json::Json;
 use crate::limits::JSON_DEPTH_MAX;
-use tetrarch_runtime::planted::{self, Bug};
 
 /// Returns the operation for a write. It may change nothing, for example when the element to be
 /// removed does not exist.
@@ -56,214 +55,6 @@ pub fn local<V: CellReader>(
         DataType::Map => document::change(view, &mut builder)?,
     }
     builder.finish(ty, view)
-}
-
-/// An operation under construction.
-pub(super) struct OpBuilder<'a> {
-    origin: OpOrigin<'a>,
-    pub(super) write: &'a KeyWrite,
-    /// At most one more than [`OP_CELLS_MAX`]. The fields of the values are set at the end, since a
-    /// long path would take its memory twice.
-    changes: BTreeMap<Field, CellChange>,
-    /// Fields with versions that should be removed, but may not be yet.
-    incomplete: BTreeSet<Field>,
-    /// The open markers of cells, which the operation removes if it changes the cell.
-    markers: BTreeMap<Field, Vec<Removed>>,
-}
-
-impl<'a> OpBuilder<'a> {
-    pub(super) fn new(origin: OpOrigin<'a>, write: &'a KeyWrite) -> Self {
-        let (changes, markers) = (BTreeMap::new(), BTreeMap::new());
-        Self { origin, write, changes, incomplete: BTreeSet::new(), markers }
-    }
-
-    /// Rejects the operation, or drops its empty changes.
-    fn check(&mut self) -> Result<(), OpRejection> {
-        if self.changes.len() > OP_CELLS_MAX {
-            return Err(OpRejection::TooMany { limit: OP_CELLS_MAX });
-        }
-        // A new version ranks above those that stay beside it, or is their sibling.
-        let is_put = |field| self.changes.get(field).is_some_and(|change| change.put.is_some());
-        if !self.incomplete.iter().all(is_put) {
-            return Err(OpRejection::Incomplete);
-        }
-        self.changes.retain(|_, change| change.put.is_some() || !change.removes.is_empty());
-        Ok(())
-    }
-
-    /// Notes the open markers of a cell that is about to be changed.
-    fn note_markers(&mut self, field: &Field, cell: &Cell, seen: bool) {
-        let known = cell.open_removals().filter(|dot| self.origin.vector.covers(*dot));
-        let markers: Vec<Removed> = known.map(|dot| Removed { dot, seen }).collect();
-        if !markers.is_empty() {
-            self.markers.insert(field.clone(), markers);
-        }
-    }
-
-    /// Removes the open markers of the changed cells, and tracks the operation's own removals (rule R9).
-    fn track_removals<V: CellReader>(&mut self, ty: DataType, view: &V) -> Result<(), V::Error> {
-        let (key, is_delete) = (&self.write.key, self.write.change == KeyChange::Delete);
-        if self.changes.is_empty() && !is_delete {
-            return Ok(());
-        }
-        let whole = match ty {
-            DataType::Lww | DataType::Mv => Field::default(),
-            DataType::Counter => Field { path: Vec::new(), kind: FieldKind::Counter },
-            DataType::Set | DataType::Map => Field::whole_key(),
-        };
-        let mut tracked: Vec<Field> = Vec::new();
-        if self.origin.tracks_removals && is_delete {
-            tracked.push(whole.clone());
-        } else if self.origin.tracks_removals {
-            let removals = self.changes.iter().filter(|(_, change)| change.put.is_none());
-            tracked.extend(removals.map(|(field, _)| field.clone()));
-        }
-        let is_spread = whole == Field::whole_key();
-        if (is_spread || is_delete)
-            && let Some(cell) = view.cell(key, &whole)?
-            && cell.open_removals().any(|dot| self.origin.vector.covers(dot))
-        {
-            // A state sync may have removed the survivor, and not yet have brought its remover.
-            let is_unsure = is_spread && self.origin.is_syncing;
-            let seen = !is_unsure && survivor(view, (key, &whole), &cell)?.is_none();
-            self.note_markers(&whole, &cell, seen);
-            self.changes.entry(whole).or_default();
-        }
-        for (field, mut markers) in std::mem::take(&mut self.markers) {
-            if let Some(change) = self.changes.get_mut(&field) {
-                markers.retain(|it| change.removes.iter().all(|named| named.dot != it.dot));
-                change.removes.extend(markers);
-            }
-        }
-        for field in tracked {
-            self.changes.entry(field).or_default().removes.push(Removed::TRACKED);
-        }
-        Ok(())
-    }
-
-    /// Returns the operation, or rejects it.
-    pub(super) fn finish<V: CellReader>(
-        mut self,
-        ty: DataType,
-        view: &V,
-    ) -> Result<OpKind, LocalError<V::Error>> {
-        self.check()?;
-        self.track_removals(ty, view).map_err(LocalError::View)?;
-        let with_field = |(field, change)| CellChange { field, ..change };
-        Ok(OpKind::Write {
-            key: self.write.key.clone(),
-            changes: self.changes.into_iter().map(with_field).collect(),
-            idempotency_key: self.write.idempotency_key,
-        })
-    }
-
-    /// Drops the changes from a field on.
-    pub(super) fn end_before(&mut self, field: &Field) {
-        self.changes.split_off(field);
-        self.incomplete.split_off(field);
-    }
-
-    fn change(&mut self, field: &Field) -> &mut CellChange {
-        if self.changes.len() > OP_CELLS_MAX && !self.changes.contains_key(field) {
-            // The operation will be rejected; it must not grow until then.
-            self.changes.pop_last();
-        }
-        self.changes.entry(field.clone()).or_default()
-    }
-
-    /// Removes all versions of a cell. If one of them may not be removed yet, and nothing is put in their
-    /// place, the write fails.
-    pub(super) fn remove(&mut self, field: &Field, cell: &Cell, seen: impl Fn(Dot) -> bool) {
-        if cell.live.keys().any(|dot| !self.origin.vector.covers(*dot)) {
-            self.incomplete.insert(field.clone());
-        }
-        self.clear(field, cell, seen);
-    }
-
-    /// Removes the versions of a cell that may be removed. Repeating it makes no difference.
-    pub(super) fn clear(&mut self, field: &Field, cell: &Cell, seen: impl Fn(Dot) -> bool) {
-        self.note_markers(field, cell, cell.live.is_empty());
-        let removes: Vec<Removed> = cell
-            .live
-            .keys()
-            .filter(|dot| self.origin.vector.covers(**dot))
-            .map(|dot| Removed { dot: *dot, seen: seen(*dot) })
-            .collect();
-        if !removes.is_empty() {
-            self.change(field).removes = removes;
-        }
-    }
-
-    /// Counts versions as seen that the client knows although they were removed unseen meanwhile.
-    fn clear_checkpoints(&mut self, field: &Field, cell: &Cell, seen: impl Fn(Dot) -> bool) {
-        let swept = cell.removed_unseen.keys().filter(|dot| !cell.live.contains_key(*dot));
-        let known = swept.filter(|dot| self.origin.vector.covers(**dot) && seen(**dot));
-        let removes: Vec<Removed> = known.map(|dot| Removed { dot: *dot, seen: true }).collect();
-        if !removes.is_empty() {
-            self.change(field).removes.extend(removes);
-        }
-    }
-
-    /// Puts a content whose history consists of the versions that were seen.
-    pub(super) fn put(&mut self, field: &Field, cell: Option<&Cell>, content: Content) {
-        let is_value = content.is_value();
-        let actor = self.origin.actor;
-        if let Some(cell) = cell {
-            self.note_markers(field, cell, cell.live.is_empty());
-        }
-        let change = self.change(field);
-        let lineage = |removed: &Removed| {
-            let swept = || cell?.removed_unseen.get(&removed.dot).map(|mark| &mark.version);
-            cell?.live.get(&removed.dot).or_else(swept).map(|version| version.ancestor_writes)
-        };
-        let under = change.removes.iter().filter(|removed| removed.seen).filter_map(lineage).max();
-        let before = cell.and_then(|cell| cell.writes.get(&actor)).copied().unwrap_or(0);
-        change.put = Some(Put {
-            content,
-            lineage: under.unwrap_or(0) + 1,
-            write_count: if is_value { before + 1 } else { 0 },
-        });
-    }
-
-    /// Adds to a counter.
-    pub(super) fn add(
-        &mut self,
-        field: &Field,
-        cell: Option<&Cell>,
-        by: i64,
-    ) -> Result<(), OpRejection> {
-        let actor = self.origin.actor;
-        let mut total = 0_i64;
-        for (dot, version) in cell.iter().flat_map(|cell| &cell.live) {
-            if let (true, Content::Counter(known)) = (dot.actor == actor, &version.content) {
-                total = total.checked_add(*known).ok_or(OpRejection::Overflow)?;
-                self.change(field).removes.push(Removed { dot: *dot, seen: true });
-            }
-        }
-        let total = if planted::active(Bug::EventualTotalLost) { 0 } else { total };
-        let total = total.checked_add(by).ok_or(OpRejection::Overflow)?;
-        self.put(field, cell, Content::Counter(total));
-        Ok(())
-    }
-
-    /// Adds an element, or marks that an object exists.
-    pub(super) fn present(&mut self, field: &Field, cell: Option<&Cell>) {
-        if let Some(cell) = cell {
-            self.clear(field, cell, |_| true);
-        }
-        self.put(field, cell, Content::Element);
-    }
-
-    /// Returns whether the operation puts anything.
-    pub(super) fn puts(&self) -> bool {
-        self.changes.values().any(|change| change.put.is_some())
-    }
-
-    pub(super) fn fits(&self, what: &'static str, bytes: usize) -> Result<(), OpRejection> {
-        let limit = self.write.value_bytes_max;
-        let fits = u64::try_from(bytes).is_ok_and(|bytes| bytes <= limit);
-        if fits { Ok(()) } else { Err(OpRejection::TooLarge { what, limit }) }
-    }
 }
 
 fn register<V: CellReader>(

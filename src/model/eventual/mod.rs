@@ -21,17 +21,21 @@ pub mod apply;
 pub mod cell;
 mod cell_reader;
 pub mod clock;
+mod counter;
 mod deletion;
 pub mod digest;
 mod document;
+mod downgrade;
 mod expiry;
 pub mod fate;
+mod hidden;
 pub mod identity;
 pub mod limits;
 pub mod make_op;
 mod map_summary;
 pub mod merge;
 pub mod op;
+mod op_builder;
 mod patch_reader;
 pub mod read;
 pub mod record;
@@ -47,6 +51,7 @@ pub use apply::apply;
 pub use cell::{Cell, Content, RemovedUnseen, Version};
 pub use cell_reader::CellReader;
 pub use clock::HybridClock;
+pub use counter::CounterReset;
 pub use deletion::{DeletionPart, PartLimits, deletion_part};
 pub use dot::{Actor, Dot, Hlc, Vector};
 pub use expiry::{Lifetime, Ttl, expiry};
@@ -54,6 +59,7 @@ pub use fate::{
     Fate, Loss, LostRecord, Member, Members, StabilityAck, can_acknowledge, fate, record_ack,
     stable, stable_losses,
 };
+pub use hidden::{Hidden, HiddenFinder};
 pub use make_op::local;
 pub use map_summary::MapSummary;
 pub use merge::{drop_recorded, merge_cell};

@@ -87,10 +87,8 @@ impl<'a, V: CellReader> PatchReader<'a, V> {
     /// Reads the cells for the change of one field.
     pub(super) fn read_for_edit(&mut self, change: &FieldChange) -> Result<(), V::Error> {
         let path = change.path.as_slice();
-        if change.edit != FieldEdit::Delete {
-            for around in prefixes(path).take(path.len()) {
-                self.read_kind(around)?;
-            }
+        for around in prefixes(path).take(path.len()) {
+            self.read_kind(around)?;
         }
         match &change.edit {
             FieldEdit::Put(_) | FieldEdit::Delete => self.read_all(path),
@@ -118,20 +116,24 @@ impl<'a, V: CellReader> PatchReader<'a, V> {
         Ok(true)
     }
 
-    /// Reads the cells of a path until one shows that it is an object.
+    /// Reads the cells of a path that tell its kind. If it is an object only by its members, those are all its cells, since
+    /// a write removes what the members hide. The whole map hides nothing.
     fn read_kind(&mut self, path: &[Bytes]) -> Result<(), V::Error> {
         if self.is_complete(path) || self.objects.contains(path) {
             return Ok(());
         }
         let mut cells = 0;
-        let is_object = self.read_cell(Field { path: path.to_vec(), kind: FieldKind::Exists })?
-            || !self.view.visit_cells(self.key, path_cells(self.key, path), |field, cell| {
-                let is_member = !cell.live.is_empty() && field.node_path().len() > path.len();
+        let mut has_member = false;
+        let exists = self.read_cell(Field { path: path.to_vec(), kind: FieldKind::Exists })?;
+        if !exists {
+            self.view.visit_cells(self.key, path_cells(self.key, path), |field, cell| {
+                has_member |= !cell.live.is_empty() && field.node_path().len() > path.len();
                 cells += 1;
                 self.tree.insert(field, cell);
-                !is_member
+                !(has_member && path.is_empty())
             })?;
-        if is_object {
+        }
+        if exists || has_member {
             self.objects.insert(path.to_vec());
             return Ok(());
         }

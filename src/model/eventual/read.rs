@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::cell::{Cell, Version, sum};
+use super::cell::{Cell, Version};
 use super::dot::{Dot, Hlc};
 use super::op::Field;
 use super::request::DataType;
@@ -22,6 +22,8 @@ pub struct KeyView {
     pub partial: bool,
     /// The latest version, whether it was returned or not.
     pub latest: Option<(Dot, Hlc)>,
+    /// For a document, where its counters and sets begin in the text, in ascending order.
+    pub crdt_offsets: Vec<usize>,
 }
 
 /// The content of a key.
@@ -60,8 +62,13 @@ pub struct Sibling {
 pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
     let live = || cells.iter().flat_map(|(_, cell)| &cell.live);
     let latest = live().map(|(dot, version)| (*dot, version.hlc)).max_by_key(|(d, h)| (*h, *d));
-    let mut shown =
-        KeyView { content: KeyContent::Missing, context: Vec::new(), partial: false, latest };
+    let mut shown = KeyView {
+        content: KeyContent::Missing,
+        context: Vec::new(),
+        partial: false,
+        latest,
+        crdt_offsets: Vec::new(),
+    };
     match ty {
         DataType::Lww | DataType::Mv => {
             let cell = cells.iter().find(|(field, _)| *field == Field::default());
@@ -80,7 +87,7 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
             };
         }
         DataType::Counter => {
-            if let Some(sum) = cells.iter().find_map(|(_, cell)| sum(cell)) {
+            if let Some(sum) = cells.iter().find_map(|(_, cell)| cell.sum()) {
                 shown.content = KeyContent::Text(sum.to_string());
             }
         }

@@ -25,8 +25,8 @@ use super::op::{CellChange, Field, FieldKind, Removed};
 use super::rows::key_cells;
 
 impl Content {
-    /// The content of a removal's marker, and of its record as lost. No element is ever removed unseen,
-    /// so that this is unambiguous there.
+    /// The content of a removal's marker, and of its record as lost. A lost element is recorded without
+    /// content, so that this is unambiguous there.
     pub const REMOVAL: Self = Self::Element;
 }
 
@@ -60,14 +60,22 @@ impl RemovedUnseen {
 
     /// Returns whether this is the marker of a removal, open or not.
     pub(super) fn is_marker(&self) -> bool {
-        self.version.content == Content::REMOVAL
+        self.version.is_marker()
+    }
+}
+
+impl Version {
+    /// Returns whether this is the marker of a removal. An element has the same content, but a history.
+    pub fn is_marker(&self) -> bool {
+        self.content == Content::REMOVAL && self.ancestor_writes == 0
     }
 }
 
 impl Cell {
     /// Returns the removals whose markers are open.
     pub fn open_removals(&self) -> impl Iterator<Item = Dot> + '_ {
-        self.removed_unseen.iter().filter(|(dot, mark)| mark.by == **dot).map(|(dot, _)| *dot)
+        let open = self.removed_unseen.iter().filter(|(dot, mark)| mark.by == **dot);
+        open.filter(|(_, mark)| mark.is_marker()).map(|(dot, _)| *dot)
     }
 }
 
@@ -97,13 +105,16 @@ pub fn survivor<V: CellReader>(
 pub struct StableRemovals {
     /// Those that have lost against a write to another cell of the key.
     pub lost: Vec<Loss>,
-    /// The change with which this member removes the markers of those that have held.
+    /// The change with which this member removes the markers of those that have held, and unused records of resets.
     pub held: Option<CellChange>,
 }
 
 /// Decides the open removals of a cell without live versions; [`stable_losses`](super::stable_losses) has
 /// those of other cells. A marker is left to the member that made it, or else to the first member. The cells
 /// of the key must be of one moment, which they are not during a state sync.
+///
+/// The record of a reset stays if it is not older than `resets_kept_from`, since no ack covers the additions in another
+/// cluster.
 ///
 /// # Errors
 ///
@@ -114,21 +125,31 @@ pub fn stable_removals<V: CellReader>(
     cell: &Cell,
     stable: &Vector,
     (me, members): (Member, &Members),
+    resets_kept_from: Hlc,
 ) -> Result<StableRemovals, V::Error> {
-    let open: Vec<Dot> = cell.open_removals().filter(|dot| stable.covers(*dot)).collect();
     let mut found = StableRemovals::default();
-    if open.is_empty() || !cell.live.is_empty() {
-        return Ok(found);
+    let mut held = Vec::new();
+    let open: Vec<Dot> = cell.open_removals().filter(|dot| stable.covers(*dot)).collect();
+    if !open.is_empty() && cell.live.is_empty() {
+        match survivor(view, (key, field), cell)? {
+            Some(by) if stable.covers(by) => {
+                found.lost.extend(open.into_iter().map(|loser| Loss { loser, by, swept: false }));
+            }
+            Some(_) => {}
+            None => held = open,
+        }
     }
-    if let Some(by) = survivor(view, (key, field), cell)? {
-        let lost = open.into_iter().map(|loser| Loss { loser, by, swept: false });
-        found.lost.extend(lost.filter(|_| stable.covers(by)));
-        return Ok(found);
+    // A record may be unused because of another reset, which a replica must then have first.
+    if cell.resets().all(|(dot, _)| stable.covers(dot)) {
+        let is_old = |dot: &Dot| {
+            cell.removed_unseen.get(dot).is_some_and(|mark| mark.version.hlc < resets_kept_from)
+        };
+        held.extend(cell.unused_resets().map(|(dot, _)| dot).filter(is_old));
     }
     let is_mine =
         |dot: &Dot| members.all.get(&dot.actor.into()).or(members.all.first()) == Some(&me);
     let removes: Vec<Removed> =
-        open.into_iter().filter(is_mine).map(|dot| Removed { dot, seen: true }).collect();
+        held.into_iter().filter(is_mine).map(|dot| Removed { dot, seen: true }).collect();
     found.held =
         (!removes.is_empty()).then(|| CellChange { field: field.clone(), removes, put: None });
     Ok(found)

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cell::{Cell, RemovedUnseen};
+use super::cell::{Cell, Content, RemovedUnseen};
 use super::dot::{Actor, Dot, Vector};
 use super::fate::{LostRecord, Member, StabilityAck};
 use super::op::{Op, OpKind};
@@ -64,13 +64,27 @@ impl Renaming {
                 for removed in changes.iter_mut().flat_map(|change| &mut change.removes) {
                     removed.dot = self.dot(removed.dot);
                 }
+                for put in changes.iter_mut().filter_map(|change| change.put.as_mut()) {
+                    self.content(&mut put.content);
+                }
             }
             OpKind::StabilityAck { vector, .. } => *vector = self.vector(std::mem::take(vector)),
         }
     }
 
+    fn content(self, content: &mut Content) {
+        if let Content::Reset(reset) = content {
+            for (dot, _) in &mut reset.subtotals {
+                *dot = self.dot(*dot);
+            }
+        }
+    }
+
     /// Renames the dots in a cell.
     pub fn cell(self, cell: &mut Cell) {
+        for mark in cell.removed_unseen.values_mut() {
+            self.content(&mut mark.version.content);
+        }
         let Cell { live, removed_unseen, writes } = std::mem::take(cell);
         let removed = |mark: RemovedUnseen| RemovedUnseen { by: self.dot(mark.by), ..mark };
         *cell = Cell {

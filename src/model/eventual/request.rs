@@ -172,6 +172,8 @@ pub struct OpOrigin<'a> {
     pub tracks_removals: bool,
     /// Whether a value that expires has the length of its TTL.
     pub stores_ttl_lengths: bool,
+    /// Whether the reset of a counter leaves a record, and an addition says where its subtotal began.
+    pub records_resets: bool,
     /// Whether a state sync is incomplete, so that the cells of a key may be of different moments.
     pub is_syncing: bool,
     /// The time from which a TTL counts, and by which values have expired, in milliseconds since 1970.
@@ -189,6 +191,7 @@ impl<'a> OpOrigin<'a> {
             observed: None,
             tracks_removals: false,
             stores_ttl_lengths: false,
+            records_resets: false,
             is_syncing: false,
             now_ms: 0,
             lead_ms: 0,

@@ -7,13 +7,16 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod hidden;
 mod laws;
+mod resets;
 
 /// A replica without a log: applies operations and merges to one key.
 #[derive(Clone, Debug, Default)]
 struct Replica {
     node: u64,
     vector: Vector,
+    records_resets: bool,
     cells: BTreeMap<Field, Cell>,
 }
 
@@ -63,7 +66,8 @@ impl Replica {
             value_bytes_max: 1000,
         };
         let actor = Actor { node: self.node, short_incarnation: 1, run: 1 };
-        let origin = OpOrigin::new(actor, &self.vector);
+        let origin =
+            OpOrigin { records_resets: self.records_resets, ..OpOrigin::new(actor, &self.vector) };
         let kind = local(ty, self, origin, &write).map_err(|error| match error {
             LocalError::Refused(refusal) => refusal,
             LocalError::View(never) => match never {},
@@ -111,6 +115,11 @@ impl Replica {
 
 fn put(value: &'static str) -> KeyChange {
     KeyChange::Put { value: Bytes::from_static(value.as_bytes()), content_type: None }
+}
+
+fn edit(path: &str, edit: FieldEdit) -> KeyChange {
+    let path = path.split('.').map(|name| Bytes::from(name.to_owned())).collect();
+    KeyChange::Fields(vec![FieldChange { path, edit }])
 }
 
 fn patch(text: &'static str) -> KeyChange {

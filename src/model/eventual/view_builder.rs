@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::cell::{Cell, sum};
+use super::cell::Cell;
 use super::document::value;
 use super::dot::{Dot, Hlc};
 use super::op::{Field, FieldKind};
@@ -106,9 +106,11 @@ impl ViewBuilder {
     /// Returns the key as a read returns it.
     pub fn finish(mut self) -> KeyView {
         let mut partial = false;
+        let mut crdt_offsets = Vec::new();
         if self.ty == DataType::Map {
             // The document was deleted concurrently with a write to one of its fields.
-            partial = self.document.write(&mut self.text) && !self.document.exists;
+            partial =
+                self.document.write(&mut self.text, &mut crdt_offsets) && !self.document.exists;
         } else if !self.text.is_empty() {
             self.text.push(b']');
         }
@@ -117,7 +119,7 @@ impl ViewBuilder {
             true => KeyContent::Missing,
             false => KeyContent::Json(self.text.into()),
         };
-        KeyView { content, context: Vec::new(), partial, latest: self.latest }
+        KeyView { content, context: Vec::new(), partial, latest: self.latest, crdt_offsets }
     }
 }
 
@@ -127,6 +129,7 @@ struct Node {
     exists: bool,
     /// The text of the counter, or else of the register.
     value: Option<Bytes>,
+    is_counter: bool,
     elements: BTreeSet<Bytes>,
     children: BTreeMap<Bytes, Box<Self>>,
 }
@@ -139,7 +142,8 @@ impl Node {
         match field.kind {
             FieldKind::Exists => at.exists = true,
             FieldKind::Counter => {
-                at.value = sum(cell).map(|sum| sum.to_string().into()).or(at.value.take());
+                at.is_counter = cell.sum().is_some();
+                at.value = cell.sum().map(|sum| sum.to_string().into()).or(at.value.take());
             }
             FieldKind::Register if at.value.is_some() => {}
             // A copy, because the value may share its memory with the other versions of its row.
@@ -151,7 +155,7 @@ impl Node {
     }
 
     /// Writes the content of this node; returns whether there is any.
-    fn write(&self, out: &mut Vec<u8>) -> bool {
+    fn write(&self, out: &mut Vec<u8>, crdt_offsets: &mut Vec<usize>) -> bool {
         let start = out.len();
         let mut is_object = self.exists;
         out.push(b'{');
@@ -162,7 +166,7 @@ impl Node {
             }
             write_name(name, out);
             out.push(b':');
-            if child.write(out) {
+            if child.write(out, crdt_offsets) {
                 is_object = true;
             } else {
                 out.truncate(before);
@@ -173,6 +177,7 @@ impl Node {
             return true;
         }
         out.truncate(start);
+        crdt_offsets.extend((self.is_counter || !self.elements.is_empty()).then_some(start));
         for name in &self.elements {
             out.push(if out.len() == start { b'[' } else { b',' });
             write_name(name, out);

@@ -49,6 +49,7 @@ pub struct EventualScanRequest {
 }
 
 /// An item of a scan.
+#[allow(clippy::large_enum_variant, reason = "nearly all of them are keys with contents")]
 #[derive(Clone, Debug)]
 pub enum EventualScanItem {
     /// A key with its contents.

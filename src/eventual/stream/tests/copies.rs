@@ -18,7 +18,7 @@ use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
 pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
-    export_of(world, node, ExportRequest { since: since.clone(), has_ttl_lengths: false }).await
+    export_of(world, node, ExportRequest { since: since.clone(), is_extended: false }).await
 }
 
 async fn export_of(world: &World, node: u64, request: ExportRequest) -> Vec<Bytes> {
@@ -216,7 +216,7 @@ fn mismatched_import_is_refused_before_merging() {
         assert!(!with_ttl.concat().windows(encoded.len()).any(|bytes| bytes == encoded));
 
         // A restore into that release makes the same file from the export of a backup.
-        let request = ExportRequest { since: (*before).clone(), has_ttl_lengths: true };
+        let request = ExportRequest { since: (*before).clone(), is_extended: true };
         let with_lengths = export_of(&one, 1, request).await.concat();
         assert_ne!(with_lengths, with_ttl.concat());
         let mut downgrade = export::ExportDowngrade::default();

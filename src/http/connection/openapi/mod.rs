@@ -107,6 +107,14 @@ fn with_added_fields(document: &mut Value) {
     for (schema, name, field) in [
         (
             "EventualRow",
+            "field_types",
+            of_type(
+                "object",
+                "In a scan with `field_types=1`: the counters and sets of the map, in its shape.",
+            ),
+        ),
+        (
+            "EventualRow",
             "expires_at_ms",
             number(
                 "When the last of its values expires, in milliseconds since 1970, if all have a TTL.",

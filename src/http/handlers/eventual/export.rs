@@ -20,7 +20,7 @@ use crate::ApiState;
 use crate::limits::{BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
-use crate::request::parameters::query::{DIFFERENT, NEW, NODE, SAME, SINCE_VECTOR, TTL_LENGTHS};
+use crate::request::parameters::query::{DIFFERENT, EXTENDED, NEW, NODE, SAME, SINCE_VECTOR};
 use crate::request::parameters::sets;
 use crate::request::parse::{Query, content_type, namespace_path};
 use tetrarch_eventual::export::{
@@ -67,7 +67,7 @@ pub(crate) async fn export(
     let node = node_of(&query, &eventual)?;
     let wanted = ExportRequest {
         since: query.get(&SINCE_VECTOR)?.unwrap_or_default(),
-        has_ttl_lengths: query.flag(&TTL_LENGTHS)?,
+        is_extended: query.flag(&EXTENDED)?,
     };
     let permit = eventual.state.permits.scan(&request_ctx.access)?;
     let name = namespace_path(parts.uri.path())?;

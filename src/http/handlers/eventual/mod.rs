@@ -14,6 +14,7 @@
 pub(crate) mod batch;
 pub(crate) mod convergence;
 pub(crate) mod export;
+mod field_types;
 pub(crate) mod keys;
 pub(crate) mod losses;
 pub(crate) mod render;

@@ -91,11 +91,17 @@ pub(crate) struct RowJson {
     row: EventualRow,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) field_types: Option<serde_json::Value>,
 }
 
 /// Returns the envelope of a key; with the values only if `with_value` is set.
 pub(crate) fn row(key: &[u8], namespace: NamespaceId, view: &KeyView, with_value: bool) -> RowJson {
-    RowJson { row: wire_row(key, namespace, view, with_value), expires_at_ms: view.deadline_ms() }
+    RowJson {
+        row: wire_row(key, namespace, view, with_value),
+        expires_at_ms: view.deadline_ms(),
+        field_types: None,
+    }
 }
 
 fn wire_row(key: &[u8], namespace: NamespaceId, view: &KeyView, with_value: bool) -> EventualRow {

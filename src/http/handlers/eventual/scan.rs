@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use super::super::keys::envelope::json;
 use super::super::scan::{capacity_in_link, link, prefix_to_delete, short_line};
+use super::field_types::field_types;
 use super::{EventualRequest, read_query, render};
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use crate::request::error::HttpError;
@@ -22,14 +23,14 @@ use crate::request::json_text::JsonText;
 use crate::request::key_selection::{range_of, text_or_64};
 use crate::request::memory::hold;
 use crate::request::parameters::query::{
-    CURSOR, DEADLINES, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SIBLINGS, SNAPSHOT,
+    CURSOR, DEADLINES, DELIMITER, FIELD_TYPES, FIELDS, Fields, LIMIT, REVERSE, SIBLINGS, SNAPSHOT,
 };
 use crate::request::parameters::sets;
 use crate::request::parse::Query;
 use crate::request::parse::accept::Accept;
 use crate::request::response_headers::with_origin;
 use tetrarch_model::NamespaceId;
-use tetrarch_model::eventual::Vector;
+use tetrarch_model::eventual::{DataType, Vector};
 use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::overload::STREAM_WAIT_MAX;
@@ -54,6 +55,25 @@ struct PageJson {
     rest: ScanPage,
 }
 
+/// What a scan returns of each key.
+#[derive(Clone, Copy)]
+struct ItemForm {
+    fields: Fields,
+    has_field_types: bool,
+}
+
+impl ItemForm {
+    fn of(eventual: &EventualRequest, query: &Query<'_>) -> Result<Self, HttpError> {
+        let has_field_types = query.flag(&FIELD_TYPES)?;
+        if has_field_types && eventual.namespace.data_type() != DataType::Map {
+            return Err(super::unsupported(
+                "field_types=1 is for namespaces of the type map: leave it out",
+            ));
+        }
+        Ok(Self { fields: query.get(&FIELDS)?.unwrap_or_default(), has_field_types })
+    }
+}
+
 /// Lists keys.
 pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Response, HttpError> {
     let query = Query::of(parts.uri.query(), sets::SCAN.eventual_names())?;
@@ -61,13 +81,13 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
         return Err(super::unsupported("snapshot=1 is for linearizable namespaces: leave it out"));
     }
     let (range, prefix_bytes) = range_of(&query)?;
-    let fields = query.get(&FIELDS)?.unwrap_or_default();
+    let item_form = ItemForm::of(eventual, &query)?;
     let need = read_query(&query)?;
     let limit = query.get(&LIMIT)?;
     let cursor = query.get(&CURSOR)?;
     let reverse = query.flag(&REVERSE)?;
     let delimiter = query.get(&DELIMITER)?.flatten();
-    let (keys_only, siblings_only) = (fields == Fields::Key, query.flag(&SIBLINGS)?);
+    let (keys_only, siblings_only) = (item_form.fields == Fields::Key, query.flag(&SIBLINGS)?);
     let scan = EventualScanRequest {
         range,
         prefix_bytes,
@@ -82,7 +102,7 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;
     let whole = limit.is_none() && cursor.is_none();
     let context = eventual.request_ctx.context();
-    if fields == Fields::Count {
+    if item_form.fields == Fields::Count {
         if !whole {
             return Err(HttpError::invalid("fields=count takes no limit and no cursor"));
         }
@@ -99,7 +119,7 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
         eventual.namespace.wait_for_vector(scan.need.as_ref(), &context).await?;
         let permit = eventual.state.permits.scan(&eventual.request_ctx.access)?;
         let vector = eventual.namespace.vector();
-        let body = Body::from_stream(lines(eventual.clone(), scan, fields, permit));
+        let body = Body::from_stream(lines(eventual.clone(), scan, item_form, permit));
         let mut response = Response::new(body);
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
         return Ok(with_headers(eventual, response, &vector));
@@ -114,7 +134,7 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
             .await;
     }
     let link = scanned.next.as_ref().and_then(|next| link(parts, next));
-    let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, fields);
+    let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, item_form);
     let view = view(eventual, &scanned.vector);
     let rest = ScanPage { next: scanned.next, view, ..ScanPage::default() };
     let page = PageJson { items: scanned.items.iter().map(item).collect(), rest };
@@ -141,15 +161,16 @@ fn view(eventual: &EventualRequest, vector: &Vector) -> String {
     with_origin(seen, eventual.state.service.session_origin())
 }
 
-fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> ItemJson {
+fn item(namespace: NamespaceId, found: &EventualScanItem, form: ItemForm) -> ItemJson {
     match found {
         EventualScanItem::Folded { prefix } => {
             let (prefix, prefix64) = text_or_64(prefix);
             ItemJson::Name(ScanName { prefix, prefix64, ..ScanName::default() })
         }
-        EventualScanItem::Key { key, view } if fields != Fields::Key => {
-            let with_value = fields == Fields::Value;
-            ItemJson::Row(Box::new(render::row(key, namespace, view, with_value)))
+        EventualScanItem::Key { key, view } if form.fields != Fields::Key => {
+            let mut row = render::row(key, namespace, view, form.fields == Fields::Value);
+            row.field_types = form.has_field_types.then(|| field_types(view));
+            ItemJson::Row(Box::new(row))
         }
         EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => {
             let (key, key64) = text_or_64(key);
@@ -161,7 +182,7 @@ fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> Ite
 fn lines(
     eventual: EventualRequest,
     scan: EventualScanRequest,
-    fields: Fields,
+    item_form: ItemForm,
     permit: UserPermit,
 ) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
     async_stream::stream! {
@@ -178,7 +199,7 @@ fn lines(
                     count += items.len() as u64;
                     let mut text = JsonText::default();
                     for found in items {
-                        text.line(&item(eventual.namespace.id(), &found, fields));
+                        text.line(&item(eventual.namespace.id(), &found, item_form));
                     }
                     cursor = next;
                     if cursor.is_none() {

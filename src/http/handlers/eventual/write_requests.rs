@@ -58,7 +58,9 @@ pub(super) fn no_lease() -> HttpError {
 }
 
 pub(super) fn ttl_needs_put() -> HttpError {
-    unsupported("in an eventual namespace only a put of an lww or mv key takes a ttl")
+    unsupported(
+        "in an eventual namespace only a put of an lww or mv key takes a ttl: to change it, put the value again",
+    )
 }
 
 fn no_json_patch() -> HttpError {

@@ -3,4 +3,5 @@
 pub(crate) mod envelope;
 pub(crate) mod patch;
 pub(crate) mod read;
+mod ttl;
 pub(crate) mod write;

@@ -1,8 +1,8 @@
 //! Reads a single key: GET and HEAD with conditions, as raw bytes or in an envelope.
 //!
 //! Promises: the conditions of RFC 9110 are evaluated in its order (`If-Match` or else
-//! `If-Unmodified-Since`, then `If-None-Match` or else `If-Modified-Since`), on the row that is
-//! returned. Writes are in `write`.
+//! `If-Unmodified-Since`, then `If-None-Match`), on the row that is returned. `If-Modified-Since` never gives 304: writes
+//! share seconds, and nodes with different clocks date them, so no date proves that a client has the newest one. Writes are in `write`.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -153,8 +153,7 @@ pub(crate) fn tag_form(response: &mut Response, tag: EntityTag, form: Form) {
 pub(crate) struct Conditions {
     if_match: Option<Tags>,
     if_none_match: Option<Tags>,
-    /// In seconds since 1970, like the one below.
-    modified_since: Option<u64>,
+    /// In seconds since 1970.
     unmodified_since: Option<u64>,
 }
 
@@ -175,7 +174,6 @@ impl Conditions {
         Ok(Self {
             if_match: listed(headers, &header::IF_MATCH, Comparison::Strong)?,
             if_none_match: listed(headers, &header::IF_NONE_MATCH, Comparison::Weak)?,
-            modified_since: date(header::IF_MODIFIED_SINCE)?,
             unmodified_since: date(header::IF_UNMODIFIED_SINCE)?,
         })
     }
@@ -196,11 +194,7 @@ impl Conditions {
         if !is_wanted {
             return PreconditionOutcome::Unmet;
         }
-        let is_known = match (&self.if_none_match, self.modified_since) {
-            (Some(tags), _) => tags.name_form(tag, form),
-            (None, Some(since)) => seconds <= since,
-            (None, None) => false,
-        };
+        let is_known = self.if_none_match.as_ref().is_some_and(|tags| tags.name_form(tag, form));
         if is_known { PreconditionOutcome::NotModified } else { PreconditionOutcome::Send }
     }
 

@@ -18,6 +18,7 @@ use futures_util::FutureExt;
 use super::envelope::{content_type, envelope, json, row_response};
 use super::patch;
 use super::read::reject_unknown_conditions;
+use super::ttl::{TtlChange, change_ttl};
 use crate::ApiState;
 use crate::handlers::eventual;
 use crate::request::body::read_body;
@@ -178,12 +179,14 @@ pub(crate) async fn delete_key(
 }
 
 /// Patches the value of a key.
+///
+/// With `ttl` and without a body, it changes only the TTL of a key that exists, and returns 204.
 #[cfg_attr(test, utoipa::path(
     patch,
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "patch_key",
     tag = "keys",
-    request_body(description = "The patch", content(
+    request_body(description = "The patch; none for a change of the TTL", content(
         (tetrarch_wire::KvOp = "application/kv-op+json"),
         (serde_json::Value = "application/merge-patch+json"),
         (Vec<serde_json::Value> = "application/json-patch+json"),
@@ -191,7 +194,7 @@ pub(crate) async fn delete_key(
     responses(
         (status = 200, description = "The new value",
             content((Vec<u8> = "*/*"), (tetrarch_wire::Envelope = "application/json"))),
-        (status = 204, description = "Patched; the key holds nothing now, or its value is omitted"),
+        (status = 204, description = "Patched; the key holds nothing now, its value is omitted, or only its TTL has changed"),
     )
 ))]
 pub(crate) async fn patch_key(
@@ -211,6 +214,10 @@ pub(crate) async fn patch_key(
     eventual::keys::reject_stale_context(state, &parts.headers)?;
     refuse_encodings(&parts.headers)?;
     let precondition = etag::condition(&parts.headers)?;
+    if query.has(&TTL) && patch::Kind::of(&parts.headers).is_err() {
+        let change = TtlChange { namespace: &namespace, key, expiry, precondition };
+        return change_ttl(state, request_ctx, &parts, body, change).boxed().await;
+    }
     let accept = Accept::of(&parts.headers);
     let kind = patch::Kind::of(&parts.headers)?;
     let limits = state.service.check_key_and_limits(&namespace, &key)?;
@@ -325,14 +332,14 @@ pub(crate) fn refuse_encodings(headers: &HeaderMap) -> Result<(), HttpError> {
     }
 }
 
-fn empty() -> Response {
+pub(super) fn empty() -> Response {
     // A write adds its ETag, its revision and, if it creates the key, a location.
     let mut response = response_with_capacity(Body::empty(), 3);
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 
-fn with_headers(
+pub(super) fn with_headers(
     mut response: Response,
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -357,7 +364,7 @@ fn kv_headers(result: &WriteResult) -> KvHeaders {
     }
 }
 
-fn unexpected_reply(result: &WriteResult) -> HttpError {
+pub(super) fn unexpected_reply(result: &WriteResult) -> HttpError {
     let reason = format!("unexpected reply to a write: {:?}", result.reply);
     tetrarch_service::ServiceError::from(tetrarch_service::ErrorKind::Internal { reason }).into()
 }

@@ -15,7 +15,7 @@ pub(super) const IF_MATCH: Parameter =
 pub(super) const IF_NONE_MATCH: Parameter = header("If-None-Match")
     .describe("Only if the key's ETag is none of these; `*`: if the key does not exist.");
 pub(super) const IF_MODIFIED_SINCE: Parameter = header("If-Modified-Since").describe(
-    "Only if it was written later; otherwise 304. Ignored if `If-None-Match` is present.",
+    "Ignored, because a date cannot tell writes apart. For a 304, send the ETag in `If-None-Match`.",
 );
 pub(super) const SESSION: Parameter = header("KV-Session")
     .describe("The session from an earlier response: what the client has seen.")

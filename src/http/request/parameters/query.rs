@@ -62,9 +62,9 @@ pub(crate) const AT: QueryParameter<String> = text("at")
 pub(crate) const TTL: QueryParameter<KeyExpiry> = custom("ttl", |_, raw| key_ttl(&form_text(raw)?))
     .describe(
         "The key's TTL, such as `30s`. `keep` keeps its TTL or lease, and `keep,30s` also gives a TTL to a key \
-         without either. `6s/30s` gives a TTL of 30 s with 6 s left.",
+         without either. `6s/30s` gives a TTL of 30 s with 6 s left. `none` removes its TTL or lease.",
     )
-    .pattern("^(keep|(keep,|[0-9]{1,15}(ms|s|m|h)/)?[0-9]{1,15}(ms|s|m|h))$");
+    .pattern("^(none|keep|(keep,|[0-9]{1,15}(ms|s|m|h)/)?[0-9]{1,15}(ms|s|m|h))$");
 pub(crate) const RAW: QueryParameter<bool> =
     flag("raw").describe("`1`: returns the stored bytes, whatever `Accept` says.");
 pub(crate) const IGNORED_RAW: QueryParameter<bool> =
@@ -89,6 +89,9 @@ pub(crate) const DEADLINES: QueryParameter<bool> = flag("deadlines").describe(
 );
 pub(crate) const SIBLINGS: QueryParameter<bool> = flag("siblings")
     .describe("Namespaces of the type `mv`, `1`: only keys that have several values.")
+    .eventual_only();
+pub(crate) const FIELD_TYPES: QueryParameter<bool> = flag("field_types")
+    .describe("Namespaces of the type `map`, `1`: each item has `field_types`, which names its counters and sets.")
     .eventual_only();
 pub(crate) const LIMIT: QueryParameter<usize> = custom("limit", parse_limit)
     .describe("Maximum number of items on a page.")
@@ -157,8 +160,8 @@ pub(crate) const SALT: QueryParameter<String> = text("salt")
     .describe("Replaces keys, clients and tags by hashes, which are salted with this text.")
     .min(1)
     .pattern("^[A-Za-z0-9]+$");
-pub(crate) const TTL_LENGTHS: QueryParameter<bool> = flag("ttl_lengths").describe(
-    "`1`: values have the length of their TTL beside their deadline. Older releases cannot import that.",
+pub(crate) const EXTENDED: QueryParameter<bool> = flag("extended").describe(
+    "`1`: the file has the lengths of TTLs and the records of counter resets. Older releases cannot import these.",
 );
 pub(crate) const KNOWN_TIME: QueryParameter<bool> = flag("known_time")
     .describe("`1`: a node that does not know the cluster time responds with 503.");

@@ -76,6 +76,7 @@ sets! {
         query::SNAPSHOT,
         query::DEADLINES,
         query::SIBLINGS,
+        query::FIELD_TYPES,
         query::CURSOR,
         query::READ
             .describe("`linearizable` (the default), `stale` or `session`.")
@@ -153,7 +154,7 @@ sets! {
     CONFLICT_TOTALS for "get_conflict_totals" => [query::PREFIX, query::PREFIX64];
     PASS for "ask_pass" => [query::FROM];
     VECTOR for "get_vector" => [query::NODE];
-    EXPORT for "export_copy" => [query::SINCE_VECTOR, query::NODE, query::TTL_LENGTHS];
+    EXPORT for "export_copy" => [query::SINCE_VECTOR, query::NODE, query::EXTENDED];
     IMPORT for "import_copy" => [query::NEW, query::SAME, query::DIFFERENT];
     ROUTE for "get_route" => [query::NAMESPACE, query::KEY.required()];
     OVERVIEW for "get_overview" => [

@@ -332,7 +332,7 @@ pub(crate) fn ttl_ms(name: &str, ttl: Duration) -> Result<u64, HttpError> {
     Ok(ceil_ms(ttl))
 }
 
-/// Parses the `ttl` of a write: `30s`, `keep`, `keep,30s`, or `6s/30s` for a TTL of which 6 s are left.
+/// Parses the `ttl` of a write: `30s`, `none`, `keep`, `keep,30s`, or `6s/30s` for a TTL of which 6 s are left.
 pub(crate) fn key_ttl(text: &str) -> Result<KeyExpiry, HttpError> {
     let ms = |text| ttl_ms("ttl", time::duration_of("ttl", text)?);
     if let Some((left, full)) = text.split_once('/') {
@@ -345,6 +345,7 @@ pub(crate) fn key_ttl(text: &str) -> Result<KeyExpiry, HttpError> {
     match text.strip_prefix("keep,") {
         Some(first) => ms(first).map(KeyExpiry::KeepOrTtl),
         None if text == "keep" => Ok(KeyExpiry::Keep),
+        None if text == "none" => Ok(KeyExpiry::None),
         None => ms(text).map(KeyExpiry::Ttl),
     }
 }

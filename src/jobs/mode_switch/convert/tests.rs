@@ -83,7 +83,13 @@ fn siblings_are_refused_unless_latest_is_chosen() {
         ttl_ms: None,
     };
     let content = KeyContent::Siblings(vec![sibling(9, "late"), sibling(3, "early")]);
-    let view = KeyView { content, context: Vec::new(), partial: false, latest: None };
+    let view = KeyView {
+        content,
+        context: Vec::new(),
+        partial: false,
+        latest: None,
+        crdt_offsets: Vec::new(),
+    };
     assert!(
         to_plain_value(view.clone(), Siblings::Refuse).unwrap_err().contains("2 concurrent values")
     );

@@ -72,7 +72,7 @@ fn action(step: Step, number: u16) -> Action {
         13 => {
             let Action::Key(space, write) = put(KeyExpiry::Lease(id)) else { unreachable!() };
             let then = vec![TxnOp::Write(write)];
-            Action::Txn(space, Txn { compare: Vec::new(), then, or_else: Vec::new() }.into())
+            Action::Txn(space, Txn { compare: Vec::new(), then, or_else: Vec::new() })
         }
         _ => {
             let owner = "o".repeat(step.value_bytes.min(255));

@@ -1,4 +1,4 @@
-//! A key with a TTL or a lease never expires early, and does expire, also if later writes keep its TTL.
+//! A key with a TTL or a lease never expires early, and does expire, also if later writes keep or change its TTL.
 //! An export has each key that has existed throughout, also if its TTL is refreshed meanwhile.
 
 use std::cell::RefCell;
@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use axum::http::Method;
 use futures_util::TryStreamExt;
 use serde_json::json;
 use tetrarch::client::{Exported, ScanRequest};
@@ -18,6 +19,9 @@ use crate::simulation::swarm::user::{Items, User, Verdict, ensure};
 
 /// A TTL that no run reaches, unless a wrong clock counts.
 const LONG: Duration = Duration::from_secs(3_600);
+
+/// The TTL of a key before it is extended.
+const FIRST_TTL: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 struct Ttls {
@@ -80,17 +84,27 @@ impl Feature for Ttls {
         let key = user.fresh(if key_is_long { "long" } else { "short" });
         let (path, end) = (format!("/v1/ns/sessions/keys/{key}"), user.now() + ttl);
         let ttl = duration_text(ttl);
-        let kind = user.rng().u8(..3);
+        let began = user.now();
+        let kind = user.rng().u8(..4);
         let put = if kind == 0 {
             Call::put(&format!("{path}?ttl={ttl}"), "v")
         } else if kind == 1 {
             Call::patch(&format!("{path}?ttl=keep,{ttl}"), &json!({"add": 1}))
+        } else if kind == 2 {
+            // Extends a short TTL, or shortens a long one.
+            let first = if key_is_long { FIRST_TTL } else { LONG };
+            let first = duration_text(first);
+            user.decide(&Call::put(&format!("{path}?ttl={first}"), "v")).await?;
+            Call::new(Method::PATCH, &format!("{path}?ttl={ttl}"), "")
         } else {
             let lease = user.decide(&Call::post("/v1/leases", &json!({"ttl": ttl}))).await?.json();
             Call::put(&path, "v").header("kv-lease", lease["id"].as_str().unwrap())
         };
         match user.decide(&put).await {
             Err(why) if why.contains("lease_not_found") && user.now() >= end => {
+                return Ok(Step::Failed(why));
+            }
+            Err(why) if why.contains("key_not_found") && user.now() >= began + FIRST_TTL => {
                 return Ok(Step::Failed(why));
             }
             written => drop(written?),

@@ -65,7 +65,7 @@ fn holds(condition: &Condition, row: Option<&Row>, cx: &Context<'_>) -> bool {
         Condition::Match(etags) => is_among(etags),
         Condition::NoneMatch(etags) => !is_among(etags),
         Condition::WeakMatch(_) => false,
-        Condition::ModifiedSince { is_future } => !is_future,
+        Condition::ModifiedSince { .. } => true,
         Condition::UnmodifiedSince { is_future } => *is_future,
     }
 }
@@ -90,7 +90,7 @@ impl State {
         let is_met = holds(&get.condition, Some(row), cx);
         let unmodified = || row.tagged(json!({ "status": 304, "version": row.version }), cx);
         let mut response = match &get.condition {
-            Condition::Missing | Condition::ModifiedSince { .. } if !is_met => unmodified(),
+            Condition::Missing if !is_met => unmodified(),
             // A client that has the value does not have the envelope.
             Condition::NoneMatch(_) if !is_met && !get.is_envelope => unmodified(),
             Condition::Match(_) | Condition::WeakMatch(_) | Condition::UnmodifiedSince { .. }

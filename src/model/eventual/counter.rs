@@ -1,0 +1,165 @@
+//! Counters, and resets that remove exactly the additions that they have seen (rule R11).
+//!
+//! A counter has one live version for each actor, with the *subtotal* of all that this actor has added in an unbroken
+//! *series*. A reset removes the versions that it knows. But an actor that has not received the reset continues its series,
+//! and that version includes the removed additions again. So a reset leaves a record of the subtotals that it has seen,
+//! and a read subtracts them from the versions that continue them. This is an observed-reset counter.
+//!
+//! The record is among the cell's removed-unseen versions, so it makes no key exist. It stays until the next reset takes
+//! it over, or until every member has acknowledged it and no version needs it.
+//!
+//! Promises: the value depends on the cell alone. A version that does not say where its series began is never reduced, so
+//! the operations of releases up to 0.5.0 keep their meaning. Those releases can store every addition, but no record.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::cell::{Cell, Content, Version};
+use super::dot::{Actor, Dot, Vector};
+use super::op::CellChange;
+
+/// From this number on, the `ancestor_writes` of a subtotal is this number plus the counter of the first dot of its series.
+/// Every release stores that field unchanged, and none reads it for a counter.
+const SERIES_OFFSET: u64 = 1 << 48;
+
+/// The record of a reset. Needs catalog format 6.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CounterReset {
+    /// For each actor, the last addition that was seen and the subtotal with it.
+    pub subtotals: Vec<(Dot, i64)>,
+    /// The integer that the same operation has put in the counter's place. Concurrent additions count from it.
+    pub base: Option<i64>,
+}
+
+impl Content {
+    /// Returns the record, if it is that of a reset.
+    pub const fn reset(&self) -> Option<&CounterReset> {
+        match self {
+            Self::Reset(reset) => Some(reset),
+            _ => None,
+        }
+    }
+}
+
+impl CellChange {
+    /// Returns whether the change adds a live version. The record of a reset is none.
+    pub fn adds_version(&self) -> bool {
+        self.put.as_ref().is_some_and(|put| put.content.reset().is_none())
+    }
+}
+
+impl Version {
+    const fn subtotal(&self) -> Option<i64> {
+        match self.content {
+            Content::Counter(subtotal) => Some(subtotal),
+            _ => None,
+        }
+    }
+
+    /// Returns the counter of the first dot whose addition this version includes, if it has that dot itself.
+    fn series_start(&self, own: Dot) -> u64 {
+        self.ancestor_writes.checked_sub(SERIES_OFFSET).unwrap_or(own.counter)
+    }
+
+    /// Returns the `ancestor_writes` of the next version of its series.
+    pub(super) fn continued_series(&self, own: Dot) -> u64 {
+        SERIES_OFFSET + self.series_start(own)
+    }
+
+    /// Returns whether this version, which has the dot `own`, includes an earlier addition.
+    fn includes(&self, own: Dot, earlier: Dot) -> bool {
+        earlier.actor == own.actor
+            && (self.series_start(own)..own.counter).contains(&earlier.counter)
+    }
+}
+
+impl Cell {
+    /// Returns the records of resets, with the dots of their operations.
+    pub fn resets(&self) -> impl Iterator<Item = (Dot, &CounterReset)> {
+        let marks = self.removed_unseen.iter();
+        marks.filter_map(|(dot, mark)| Some((*dot, mark.version.content.reset()?)))
+    }
+
+    /// Returns the records that do not change the value now.
+    pub fn unused_resets(&self) -> impl Iterator<Item = (Dot, &CounterReset)> {
+        self.resets().filter(|(_, reset)| !self.live.iter().any(|live| reset.changes(live)))
+    }
+
+    /// Returns the value of a counter; `None` if it has no live version.
+    pub fn sum(&self) -> Option<i128> {
+        if self.live.is_empty() {
+            return None;
+        }
+        let added: i128 = self.live.iter().map(|live| self.added_since_reset(live)).sum();
+        let base = self.base().map_or(0, |(_, base)| base);
+        Some(i128::from(base) + added)
+    }
+
+    /// Returns the part of a live subtotal that no reset has seen.
+    fn added_since_reset(&self, (dot, version): (&Dot, &Version)) -> i128 {
+        let all_seen = self.resets().flat_map(|(_, reset)| &reset.subtotals);
+        let last_seen = all_seen.filter(|(seen, _)| version.includes(*dot, *seen)).max();
+        let removed = last_seen.map_or(0, |(_, subtotal)| *subtotal);
+        i128::from(version.subtotal().unwrap_or(0)) - i128::from(removed)
+    }
+
+    /// Returns the latest write that has replaced the counter by an integer, and that integer.
+    pub(super) fn base(&self) -> Option<(Dot, i64)> {
+        let with_base = self.removed_unseen.iter().filter_map(|(dot, mark)| {
+            let base = mark.version.content.reset()?.base?;
+            Some((mark.version.hlc, *dot, base))
+        });
+        with_base.max().map(|(_, dot, base)| (dot, base))
+    }
+
+    /// Returns whether a removal of the cell can change what reads return, now or after a concurrent addition.
+    pub(super) fn has_content(&self) -> bool {
+        !self.live.is_empty() || self.base().is_some()
+    }
+
+    /// Returns the record of a reset at a node with this vector. It takes over the records that the vector covers.
+    pub(super) fn next_reset(&self, vector: &Vector) -> CounterReset {
+        let known = self.resets().filter(|(dot, _)| vector.covers(*dot));
+        let earlier = known.flat_map(|(_, reset)| reset.subtotals.iter().copied());
+        let live = self.live.iter().filter_map(|(dot, version)| Some((*dot, version.subtotal()?)));
+        let mut last: BTreeMap<Actor, (Dot, i64)> = BTreeMap::new();
+        for seen in earlier.chain(live) {
+            let kept = last.entry(seen.0.actor).or_insert(seen);
+            *kept = seen.max(*kept);
+        }
+        CounterReset { subtotals: last.into_values().collect(), base: None }
+    }
+
+    /// Returns the cell of an imported page with the records that this one has, if it has none itself. A file in the
+    /// format of release 0.5.0 lacks them, and its merge would take that for their removal.
+    pub fn lend_resets(&self, imported: Option<Self>) -> Option<Self> {
+        let mut imported = imported.unwrap_or_default();
+        if imported.resets().next().is_none() {
+            for (dot, mark) in &self.removed_unseen {
+                let Some(reset) = mark.version.content.reset() else { continue };
+                // A base would also apply to a counter that has begun again since.
+                let has_other_series = imported
+                    .live
+                    .iter()
+                    .any(|live| !self.live.contains_key(live.0) && !reset.reduces(live));
+                if reset.base.is_none() || !has_other_series {
+                    imported.removed_unseen.insert(*dot, mark.clone());
+                }
+            }
+        }
+        imported.present()
+    }
+}
+
+impl CounterReset {
+    /// Returns whether the record changes what a live version counts.
+    fn changes(&self, live: (&Dot, &Version)) -> bool {
+        self.base.is_some() || self.reduces(live)
+    }
+
+    /// Returns whether a live version includes additions that the reset has seen.
+    fn reduces(&self, (dot, version): (&Dot, &Version)) -> bool {
+        self.subtotals.iter().any(|(seen, _)| version.includes(*dot, *seen))
+    }
+}
