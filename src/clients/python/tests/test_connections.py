@@ -208,6 +208,25 @@ class Pool(Case):
                 self.assertRegex((await self.fails(kv.put("k", 1), "unreachable")).detail, advice)
 
     @simulated
+    async def test_certificate_alert_on_a_used_connection_leaves_a_write_unknown(self) -> None:
+        def read_or_alert(session: ssl.SSLObject, *args: Any) -> bytes:
+            if len(node.requests) == 2 and not session.server_side:
+                raise ssl.SSLError(1, "[SSL: SSLV3_ALERT_CERTIFICATE_EXPIRED]")
+            return read(session, *args)
+
+        at = Path(self.directory)
+        make_certificates(at, "a")
+        node = Node([reply()], address="127.0.0.1:1", stops_after_script=True)
+        files = {"ca_file": at / "a.pem", "cert_file": at / "a.pem", "key_file": at / "a.key"}
+        kv = self.client(node, endpoints_only=True, timeout=0.1, **files)
+        read = ssl.SSLObject.read
+        self.stack.enter_context(mock.patch("ssl.SSLObject.read", read_or_alert))
+        node.server = await asyncio.start_unix_server(node._serve, at / "1", ssl=server_context(at, "a"))
+        await kv.put("k", 1)
+        error = await self.fails(kv.put("k", 2), "no_response", "unknown")
+        self.assertIn("refused the client certificate", error.detail)
+
+    @simulated
     async def test_mirror_outlasts_a_401_for_its_certificate_on_new_connections(self) -> None:
         at = Path(self.directory)
         make_certificates(at, "a")

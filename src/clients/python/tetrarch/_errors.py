@@ -80,7 +80,7 @@ class InvalidRequestError(TetrarchError):
 
 
 class CertificateRefusal(TetrarchError):
-    """One try whose TLS handshake the server has ended because of the client's certificate."""
+    """One try whose TLS connection the server has ended because of the client's certificate."""
 
 
 _CLASS_OF_STATUS: dict[int | None, type[TetrarchError]] = {401: AuthError, 403: AuthError, 410: HistoryGoneError}

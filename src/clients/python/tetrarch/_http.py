@@ -154,7 +154,8 @@ class Http:
             if (left := min(timeout, end - now())) <= 0 or scope.closed:
                 raise asyncio.TimeoutError
             is_sent = True
-            tls = transport.get_extra_info("ssl_object")
+            if tls := transport.get_extra_info("ssl_object"):
+                tls.requests_sent += 1
             limit.postpone(left)
             if call.response != "stream":
                 # The node gives up before the try does, because its error says more about the outcome.
@@ -187,8 +188,7 @@ class Http:
             if scope.closed:
                 raise closed("unknown" if is_sent else "not_applied") from None
             if reply is None and (alert := _certificate_alert(tls and tls.read_error or cause)):
-                # With TLS 1.3, the alert arrives after the request was sent. The node has not read that.
-                raise self._refused_certificate(address, alert) from None
+                raise self._refused_certificate(address, alert, tls) from None
             if not is_sent:
                 reason = str(cause) or "the name lookup or the connection setup did not end in time"
                 raise TetrarchError("unreachable", f"{address} cannot be reached: {reason}") from None
@@ -220,12 +220,16 @@ class Http:
             pool = self._current[address] = _Pool(address, self._pools)
         return pool
 
-    def _refused_certificate(self, address: str, alert: str) -> TetrarchError:
+    def _refused_certificate(self, address: str, alert: str, tls: TlsConnection | None) -> TetrarchError:
         if file := self._tls.cert_file:
             advice = "use one that is valid now, allows client authentication, and is signed by the node's tls-ca"
             detail = f"{address} refused the client certificate {file} ({alert}); {advice}"
         else:
             detail = f"{address} requires a client certificate; give cert_file and key_file"
+        # With TLS 1.3, a refused handshake shows after the first request was sent, which the node has not read.
+        # An alert after a later request proves nothing, because the handshake had succeeded.
+        if tls and tls.requests_sent > 1:
+            return CertificateRefusal("no_response", detail, "unknown")
         return CertificateRefusal("unreachable", detail)
 
     def _doubt_streams(self, address: str) -> None:

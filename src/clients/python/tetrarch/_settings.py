@@ -64,6 +64,7 @@ class TlsConnection(ssl.SSLObject):
     """Keeps the first error of a read, which aiohttp loses if a write fails too or if it wants to resend."""
 
     read_error: ssl.SSLError | None = None
+    requests_sent = 0
 
     def read(self, *args: Any, **kwargs: Any) -> bytes:
         try:

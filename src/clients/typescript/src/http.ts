@@ -211,7 +211,9 @@ function checkHeaders(headers: NonNullable<Request["headers"]>): Record<string, 
 
 function silence(address: string, isSent: boolean, cause: unknown): TetrarchError {
   if (cause instanceof CertificateRefusal) {
-    return createError({ code: "unreachable", outcome: "not_applied", detail: `${address} ${cause.message}`, cause });
+    const detail = `${address} ${cause.message}`;
+    if (isSent && !cause.isOfHandshake) return createError({ code: "no_response", outcome: "unknown", detail, cause });
+    return createError({ code: "unreachable", outcome: "not_applied", detail, cause });
   }
   const reason = String(cause instanceof AggregateError ? cause.errors[0] : cause);
   return createError(

@@ -24,6 +24,7 @@ import type { TlsFiles } from "./tls.js";
 export interface Connection {
   socket: Socket;
   http: Client;
+  requestsSent: number;
 }
 
 interface Setup {
@@ -152,7 +153,8 @@ export class Pool {
     // Node only emits a TLS alert after the handshake, and undici would replace it with "other side closed".
     socket.on("error", (error) => socket.destroy(error));
     return new Promise((resolve, reject) => {
-      socket.once(isTls ? "secureConnect" : "connect", () => resolve({ socket, http })).on("error", reject);
+      const connection = { socket, http, requestsSent: 0 };
+      socket.once(isTls ? "secureConnect" : "connect", () => resolve(connection)).on("error", reject);
       socket.once("close", () => {
         [expiry, tcpLimit].forEach(clearTimeout);
         reject(new Error("the connection was closed"));

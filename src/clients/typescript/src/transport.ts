@@ -25,8 +25,17 @@ export interface RawResponse {
   chunks: Chunks;
 }
 
-/** The server has ended the TLS handshake because of the client's certificate, so it has read no request. */
-export class CertificateRefusal extends Error {}
+/** The server has ended a TLS connection because of the client's certificate. */
+export class CertificateRefusal extends Error {
+  constructor(
+    message: string,
+    /** Whether the connection had carried no earlier request. Only then is it certain that the server has read none. */
+    readonly isOfHandshake: boolean,
+    options: ErrorOptions,
+  ) {
+    super(message, options);
+  }
+}
 
 export type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 
@@ -61,7 +70,8 @@ export function createTransport({ scheme, tls }: Settings): Transport {
         // With TLS 1.3, the refusal arrives after the client's handshake is complete.
         const cause = connection?.socket.errored ?? error;
         const explanation = tls.explainRefusal(cause);
-        throw explanation ? new CertificateRefusal(explanation, { cause }) : error;
+        const isOfHandshake = (connection?.requestsSent ?? 0) <= 1;
+        throw explanation ? new CertificateRefusal(explanation, isOfHandshake, { cause }) : error;
       }
     },
     discardIdle: (address) => pools.get(address)?.discardIdle(),
@@ -105,8 +115,9 @@ class Exchange implements Dispatcher.DispatchHandlers {
 
   /** undici calls this just before it writes the request. */
   onConnect(abort: () => void): void {
-    if (this.#end) abort();
-    else this.request.onSend();
+    if (this.#end) return abort();
+    this.connection.requestsSent++;
+    this.request.onSend();
   }
 
   onHeaders(status: number, fields: Buffer[], resume: () => void): boolean {

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import dns from "node:dns";
 import { once } from "node:events";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -154,6 +155,24 @@ test("a certificate that TLS 1.3 demands after the handshake is named, and nothi
   const server = createTlsServer({ ...issue("node", files), requestCert: true, minVersion: "TLSv1.3" });
   const kv = await (await serve(t, () => assert.fail(), server)).open({ caFile: files.caFile, timeoutMs: 2000 });
   await assert.rejects(kv.put("k", "v"), { outcome: "not_applied", message: /requires a client certificate/ });
+});
+
+test("a certificate alert on a used connection leaves a write unknown", async (t) => {
+  const files = await tlsFiles(t);
+  const server = createTlsServer(issue("node", files));
+  const alert = Object.assign(new Error("certificate expired"), { code: "ERR_SSL_SSLV3_ALERT_CERTIFICATE_EXPIRED" });
+  const senders: Socket[] = [];
+  const noteSender = (message: unknown) => void senders.push((message as { socket: Socket }).socket);
+  subscribe("undici:client:sendHeaders", noteSender);
+  t.after(() => unsubscribe("undici:client:sendHeaders", noteSender));
+  const answerOnce: RequestListener = (_, response) => {
+    if (senders.length === 1) response.end();
+    else senders.at(-1)!.destroy(alert);
+  };
+  const kv = await (await serve(t, answerOnce, server)).open({ ...files, timeoutMs: 2000 });
+  await kv.put("k", "1");
+  await assert.rejects(kv.put("k", "2"), { outcome: "unknown", message: /refused the client certificate/ });
+  assert.equal(senders[0], senders[1]);
 });
 
 test("a mirror that gets 401 for its certificate connects again with the renewed file", async (t) => {
