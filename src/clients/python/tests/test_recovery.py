@@ -9,12 +9,11 @@ from test_leases import ACQUIRED, GRANT, HOLDER, RELEASE, RENEW, REVOKE, holder
 from test_watches import mark, put
 from tetrarch.asyncio import Mirror, Watch
 
-LOOKALIKE = {"code": "lease_not_found", "outcome": "not_applied"}
 PROXY_RESPONSES = [
     *(reply("no backend", status) for status in (200, 300, 400, 401, 403, 404, 410, 413, 500, 501, 507)),
     reply(status=204), reply(status=302, Location="/login"), reply("x" * 100_000, 404),
     reply({"title": "no route"}, 404, Content_Type=PROBLEM_JSON),
-    reply(LOOKALIKE, 404, Content_Type="application/json"),
+    reply({"code": "lease_not_found"}, 404), reply({"code": 404, "outcome": None}, 404, Content_Type=PROBLEM_JSON),
     lines(tail="<html>\n"), lines([]), DROP,
 ]
 LEASE = reply({"id": "L", "ttl_ms": 3000})
@@ -73,6 +72,12 @@ class Streams(Case):
             kv = self.client(await self.node(response))
             await self.fails(kv.mirror(), code)
             await self.fails(kv.watch(), code)
+
+    @simulated
+    async def test_error_of_a_node_is_known_by_its_body_alone(self) -> None:
+        node = await self.node(lines(), reply({"code": "forbidden", "outcome": "not_applied"}, 403))
+        watch = await self.client(node).watch(since="0")
+        await self.fails(watch.next(10), "forbidden")
 
     @simulated
     async def test_namespace_may_come_late_but_not_go(self) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Literal, Protocol, TypeVar
 
 from . import _limits as limits
-from ._encoding import PROBLEM_JSON, Document, header_text
+from ._encoding import Document, header_text
 from ._errors import AppliedError, Outcome, TetrarchError, from_problem
 
 T = TypeVar("T")
@@ -143,11 +143,9 @@ class Reply:
         if self._is_proxy_success:
             return self.unexpected()
         try:
-            error = from_problem(json.loads(self.body), self.status)
+            return from_problem(json.loads(self.body), self.status)
         except MALFORMED:
             return self.unexpected()
-        error._is_from_node = self.has_type(PROBLEM_JSON)
-        return error
 
     def unexpected(self, code: str = "bad_response", what: str = "a body that is not a node's") -> TetrarchError:
         """The error for a response of which only the status can be used."""

@@ -92,7 +92,7 @@ class Connection:
         """Whether something that is open goes on after this error. Only a node can declare one permanent."""
         if error.code == "closed":
             return False
-        if not error._is_from_node or is_transient(error):
+        if not error.problem or is_transient(error):
             return True
         return error.status == 401 and self.settings.has_credential_file
 

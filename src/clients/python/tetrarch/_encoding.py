@@ -22,7 +22,6 @@ Parameter: TypeAlias = str | bytes | int | None
 
 JSON = "application/json"
 NDJSON = "application/x-ndjson"
-PROBLEM_JSON = "application/problem+json"
 
 
 def to_bytes(text: Key) -> bytes:

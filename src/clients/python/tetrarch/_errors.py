@@ -17,8 +17,6 @@ _STORED_REFUSALS = frozenset({
 class TetrarchError(Exception):
     """A failed call. `outcome` says whether it took effect; `problem` is the node's error document, or empty."""
 
-    # Whether the response was a node's error document, with its content type. A proxy's JSON can look like one.
-    _is_from_node = False
     # Whether the response had the status of a success, but none of a node's headers.
     _is_proxy_success = False
 
@@ -105,7 +103,6 @@ def with_outcome(error: TetrarchError, outcome: Outcome, idempotency_key: str | 
     elif kind is None:
         kind = UnavailableError if is_transient(error) else InvalidRequestError if _is_invalid(error) else TetrarchError
     result = kind(error.code, error.detail, outcome, error.status, error.problem, idempotency_key)
-    result._is_from_node = error._is_from_node
     result._is_proxy_success = error._is_proxy_success
     return result
 
@@ -121,9 +118,11 @@ def _is_invalid(error: TetrarchError) -> bool:
 
 
 def from_problem(problem: Mapping[str, Any], status: int) -> TetrarchError:
-    """Reads a node's error document, or a failed line of a batch."""
+    """Reads a node's error document, or a failed line of a batch. Only `code` and `outcome` show that it is one."""
+    if not (isinstance(problem["code"], str) and isinstance(problem["outcome"], str)):
+        raise TypeError("the code and the outcome of a node's error are strings")
     outcome: Outcome = problem["outcome"] if problem["outcome"] in ("applied", "not_applied") else "unknown"
-    return TetrarchError(str(problem["code"]), str(problem.get("detail", "")), outcome, status, problem)
+    return TetrarchError(problem["code"], str(problem.get("detail", "")), outcome, status, problem)
 
 
 def closed(outcome: Outcome = "not_applied") -> TetrarchError:

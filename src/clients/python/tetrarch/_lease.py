@@ -135,7 +135,7 @@ class Keeper:
             try:
                 await self._renew_once()
             except TetrarchError as error:
-                if error.code in _GONE and error._is_from_node:
+                if error.code in _GONE:
                     return self.end(error.detail)
                 self._log.warn(error)
                 await asyncio.sleep(self._ttl / 20)

@@ -13,8 +13,6 @@ export interface ErrorFields {
   problem?: Readonly<Record<string, unknown>> | null;
   cause?: unknown;
   /** @internal */
-  isFromNode?: boolean;
-  /** @internal */
   isProxySuccess?: boolean;
 }
 
@@ -34,8 +32,6 @@ export class TetrarchError extends Error {
   readonly idempotencyKey: string | null;
   /** The node's error document, with fields such as `holder`, `restart` and `earliest`. */
   readonly problem: Readonly<Record<string, unknown>> | null;
-  /** @internal Whether `problem` came as `application/problem+json`, which a proxy's own JSON does not. */
-  readonly isFromNode: boolean;
   /** @internal Whether the response had the status of a success, but none of a node's headers. */
   readonly isProxySuccess: boolean;
 
@@ -50,7 +46,6 @@ export class TetrarchError extends Error {
     this.requestId = typeof problem?.request_id === "string" ? problem.request_id : null;
     this.idempotencyKey = fields.idempotencyKey ?? null;
     this.problem = problem ?? null;
-    this.isFromNode = fields.isFromNode ?? false;
     this.isProxySuccess = fields.isProxySuccess ?? false;
   }
 }
@@ -160,17 +155,12 @@ export function amend(error: TetrarchError, fields: Partial<ErrorFields>): Tetra
   return createError({ ...error, cause: error.cause, ...fields });
 }
 
-/** Converts an error response. Without a problem document it may be a proxy's, and only a 4xx is certain. */
-export function errorOfResponse(
-  status: number,
-  problem: Record<string, unknown> | null,
-  contentType: string | null = null,
-): TetrarchError {
+/** Converts an error response. It is a node's if its body has `code` and `outcome`. Otherwise only a 4xx is certain. */
+export function errorOfResponse(status: number, problem: Record<string, unknown> | null): TetrarchError {
   if (typeof problem?.code === "string" && typeof problem.outcome === "string") {
     const outcome = problem.outcome === "applied" || problem.outcome === "not_applied" ? problem.outcome : "unknown";
     const detail = typeof problem.detail === "string" ? problem.detail : "";
-    const isFromNode = /^application\/problem\+json\s*(;|$)/i.test(contentType ?? "");
-    return createError({ code: problem.code, outcome, detail, status, problem, isFromNode });
+    return createError({ code: problem.code, outcome, detail, status, problem });
   }
   const outcome = status >= 400 && status < 500 ? "not_applied" : "unknown";
   const detail = `HTTP ${status} without a known body; check the endpoint and the limits of its proxy`;

@@ -12,7 +12,7 @@ export function isRecoverable(error: unknown, { token, tls }: Settings): error i
   if (!(error instanceof TetrarchError)) return false;
   if (isTransient(error)) return true;
   // Without a status, the error is the client's own: it is closed, or a mirror has reached its limit.
-  if (!error.isFromNode) return error.status !== null;
+  if (!error.problem) return error.status !== null;
   const isCredentialFromFile = token.header ? token.isFromFile : tls.hasCertificate;
   return error.status === 401 && isCredentialFromFile;
 }

@@ -84,7 +84,7 @@ export class Reply {
   error(): TetrarchError | null {
     const { address, status, isProxySuccess } = this;
     if (this.isSuccess) return null;
-    if (!isProxySuccess) return errorOfResponse(status, parseObject(this.body), this.header("content-type"));
+    if (!isProxySuccess) return errorOfResponse(status, parseObject(this.body));
     const advice = "check the endpoint: a proxy must pass on Request-Id and KV-*";
     const detail = `${address} answered HTTP ${status} with none of a node's headers; ${advice}`;
     return createError({ code: "bad_response", outcome: "unknown", status, detail, isProxySuccess });

@@ -237,5 +237,6 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
 
 /** Returns whether a node has said that it cannot continue from the cursor. */
 function needsCopy(error: TetrarchError): boolean {
-  return error.isFromNode && (error.status === 410 || error.code === "invalid_cursor" || restartCursor(error) !== null);
+  if (!error.problem) return false;
+  return error.status === 410 || error.code === "invalid_cursor" || restartCursor(error) !== null;
 }

@@ -97,7 +97,7 @@ export async function setTtl(
     const result = await nullIf("key_not_found", write(view, key, options, { method: "PATCH" }, ttl));
     return result?.written ?? null;
   } catch (error) {
-    if (!(error instanceof TetrarchError) || !error.isFromNode) throw error;
+    if (!(error instanceof TetrarchError) || !error.problem) throw error;
     // Such a node reads the TTL before it misses the body.
     const refusesNone = error.code === "invalid" && error.detail.endsWith('not "none"');
     if (error.status !== 415 && !refusesNone) throw error;

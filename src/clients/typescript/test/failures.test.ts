@@ -17,7 +17,7 @@ const OF_PROXIES: Record<string, Answer> = {
   ...Object.fromEntries([204, 302, 400, 401, 403, 404, 410, 413, 501, 502].map((status) => [status, { status }])),
   "web page": { headers: { "content-type": "text/html" }, lines: ["<html>\n"] },
   "problem without an outcome": { ...problem(404, ""), json: { code: "not_found" } },
-  "plain JSON": { ...problem(403, "forbidden"), headers: { "content-type": "application/json" } },
+  "JSON with other types": { status: 403, json: { code: 403, outcome: null } },
   "broken line": { lines: ["<html>\n"] },
   "line that is no event": { lines: [{ message: "no backend", cursor: "x" }] },
   "empty stream": { lines: [] },
@@ -66,6 +66,12 @@ for (const [name, answer] of Object.entries(OF_PROXIES)) {
     assert.match(warnings.join(), /get the lock "l".*renew lease 1/s);
   });
 }
+
+test("the error of a node is known by its body alone", async (t) => {
+  const { kv } = await simulate(t, inTurn({ lines: [] }, { ...problem(403, "forbidden"), headers: {} }, CHANGED));
+  const watch = await kv.watch("", { since: "s" });
+  await assert.rejects(watch.next(), { code: "forbidden" });
+});
 
 test("a mirror leaves an endpoint whose proxy has no backend", async (t) => {
   for (const answer of [{ status: 404 }, { json: {} }]) {
