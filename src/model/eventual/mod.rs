@@ -64,7 +64,7 @@ pub use make_op::local;
 pub use map_summary::MapSummary;
 pub use merge::{drop_recorded, merge_cell};
 pub use op::{CellChange, Field, FieldKind, Op, OpKind, Put, Removed};
-pub use read::{KeyContent, KeyView, Sibling, read};
+pub use read::{FieldType, FieldTypes, KeyContent, KeyView, Sibling, read};
 pub use record::{
     ClockState, Head, MergedCells, Record, StateSyncDone, Totals, WriteFence, dot_of, encode_op,
     is_piece,

@@ -22,8 +22,22 @@ pub struct KeyView {
     pub partial: bool,
     /// The latest version, whether it was returned or not.
     pub latest: Option<(Dot, Hlc)>,
-    /// For a document, where its counters and sets begin in the text, in ascending order.
-    pub crdt_offsets: Vec<usize>,
+    /// For a document, its counters and sets.
+    pub field_types: FieldTypes,
+}
+
+/// The members of an object that are counters or sets, or contain some, in the order of their names.
+pub type FieldTypes = Vec<(String, FieldType)>;
+
+/// What a field of a document is, where its JSON does not show that.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FieldType {
+    /// A counter, which looks like a number.
+    Counter,
+    /// A set, which looks like an array.
+    Set,
+    /// An object that contains counters or sets.
+    Object(FieldTypes),
 }
 
 /// The content of a key.
@@ -67,7 +81,7 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
         context: Vec::new(),
         partial: false,
         latest,
-        crdt_offsets: Vec::new(),
+        field_types: Vec::new(),
     };
     match ty {
         DataType::Lww | DataType::Mv => {

@@ -13,7 +13,7 @@ use super::cell::Cell;
 use super::document::value;
 use super::dot::{Dot, Hlc};
 use super::op::{Field, FieldKind};
-use super::read::{KeyContent, KeyView};
+use super::read::{FieldType, FieldTypes, KeyContent, KeyView};
 use super::request::DataType;
 use crate::json::Json;
 
@@ -106,11 +106,9 @@ impl ViewBuilder {
     /// Returns the key as a read returns it.
     pub fn finish(mut self) -> KeyView {
         let mut partial = false;
-        let mut crdt_offsets = Vec::new();
         if self.ty == DataType::Map {
             // The document was deleted concurrently with a write to one of its fields.
-            partial =
-                self.document.write(&mut self.text, &mut crdt_offsets) && !self.document.exists;
+            partial = self.document.write(&mut self.text) && !self.document.exists;
         } else if !self.text.is_empty() {
             self.text.push(b']');
         }
@@ -119,7 +117,8 @@ impl ViewBuilder {
             true => KeyContent::Missing,
             false => KeyContent::Json(self.text.into()),
         };
-        KeyView { content, context: Vec::new(), partial, latest: self.latest, crdt_offsets }
+        let field_types = self.document.field_types();
+        KeyView { content, context: Vec::new(), partial, latest: self.latest, field_types }
     }
 }
 
@@ -142,8 +141,10 @@ impl Node {
         match field.kind {
             FieldKind::Exists => at.exists = true,
             FieldKind::Counter => {
-                at.is_counter = cell.sum().is_some();
-                at.value = cell.sum().map(|sum| sum.to_string().into()).or(at.value.take());
+                if let Some(sum) = cell.sum() {
+                    at.is_counter = true;
+                    at.value = Some(sum.to_string().into());
+                }
             }
             FieldKind::Register if at.value.is_some() => {}
             // A copy, because the value may share its memory with the other versions of its row.
@@ -154,8 +155,30 @@ impl Node {
         }
     }
 
+    /// Returns the counters and sets among the members of this node.
+    fn field_types(&self) -> FieldTypes {
+        let typed = self.children.iter().filter_map(|(name, child)| {
+            let field_type = child.field_type()?;
+            Some((String::from_utf8_lossy(name).into_owned(), field_type))
+        });
+        typed.collect()
+    }
+
+    /// Returns `None` for a plain value, and for an object of plain values. Only live cells make nodes, so a node with
+    /// a child is an object.
+    fn field_type(&self) -> Option<FieldType> {
+        if self.exists || !self.children.is_empty() {
+            let members = self.field_types();
+            (!members.is_empty()).then_some(FieldType::Object(members))
+        } else if self.elements.is_empty() {
+            self.is_counter.then_some(FieldType::Counter)
+        } else {
+            Some(FieldType::Set)
+        }
+    }
+
     /// Writes the content of this node; returns whether there is any.
-    fn write(&self, out: &mut Vec<u8>, crdt_offsets: &mut Vec<usize>) -> bool {
+    fn write(&self, out: &mut Vec<u8>) -> bool {
         let start = out.len();
         let mut is_object = self.exists;
         out.push(b'{');
@@ -166,7 +189,7 @@ impl Node {
             }
             write_name(name, out);
             out.push(b':');
-            if child.write(out, crdt_offsets) {
+            if child.write(out) {
                 is_object = true;
             } else {
                 out.truncate(before);
@@ -177,7 +200,6 @@ impl Node {
             return true;
         }
         out.truncate(start);
-        crdt_offsets.extend((self.is_counter || !self.elements.is_empty()).then_some(start));
         for name in &self.elements {
             out.push(if out.len() == start { b'[' } else { b',' });
             write_name(name, out);

@@ -169,7 +169,7 @@ fn item(namespace: NamespaceId, found: &EventualScanItem, form: ItemForm) -> Ite
         }
         EventualScanItem::Key { key, view } if form.fields != Fields::Key => {
             let mut row = render::row(key, namespace, view, form.fields == Fields::Value);
-            row.field_types = form.has_field_types.then(|| field_types(view));
+            row.field_types = form.has_field_types.then(|| field_types(&view.field_types));
             ItemJson::Row(Box::new(row))
         }
         EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => {

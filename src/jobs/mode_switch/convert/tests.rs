@@ -88,7 +88,7 @@ fn siblings_are_refused_unless_latest_is_chosen() {
         context: Vec::new(),
         partial: false,
         latest: None,
-        crdt_offsets: Vec::new(),
+        field_types: Vec::new(),
     };
     assert!(
         to_plain_value(view.clone(), Siblings::Refuse).unwrap_err().contains("2 concurrent values")

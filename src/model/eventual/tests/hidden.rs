@@ -51,3 +51,17 @@ fn removal_of_the_last_member_uncovers_nothing() {
         }
     }
 }
+
+#[test]
+fn field_types_are_those_of_the_content_that_reads_return() {
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    for path in ["object", "set", "nested.counter"] {
+        a.write(MAP, edit(path, FieldEdit::Add(1))).unwrap();
+    }
+    a.take(&b.write(MAP, patch(r#"{"object":{"list":["x"]},"number":1}"#)).unwrap());
+    a.take(&b.write(MAP, edit("set", set_edit(&["x"], &[]))).unwrap());
+    let cells: Vec<(Field, Cell)> = a.cells.clone().into_iter().collect();
+    let nested = FieldType::Object(vec![("counter".to_owned(), FieldType::Counter)]);
+    let expected = [("nested".to_owned(), nested), ("set".to_owned(), FieldType::Set)];
+    assert_eq!(read(MAP, &cells).field_types, expected);
+}
