@@ -67,7 +67,7 @@ pub(super) struct ExportArgs {
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
     /// Writes a file that `ns import` of an older release can read. A TTL that `ttl=keep` has kept is then
-    /// shorter in the copy, and a counter's reset can be undone by a concurrent addition.
+    /// shorter in the copy. Fails while a counter that was reset during an addition would get a wrong value.
     #[arg(long)]
     old_format: bool,
     #[command(flatten)]

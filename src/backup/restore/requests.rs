@@ -3,6 +3,7 @@
 //! Promises: the caller learns of each failed try whose write may still arrive.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
-use tetrarch_eventual::export::ExportDowngrade;
+use tetrarch_eventual::export::{ExportDowngrade, ExportFormatError};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::{CollectBTree, Env};
@@ -281,11 +282,12 @@ impl Requests<'_> {
                 async move { repository.chunk(&part).await }
             });
             let mut downgrade = (!self.resumes_ttls).then(ExportDowngrade::default);
+            let refusal: Arc<OnceLock<ExportFormatError>> = Arc::default();
+            let first_refusal = Arc::clone(&refusal);
             let content = content.map(move |piece| -> Result<Bytes, BoxError> {
-                match &mut downgrade {
-                    Some(downgrade) => Ok(downgrade.push(&piece?)?),
-                    None => Ok(piece?),
-                }
+                let Some(downgrade) = &mut downgrade else { return Ok(piece?) };
+                let converted = downgrade.push(&piece?);
+                converted.map_err(|error| first_refusal.get_or_init(|| error).clone().into())
             });
             // A closed namespace is a new one: it knows only what an earlier run has imported.
             let must_be_new = is_first && !budget.has_failed_try() && self.run.is_none();
@@ -297,6 +299,11 @@ impl Requests<'_> {
                 Ok(summary) => return Ok(summary),
                 Err(source) => source,
             };
+            if let Some(error @ ExportFormatError::NeedsReset(key)) = refusal.get() {
+                let namespace = name_of(target).to_owned();
+                let reason = error.to_string();
+                return Err(BackupError::Refused { namespace, key: key.clone(), reason });
+            }
             // The node may not have received the export before this one from another node yet.
             let is_early = !is_first && source.code() == Some("copy_gap");
             // An import may be repeated: what is there already changes nothing.

@@ -1,18 +1,26 @@
 //! Rewrites an export file without the lengths of TTLs and the records of counter resets, which releases up to 0.5.0
 //! cannot decode.
 //!
-//! Promises: nothing else changes. The output has its end only if the input was complete and undamaged.
+//! Promises: nothing else changes. The output has its end only if the input was complete and undamaged, and
+//! no counter in it depends on a dropped record.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::format::{ExportFormatError, ExportReader, ExportSection, ExportWriter};
-use tetrarch_model::eventual::encode_op;
+use super::format::{
+    ExportFormatError, ExportReader, ExportSection, ExportWriter, check_downgrade,
+};
+use tetrarch_model::eventual::{Cell, Field, FieldKind, Op, OpKind, apply, encode_op};
 
-/// Converts an export file from pieces of any length. It holds one section in memory.
+/// Converts an export file from pieces of any length. It holds one section in memory, and the counters that
+/// operations change.
 pub struct ExportDowngrade {
     reader: ExportReader,
     /// `None` before the header and after the end.
     writer: Option<ExportWriter>,
+    /// The counters as the operations so far leave them.
+    counters: BTreeMap<(Bytes, Field), Cell>,
 }
 
 impl std::fmt::Debug for ExportDowngrade {
@@ -23,7 +31,7 @@ impl std::fmt::Debug for ExportDowngrade {
 
 impl Default for ExportDowngrade {
     fn default() -> Self {
-        Self { reader: ExportReader::new(), writer: None }
+        Self { reader: ExportReader::new(), writer: None, counters: BTreeMap::new() }
     }
 }
 
@@ -32,15 +40,39 @@ impl ExportDowngrade {
     ///
     /// # Errors
     ///
-    /// When the file is damaged, or of an unknown format.
+    /// When the file is damaged, of an unknown format, or has a counter that would get a wrong value.
     pub fn push(&mut self, piece: &[u8]) -> Result<Bytes, ExportFormatError> {
         self.reader.push(piece);
         let mut converted = Vec::new();
         while let Some(mut section) = self.reader.next()? {
+            self.check_counters(&section)?;
             section.downgrade();
             converted.extend_from_slice(&self.write(section)?);
         }
         Ok(converted.into())
+    }
+
+    /// Checks rows at once, and operations at the end: a later reset can make a record needless.
+    fn check_counters(&mut self, section: &ExportSection) -> Result<(), ExportFormatError> {
+        match section {
+            ExportSection::Head(_) => {}
+            ExportSection::Ops(ops) => ops.iter().for_each(|op| self.apply_to_counters(op)),
+            ExportSection::Page(page) => page.check_downgrade()?,
+            ExportSection::End => {
+                self.counters.iter().try_for_each(|((key, _), cell)| check_downgrade(key, cell))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_to_counters(&mut self, op: &Op) {
+        let OpKind::Write { key, changes, .. } = &op.kind else { return };
+        for change in changes.iter().filter(|change| change.field.kind == FieldKind::Counter) {
+            let counter = (key.clone(), change.field.clone());
+            if let Some(cell) = apply(self.counters.remove(&counter), op.dot, op.hlc, change) {
+                self.counters.insert(counter, cell);
+            }
+        }
     }
 
     fn write(&mut self, section: ExportSection) -> Result<Bytes, ExportFormatError> {

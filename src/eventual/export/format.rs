@@ -19,7 +19,7 @@ use crate::limits::{
 use crate::shard::types::{SnapshotPage, SyncHeads};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::codec::{self, CodecError, DecodeBudget, Shortage};
-use tetrarch_model::eventual::{Actor, DataType, Op, Record, Vector};
+use tetrarch_model::eventual::{Actor, Cell, DataType, Op, Record, Vector};
 
 /// The format version that this release writes.
 pub const COPY_VERSION: u8 = 1;
@@ -101,7 +101,20 @@ impl ExportSection {
     }
 }
 
+/// Fails if the value of a counter depends on a record that a downgrade drops.
+pub(super) fn check_downgrade(key: &[u8], cell: &Cell) -> Result<(), ExportFormatError> {
+    if cell.used_resets() == 0 {
+        return Ok(());
+    }
+    Err(ExportFormatError::NeedsReset(String::from_utf8_lossy(key).into_owned()))
+}
+
 impl SnapshotPage {
+    /// Fails if [`Self::downgrade`] would change the value of a counter.
+    pub(super) fn check_downgrade(&self) -> Result<(), ExportFormatError> {
+        self.entries.iter().try_for_each(|(key, _, cell)| check_downgrade(key, cell))
+    }
+
     /// Converts all cells and lost values to what release 0.5.0 can decode.
     pub(super) fn downgrade(&mut self) {
         for (_, _, cell) in &mut self.entries {
@@ -130,6 +143,13 @@ pub enum ExportFormatError {
     /// The decoded form of a section is larger than allowed.
     #[error("a section of it needs more than {SECTION_DECODED_BYTES_MAX} bytes of memory")]
     NeedsMemory,
+    /// It cannot be converted for an older cluster, since a counter of this key depends on the record of a reset.
+    #[error(
+        "a counter in the key {0:?} was reset during an addition, and would get a wrong value in the old format: \
+         upgrade and finalize the receiving cluster and repeat this with an empty namespace, or copy the values with \
+         `tetrarch kv export` and `tetrarch kv import`"
+    )]
+    NeedsReset(String),
     /// It ends too early.
     #[error("its end is missing: it was cut off")]
     Cut,

@@ -20,7 +20,7 @@ use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage, SyncHeads};
 use crate::stream::limits::STREAM_BATCH_BYTES;
-use tetrarch_model::eventual::{Head, Vector, encode_op, rows};
+use tetrarch_model::eventual::{Dot, Head, Vector, encode_op, rows};
 use tetrarch_storage::state::CheckpointRows;
 
 /// What an export file is to contain.
@@ -132,7 +132,7 @@ impl NamespaceExport {
     ///
     /// # Errors
     ///
-    /// When the log or the rows cannot be read. The file
+    /// When the log or the rows cannot be read, or a counter needs an extended file. The file
     /// then has no end section.
     pub async fn next(&mut self) -> Result<Option<Bytes>, LogUnavailable> {
         if let Some(ready) = self.ready.pop_front() {
@@ -180,6 +180,7 @@ impl NamespaceExport {
         let read = Arc::clone(&rows);
         let mut page = self.shard.tasks().blocking(move || read.page(from)).await?;
         if !self.is_extended {
+            page.check_downgrade().map_err(|error| ReadError { reason: error.to_string() })?;
             page.downgrade();
         }
         let next = page.to.clone();
@@ -189,6 +190,12 @@ impl NamespaceExport {
             None => RemainingExport::End { writer },
         });
         Ok(())
+    }
+
+    /// Returns whether the file has an operation. One that is not extended ends at its vector: only up to there is it
+    /// known that no counter needs the record of a reset.
+    fn includes(&self, dot: Dot) -> bool {
+        !self.since.covers(dot) && (self.is_extended || self.vector.covers(dot))
     }
 
     /// Returns a record of the log as the file has it.
@@ -209,7 +216,7 @@ impl NamespaceExport {
                 return Err(LogUnavailable::Trimmed);
             }
             let next = part.next;
-            let lacking = part.ops.into_iter().filter(|op| !self.since.covers(op.dot));
+            let lacking = part.ops.into_iter().filter(|op| self.includes(op.dot));
             let ops = lacking.map(|op| self.exported(op.bytes)).collect::<Result<Vec<_>, _>>()?;
             // An empty result means that nothing is left.
             if !ops.is_empty() || next > to {

@@ -30,6 +30,8 @@ pub struct ShardStats {
     pub marks: u64,
     /// Open markers of removals that are not recorded as lost.
     pub open_removals: u64,
+    /// Records of resets on which the value of a counter depends.
+    pub used_resets: u64,
     /// Writes to registers that the visible values do not build on.
     pub without_effect: u64,
     /// Recorded losses.
@@ -48,6 +50,7 @@ impl ShardStats {
             siblings: u64::from(is_register && cell.live.len() > 1),
             marks: cell.removed_unseen.iter().filter(|(dot, mark)| mark.by != **dot).count() as u64,
             open_removals: 0,
+            used_resets: cell.used_resets() as u64,
             expiring: u64::from(cell.has_deadline()),
             without_effect: if is_register { cell.without_effect() } else { 0 },
             lost: 0,
@@ -63,6 +66,7 @@ impl ShardStats {
         self.expiring = f(self.expiring, other.expiring);
         self.marks = f(self.marks, other.marks);
         self.open_removals = f(self.open_removals, other.open_removals);
+        self.used_resets = f(self.used_resets, other.used_resets);
         self.without_effect = f(self.without_effect, other.without_effect);
         self.lost = f(self.lost, other.lost);
         self.loss_record_bytes = f(self.loss_record_bytes, other.loss_record_bytes);

@@ -86,6 +86,11 @@ impl Cell {
         self.resets().filter(|(_, reset)| !self.live.iter().any(|live| reset.changes(live)))
     }
 
+    /// Returns the number of records without which the value could be another one.
+    pub fn used_resets(&self) -> usize {
+        self.resets().count() - self.unused_resets().count()
+    }
+
     /// Returns the value of a counter; `None` if it has no live version.
     pub fn sum(&self) -> Option<i128> {
         if self.live.is_empty() {

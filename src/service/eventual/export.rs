@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 
 use super::EventualNamespace;
-use crate::error::ServiceError;
+use crate::error::{ErrorKind, ServiceError};
 use crate::memory::{Purpose, Reservation};
 use tetrarch_eventual::export::{
     ExportRequest, ImportClient, ImportError, ImportErrorKind, ImportOptions, ImportRules,
@@ -49,7 +49,7 @@ impl EventualNamespace {
     ///
     /// # Errors
     ///
-    /// When this node has not received the namespace yet.
+    /// When this node has not received the namespace yet, or the format cannot hold the value of a counter.
     #[boxed]
     pub async fn export(
         &self,
@@ -57,9 +57,26 @@ impl EventualNamespace {
         request: ExportRequest,
     ) -> Result<NamespaceExport, ServiceError> {
         self.check_received()?;
+        let is_extended = request.is_extended;
+        self.check_format(is_extended)?;
         let (shard, name, cluster) = (self.shard.clone(), name.to_owned(), self.cluster);
         let begin = move || NamespaceExport::begin(shard, &name, cluster, request);
-        Ok(self.coordinator.env.tasks.blocking(begin).await)
+        let export = self.coordinator.env.tasks.blocking(begin).await;
+        // The export has the writes that arrived meanwhile.
+        self.check_format(is_extended)?;
+        Ok(export)
+    }
+
+    /// Refuses the format without the records of resets while the value of a counter depends on one.
+    fn check_format(&self, is_extended: bool) -> Result<(), ServiceError> {
+        if is_extended || self.shard.stats().used_resets == 0 {
+            return Ok(());
+        }
+        let reason = "an export in the old format would give wrong values to counters that were reset during an \
+            addition: use the `tetrarch` of this node's release without --old-format, or add extended=1 to the \
+            request. If the receiving cluster is older, upgrade and finalize it first, or copy the values with \
+            `tetrarch kv export` and `tetrarch kv import`";
+        Err(ErrorKind::Invalid { reason: reason.to_owned() }.into())
     }
 
     /// Imports an export file while it arrives.

@@ -286,3 +286,51 @@ fn all_seeds() {
         write_during_export_is_deletable_after_import,
     ]);
 }
+
+/// Converts an extended export of node 1 for an older cluster.
+async fn downgrade(world: &World) -> Result<Bytes, ExportFormatError> {
+    let request = ExportRequest { since: Vector::default(), is_extended: true };
+    let file = export_of(world, 1, request).await.concat();
+    export::ExportDowngrade::default().push(&file)
+}
+
+#[test]
+fn old_format_is_refused_while_a_counter_needs_a_reset() {
+    for_seeds(0..1, |seed| async move {
+        let world = World::new(seed, 2, DataType::Counter, Topology::Mesh).await;
+        world.add(2, "hits", 1_000).await;
+        world.converge().await;
+        for shard in [world.shard(1), world.shard(2)] {
+            shard.set_settings(crate::ShardSettings { records_resets: true, ..shard.settings() });
+        }
+        let begin =
+            || NamespaceExport::begin(world.shard(1), "space", world.homes(), Default::default());
+        let mut begun_before = begin();
+        let reset = world.write(1, "hits", KeyChange::Delete);
+        tokio::join!(reset, world.add(2, "hits", 1)).0.unwrap();
+        world.converge().await;
+        assert_eq!(world.value(1, "hits").as_deref(), Some("1"));
+        assert_eq!(world.shard(1).stats().used_resets, 1);
+        let refused = Err(ExportFormatError::NeedsReset("hits".to_owned()));
+        assert_eq!(downgrade(&world).await, refused);
+
+        let mut earlier = Vec::new();
+        while let Some(bytes) = begun_before.next().await.unwrap() {
+            earlier.push(bytes);
+        }
+        let other = World::apart(seed, 1, 100, DataType::Counter, Topology::Mesh).await;
+        import(&other, 1, &earlier).await.unwrap();
+        assert_eq!(other.value(1, "hits").as_deref(), Some("1000"));
+
+        world.pass(Duration::from_secs(2)).await;
+        world.trim(1);
+        let mut of_rows = begin();
+        assert!(of_rows.is_rows());
+        assert!(of_rows.next().await.unwrap_err().to_string().contains("hits"));
+        assert_eq!(downgrade(&world).await, refused);
+
+        world.write(1, "hits", KeyChange::Delete).await.unwrap();
+        assert_eq!(world.shard(1).stats().used_resets, 0);
+        downgrade(&world).await.unwrap();
+    });
+}
