@@ -1,15 +1,18 @@
 //! What an import must know about its namespace before it writes counters and sets.
 //!
-//! Promises: the cluster is asked only when a record needs the answer, and the answer is kept.
+//! Promises: the cluster is asked only when a record needs the answer. The type is asked for once.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::OnceCell;
 
-use crate::limits::{IMPORT_CONVERGENCE_PAUSE, IMPORT_CONVERGENCE_WAIT_MAX};
+use crate::limits::{
+    IMPORT_CONVERGENCE_PAUSE_FIRST, IMPORT_CONVERGENCE_PAUSE_MAX, IMPORT_CONVERGENCE_WAIT_MAX,
+};
 use crate::record_ops::USE_NS_EXPORT;
 use tetrarch_client::{Client, lacks};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Backoff, Env};
 
 /// The version vector of each node.
 type NodeVectors = BTreeMap<u64, String>;
@@ -21,7 +24,7 @@ pub(super) struct ImportTarget {
     ns: String,
     env: Env,
     data_type: OnceCell<Result<Option<String>, String>>,
-    convergence: OnceCell<Result<(), String>>,
+    has_waited: AtomicBool,
 }
 
 impl ImportTarget {
@@ -31,7 +34,7 @@ impl ImportTarget {
             ns,
             env: env.clone(),
             data_type: OnceCell::new(),
-            convergence: OnceCell::new(),
+            has_waited: AtomicBool::new(false),
         }
     }
 
@@ -44,13 +47,17 @@ impl ImportTarget {
         self.data_type.get_or_init(ask).await.as_ref().map(Option::as_deref).map_err(String::as_str)
     }
 
-    /// Waits until every node has the writes that any node has now. A node replaces only the additions that it has, so
-    /// those of an earlier import would otherwise count twice.
-    pub(super) async fn wait_for_earlier_writes(&self) -> Result<(), String> {
-        self.convergence.get_or_init(|| self.poll_convergence()).await.clone()
+    /// Whether the import has waited for earlier writes, and so may have added to counters.
+    pub(super) fn has_waited(&self) -> bool {
+        self.has_waited.load(Ordering::Relaxed)
     }
 
-    async fn poll_convergence(&self) -> Result<(), String> {
+    /// Waits until every node has the writes that any node has now. A node replaces only the additions that it has, and
+    /// the next request may go to any node.
+    pub(super) async fn wait_for_earlier_writes(&self) -> Result<(), String> {
+        self.has_waited.store(true, Ordering::Relaxed);
+        let mut backoff =
+            Backoff::new(IMPORT_CONVERGENCE_PAUSE_FIRST, IMPORT_CONVERGENCE_PAUSE_MAX);
         let deadline = self.env.clock.now() + IMPORT_CONVERGENCE_WAIT_MAX;
         let mut earlier = None;
         loop {
@@ -65,7 +72,8 @@ impl ImportTarget {
                     self.ns
                 ));
             }
-            tokio::time::sleep(IMPORT_CONVERGENCE_PAUSE).await;
+            tokio::time::sleep(backoff.pause()).await;
+            backoff.grow();
         }
     }
 

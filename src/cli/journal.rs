@@ -5,8 +5,9 @@
 //!
 //! Promises: a value's line is written only after the acknowledgement. An incomplete last line is removed
 //! when the journal is opened again. A line is the xxh3-64 of the value in 16 hex digits, a tab,
-//! and the percent-encoded key. The journal ends with [`COMPLETE`] only while it lists every write that may have
-//! taken effect.
+//! and the percent-encoded key. If a record has attributes, such as a deadline, a line with `+` and their hash comes
+//! first; older releases take it for an earlier value. The journal ends with [`COMPLETE`] only while it lists
+//! every write that may have taken effect.
 
 use std::collections::HashMap;
 use std::fs::OpenOptions;
@@ -14,13 +15,38 @@ use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use serde_json::json;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The newest acknowledged hash of each key.
-pub(super) type Acked = HashMap<Vec<u8>, u64>;
+use super::records::Record;
+
+/// The newest acknowledged record of each key.
+pub(super) type Acked = HashMap<Vec<u8>, RecordHash>;
+
+/// What the journal keeps of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RecordHash {
+    pub(super) value: u64,
+    /// The hash of its content type, deadline, TTL and field types, if it has any.
+    attributes: Option<u64>,
+}
+
+impl RecordHash {
+    pub(super) fn of(record: &Record) -> Self {
+        let Record { content_type, expires_at_ms, ttl_ms, field_types, .. } = record;
+        let has_attributes =
+            content_type.is_some() || expires_at_ms.is_some() || field_types.is_some();
+        let attributes =
+            has_attributes.then(|| json!([content_type, expires_at_ms, ttl_ms, field_types]));
+        Self {
+            value: hash(&record.value),
+            attributes: attributes.map(|all| hash(all.to_string().as_bytes())),
+        }
+    }
+}
 
 /// The hash of a key that was deleted, or whose value is being written in several requests.
-pub(super) const NO_VALUE: u64 = 0;
+pub(super) const NO_VALUE: RecordHash = RecordHash { value: 0, attributes: None };
 
 /// The end of a complete journal. It has no line end, so every release skips it, and removes it before it appends.
 const COMPLETE: &str = "# complete";
@@ -55,8 +81,12 @@ impl Journal {
         Ok(Self { file: BufWriter::new(file), was_complete: has_end || bytes.is_empty() })
     }
 
-    pub(super) fn append(&mut self, key: &[u8], hash: u64) -> std::io::Result<()> {
-        writeln!(self.file, "{hash:016x}\t{}", percent_encode(key, NON_ALPHANUMERIC))
+    pub(super) fn append(&mut self, key: &[u8], hash: RecordHash) -> std::io::Result<()> {
+        let key = percent_encode(key, NON_ALPHANUMERIC);
+        if let Some(attributes) = hash.attributes {
+            writeln!(self.file, "+{attributes:016x}\t{key}")?;
+        }
+        writeln!(self.file, "{:016x}\t{key}", hash.value)
     }
 
     pub(super) fn flush(&mut self) -> std::io::Result<()> {
@@ -83,6 +113,7 @@ pub(super) fn load(path: &Path) -> std::io::Result<Acked> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let whole = text.rfind('\n').map_or("", |at| text.get(..at).unwrap_or_default());
     let mut acked = Acked::new();
+    let mut attributes_line = None;
     for (number, line) in whole.lines().enumerate() {
         // An editor has added a line end, or journals were concatenated.
         let line = line.trim_start_matches(COMPLETE).trim();
@@ -96,7 +127,13 @@ pub(super) fn load(path: &Path) -> std::io::Result<Acked> {
             let text = format!("line {} is not HASH<TAB>KEY", number + 1);
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, text));
         };
-        acked.insert(percent_decode_str(key).collect(), hash);
+        if line.starts_with('+') {
+            attributes_line = Some((key, hash));
+            continue;
+        }
+        let of_this_key = attributes_line.take().filter(|(earlier, _)| *earlier == key);
+        let attributes = of_this_key.map(|(_, attributes)| attributes);
+        acked.insert(percent_decode_str(key).collect(), RecordHash { value: hash, attributes });
     }
     Ok(acked)
 }
@@ -105,13 +142,17 @@ pub(super) fn load(path: &Path) -> std::io::Result<Acked> {
 mod tests {
     use super::*;
 
+    fn plain(value: u64) -> RecordHash {
+        RecordHash { value, attributes: None }
+    }
+
     #[test]
     fn journal_continues_after_a_torn_line() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("acked");
         let mut journal = Journal::open(&path).unwrap();
-        journal.append(b"a\t\n", hash(b"1")).unwrap();
-        journal.append(b"b", hash(b"2")).unwrap();
+        journal.append(b"a\t\n", plain(1)).unwrap();
+        journal.append(b"b", plain(2)).unwrap();
         journal.flush().unwrap();
         drop(journal);
         let mut text = std::fs::read_to_string(&path).unwrap();
@@ -119,11 +160,11 @@ mod tests {
         std::fs::write(&path, text).unwrap();
         assert_eq!(load(&path).unwrap().len(), 2);
         let mut journal = Journal::open(&path).unwrap();
-        journal.append(b"a\t\n", hash(b"3")).unwrap();
+        journal.append(b"a\t\n", plain(3)).unwrap();
         journal.flush().unwrap();
         let acked = load(&path).unwrap();
-        assert_eq!(acked.get(&b"a\t\n"[..]), Some(&hash(b"3")));
-        assert_eq!(acked.get(&b"b"[..]), Some(&hash(b"2")));
+        assert_eq!(acked.get(&b"a\t\n"[..]), Some(&plain(3)));
+        assert_eq!(acked.get(&b"b"[..]), Some(&plain(2)));
     }
 
     #[test]
@@ -133,7 +174,10 @@ mod tests {
         for end in ["\r\n", "\r", " \n"] {
             std::fs::write(&path, format!("01\ta{end}02\tb{end}{COMPLETE}{end}")).unwrap();
             assert!(!Journal::open(&path).unwrap().was_complete);
-            assert_eq!(load(&path).unwrap(), Acked::from([(b"a".to_vec(), 1), (b"b".to_vec(), 2)]));
+            assert_eq!(
+                load(&path).unwrap(),
+                Acked::from([(b"a".to_vec(), plain(1)), (b"b".to_vec(), plain(2))])
+            );
         }
     }
 

@@ -53,8 +53,11 @@ pub(crate) const IMPORT_PUT_CELLS_BYTES_MAX: usize = 32 * 1024;
 /// How long an import of counters waits until all nodes have the earlier writes.
 pub(crate) const IMPORT_CONVERGENCE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The pause between its comparisons of the nodes.
-pub(crate) const IMPORT_CONVERGENCE_PAUSE: Duration = Duration::from_millis(250);
+/// The first pause between its comparisons of the nodes.
+pub(crate) const IMPORT_CONVERGENCE_PAUSE_FIRST: Duration = Duration::from_millis(5);
+
+/// The longest of these pauses.
+pub(crate) const IMPORT_CONVERGENCE_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Maximum number of nodes that `dev` starts.
 pub const DEV_NODES_MAX: u64 = 15;

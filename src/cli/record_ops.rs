@@ -1,7 +1,7 @@
 //! The operations that write one record of an import.
 //!
-//! Most records are one put. A counter cannot be put, and neither can the counters and sets of a map, or a large set.
-//! They are written by patches.
+//! Most records are one put. A counter cannot be put, and neither can the counters and sets of a map, or a set that is
+//! too large for one operation. They are written by patches.
 //!
 //! Promises: the first operation of a record replaces all that its key holds, so writing a record again adds nothing
 //! twice. Relies on its caller to send each operation only after the one before it was acknowledged.
@@ -16,6 +16,8 @@ use super::deadline_clock::DeadlineTime;
 use super::records::Record;
 use crate::limits::{IMPORT_PATCH_CELLS_MAX, IMPORT_PUT_CELLS_BYTES_MAX};
 use tetrarch_client::{BatchOp, ops, to_text};
+use tetrarch_model::eventual::limits::FIELD_BYTES_MAX;
+use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits;
 use tetrarch_wire::{Amount, FieldOp, FieldOps, Op};
 
@@ -114,9 +116,22 @@ pub(super) fn ops_of(
             let add = Some(amount(&String::from_utf8_lossy(&record.value))?);
             Ok(vec![delete_of(record), patch_of(record, Op { add, ..Op::default() })])
         }
-        (Some("set"), _) if is_large_array(record) => large_set_ops(record),
+        (Some("set"), _) if record.value.len() > VALUE_BYTES_MAX => large_set_ops(record),
         (Some("map"), Some(field_types)) => map_ops(record, field_types),
         _ => Ok(vec![put_of(record, time)]),
+    }
+}
+
+/// Returns the operations for a large set or map whose put was refused for its size. They delete the key first.
+pub(super) fn fallback_ops_of(record: &Record, data_type: Option<&str>) -> Option<Vec<BatchOp>> {
+    match (data_type, &record.field_types) {
+        (Some("set"), _) if is_large_array(record) => large_set_ops(record).ok(),
+        (Some("map"), Some(field_types)) if is_large(record) => {
+            let mut all = map_ops(record, field_types).ok()?;
+            all.insert(0, delete_of(record));
+            Some(all)
+        }
+        _ => None,
     }
 }
 
@@ -136,8 +151,12 @@ fn elements(array: &[u8]) -> Result<Vec<String>, String> {
 }
 
 fn large_set_ops(record: &Record) -> Result<Vec<BatchOp>, String> {
+    let elements = elements(&record.value)?;
+    if elements.iter().any(|element| element.len() >= FIELD_BYTES_MAX) {
+        return Err(format!("an element of a set must be shorter than {FIELD_BYTES_MAX} bytes"));
+    }
     let mut all = vec![delete_of(record)];
-    for chunk in elements(&record.value)?.chunks(IMPORT_PATCH_CELLS_MAX) {
+    for chunk in elements.chunks(IMPORT_PATCH_CELLS_MAX) {
         all.push(patch_of(record, Op { set_add: Some(chunk.to_vec()), ..Op::default() }));
     }
     Ok(all)
@@ -147,8 +166,7 @@ fn large_set_ops(record: &Record) -> Result<Vec<BatchOp>, String> {
 fn map_ops(record: &Record, field_types: &Value) -> Result<Vec<BatchOp>, String> {
     let mut patches = FieldPatches::default();
     let plain = patches.take_fields(&record.value, field_types, &[])?;
-    let mut all = Vec::from_iter(is_large(record).then(|| delete_of(record)));
-    all.push(line(ops::put(&record.key, plain.get().as_bytes())));
+    let mut all = vec![line(ops::put(&record.key, plain.get().as_bytes()))];
     for fields in patches.patches {
         all.push(patch_of(record, Op { fields: Some(fields), ..Op::default() }));
     }
@@ -240,6 +258,13 @@ mod tests {
             {"patch": "k", "fields": fields},
         ]);
         assert_eq!(ops("map", value, Some(types)), Ok(expected));
+    }
+
+    #[test]
+    fn a_large_set_is_put_if_a_put_can_hold_it() {
+        let set = |count: usize| json!(vec!["x".repeat(100); count]).to_string();
+        assert_eq!(ops("set", &set(1_000), None), Ok(json!([{"put": "k", "value": set(1_000)}])));
+        assert_eq!(ops("set", &set(11_000), None).unwrap()[0], json!({"delete": "k"}));
     }
 
     #[test]

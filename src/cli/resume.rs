@@ -1,6 +1,6 @@
 //! Which records a resumed import skips.
 //!
-//! The journal has the hash of each key's last acknowledged value. A key may have several records, lines may have
+//! The journal has the hash of each key's last acknowledged record. A key may have several records, lines may have
 //! been corrected since, and an import that was killed has made writes that its journal lacks.
 //!
 //! Promises: only the first records of a key are skipped, never one after a record that is written. A key's last
@@ -8,14 +8,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::journal::{self, Acked};
+use super::journal::{self, Acked, RecordHash};
 use super::records::Record;
 
 /// What a look at the whole input has shown of a key in the journal.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeyRecords {
     count: u64,
-    /// The number of records that have the acknowledged value.
+    /// The number of records that equal the acknowledged one.
     matches: u64,
     /// The position of the last of those among the key's records, from 1.
     last_match: u64,
@@ -32,7 +32,7 @@ impl KeyRecords {
 /// The records that are still to be skipped.
 #[derive(Debug)]
 enum Skips {
-    /// Of an input that is read only once: a key's first record, if it has this value.
+    /// Of an input that is read only once: a key's first record, if it is the acknowledged one.
     FirstRecords(Acked),
     /// So many records of each key.
     Counted(HashMap<Vec<u8>, u64>),
@@ -63,7 +63,7 @@ impl Resume {
             let Some((key, hash)) = acked.get_key_value(&record.key[..]) else { continue };
             let found = keys.entry(key.as_slice()).or_default();
             found.count += 1;
-            if journal::hash(&record.value) == *hash {
+            if RecordHash::of(&record) == *hash {
                 found.matches += 1;
                 found.last_match = found.count;
             }
@@ -78,7 +78,7 @@ impl Resume {
         let has_earlier = !self.seen.insert(journal::hash(&record.key));
         let is_skipped = match &mut self.skips {
             Skips::FirstRecords(acked) => {
-                acked.remove(&record.key[..]) == Some(journal::hash(&record.value))
+                acked.remove(&record.key[..]) == Some(RecordHash::of(&record))
             }
             Skips::Counted(counts) => match counts.get_mut(&record.key[..]) {
                 None | Some(0) => false,

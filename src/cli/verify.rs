@@ -116,8 +116,8 @@ async fn expected(
         let acked =
             journal::load(path).map_err(|error| CommandError::file("read", path, &error))?;
         let keys = acked.into_iter().map(|(key, hash)| match hash {
-            journal::NO_VALUE => (key, Expected::Expired(hash)),
-            _ => (key, Expected::Value(hash)),
+            journal::NO_VALUE => (key, Expected::Expired(hash.value)),
+            _ => (key, Expected::Value(hash.value)),
         });
         return Ok((keys.collect(), 0));
     }

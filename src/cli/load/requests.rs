@@ -1,7 +1,8 @@
 //! The requests that write the records of an import.
 //!
 //! Promises: a record is sent only when the earlier records of its key have their outcome, and an operation of a
-//! record only when the one before it was acknowledged. An addition is never repeated.
+//! record only when the one before it was acknowledged. An addition is never repeated, and the requests of its record
+//! are sent only when every node has the writes before them.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::AtomicU64;
@@ -10,10 +11,10 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 
 use super::{Import, add, of, overload};
-use crate::journal;
+use crate::journal::{self, RecordHash};
 use crate::record_ops::{
-    Action, USE_NS_EXPORT, action, delete_of, depends_on_type, is_addition, is_large, ops_of,
-    put_of,
+    Action, USE_NS_EXPORT, action, delete_of, depends_on_type, fallback_ops_of, is_addition,
+    is_large, ops_of, put_of,
 };
 use crate::records::Record;
 use tetrarch_client::{BatchOp, BatchResult, ClientError};
@@ -32,6 +33,8 @@ struct RecordWrite {
     has_several_ops: bool,
     /// Whether an operation was acknowledged.
     has_begun: bool,
+    /// Whether its operations replace a put that was too large.
+    is_fallback: bool,
 }
 
 /// Returns the outcome of an operation. Only a deletion can miss its key, and has its effect then too.
@@ -60,7 +63,8 @@ impl Import {
             }
             let mut writes = self.prepare(distinct).await;
             while !writes.is_empty() {
-                writes = self.send_next_ops(writes).await;
+                let ready = self.guard_next_ops(writes).await;
+                writes = self.send_next_ops(ready).await;
             }
         }
     }
@@ -95,15 +99,11 @@ impl Import {
                         ops,
                         has_several_ops,
                         has_begun: false,
+                        is_fallback: false,
                     });
                 }
                 Err(reason) => self.fail_write(&self.counts.not_applied, &record, &reason),
             }
-        }
-        self.guard_patches(&writes).await;
-        if self.is_stopped() {
-            add(&self.counts.not_applied, writes.len() as u64);
-            writes.clear();
         }
         writes
     }
@@ -124,13 +124,22 @@ impl Import {
     }
 
     /// Makes sure that no addition counts twice, and that no resumed import skips a key that was written in part.
-    async fn guard_patches(&self, writes: &[RecordWrite]) {
-        if writes.iter().flat_map(|write| &write.ops).any(is_addition)
+    /// Returns the writes whose next operation may be sent.
+    async fn guard_next_ops(&self, mut writes: Vec<RecordWrite>) -> Vec<RecordWrite> {
+        if writes.iter().any(|write| self.needs_earlier_writes(write))
             && let Err(reason) = self.target.wait_for_earlier_writes().await
         {
-            return self.stop(format!("the import was stopped: {reason}"));
+            let (begun, untouched): (Vec<_>, Vec<_>) =
+                writes.iter().partition(|write| write.has_begun);
+            for write in begun {
+                self.failed(&self.counts.not_applied, write, "the import was stopped");
+            }
+            add(&self.counts.not_applied, untouched.len() as u64);
+            self.stop(format!("the import was stopped: {reason}"));
+            return Vec::new();
         }
-        let mut patched = writes.iter().filter(|write| write.has_several_ops).peekable();
+        let mut patched =
+            writes.iter().filter(|write| write.has_several_ops && !write.has_begun).peekable();
         if patched.peek().is_some() {
             self.with_journal(|journal| {
                 patched
@@ -138,6 +147,17 @@ impl Import {
                 journal.flush()
             });
         }
+        if self.is_stopped() {
+            let untouched = writes.extract_if(.., |write| !write.has_begun);
+            add(&self.counts.not_applied, untouched.count() as u64);
+        }
+        writes
+    }
+
+    /// Whether a write has additions left, or may have to replace those of an earlier record.
+    fn needs_earlier_writes(&self, write: &RecordWrite) -> bool {
+        let follows_additions = write.record.has_earlier && self.target.has_waited();
+        write.ops.iter().any(is_addition) || (follows_additions && !write.has_begun)
     }
 
     /// Sends the next operation of each write. Returns the writes that continue.
@@ -159,6 +179,15 @@ impl Import {
                     add(&self.counts.answers, 1);
                     self.stop_without_namespace(result.code.as_deref());
                     refusal = refusal.or_else(|| overload(&result));
+                    if let Some(ops) = self.fallback_ops(&write, &result).await {
+                        continued.push(RecordWrite {
+                            ops,
+                            has_several_ops: true,
+                            is_fallback: true,
+                            ..write
+                        });
+                        continue;
+                    }
                     (outcome_of(&result), reason_of(result, &write.record))
                 }
                 Some(Err(error)) => {
@@ -189,6 +218,20 @@ impl Import {
         }
         self.stop_if_refused(refusal, acknowledged);
         continued
+    }
+
+    /// Returns the operations that replace a put, if a node has refused it as too large for one operation.
+    async fn fallback_ops(
+        &self,
+        write: &RecordWrite,
+        result: &BatchResult,
+    ) -> Option<VecDeque<BatchOp>> {
+        let is_too_large = result.status == 413 || result.code.as_deref() == Some("patch_invalid");
+        if !is_too_large || write.has_begun || write.is_fallback {
+            return None;
+        }
+        let data_type = self.data_type_for(std::slice::from_ref(&write.record)).await;
+        fallback_ops_of(&write.record, data_type).map(VecDeque::from)
     }
 
     fn repeats(&self, write: &RecordWrite, outcome: Outcome) -> bool {
@@ -237,7 +280,7 @@ impl Import {
 
     fn acknowledged(&self, write: &RecordWrite) {
         let (count, hash) = match write.action {
-            Action::Write => (&self.counts.acknowledged, journal::hash(&write.record.value)),
+            Action::Write => (&self.counts.acknowledged, RecordHash::of(&write.record)),
             Action::Delete | Action::Skip => (&self.counts.expired, journal::NO_VALUE),
         };
         self.with_journal(|journal| journal.append(&write.record.key, hash));

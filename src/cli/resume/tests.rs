@@ -44,7 +44,11 @@ fn import(records: &[Record], path: &Path, store: &mut Store, run: Run) -> usize
         false => Resume::of_file(&acked, journal.was_complete, records.iter().cloned()),
     };
     let selected = records.iter().cloned().filter_map(|record| match run.is_released {
-        true if acked.get(&record.key[..]) == Some(&journal::hash(&record.value)) => None,
+        true if acked.get(&record.key[..]).map(|hash| hash.value)
+            == Some(journal::hash(&record.value)) =>
+        {
+            None
+        }
         true => Some(record),
         false => resume.select(record),
     });
@@ -58,7 +62,10 @@ fn import(records: &[Record], path: &Path, store: &mut Store, run: Run) -> usize
             }
             Action::Write => {
                 store.insert(record.key.clone(), (record.value.clone(), record.expires_at_ms));
-                journal::hash(&record.value)
+                match run.is_released {
+                    true => RecordHash::of(&Record { expires_at_ms: None, ..record.clone() }),
+                    false => RecordHash::of(&record),
+                }
             }
         };
         writes += 1;
@@ -135,4 +142,19 @@ fn after_a_kill_only_the_last_record_is_written() {
     let records = [1, 2, 3, 4].map(|value| record(0, value, None));
     import(&records, &path, &mut store, Run { writes_max: 3, journaled_max: Some(1), ..WHOLE });
     assert_eq!(import(&records, &path, &mut store, WHOLE), 1);
+}
+
+#[test]
+fn a_record_whose_deadline_or_content_type_changed_is_written() {
+    for is_pipe in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
+        let typed = Record { content_type: Some("text/plain".to_owned()), ..record(0, 1, None) };
+        let expiring = |left_ms| record(0, 1, Some(NOW_MS + left_ms));
+        for changed in [record(0, 1, None), expiring(1), expiring(2), typed, record(0, 1, None)] {
+            let records = [changed];
+            let resume = || import(&records, &path, &mut Store::new(), Run { is_pipe, ..WHOLE });
+            assert_eq!([resume(), resume()], [1, 0], "{records:?}");
+        }
+    }
 }

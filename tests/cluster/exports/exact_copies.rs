@@ -1,9 +1,14 @@
 //! An import leaves each key as its last record says, also when it is repeated, and keeps counters and sets.
 
+use std::process::Stdio;
+
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt;
 
 use super::{done, run};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::node::binary;
+use crate::support::wait::wait_until;
 
 fn ndjson(records: &[Value]) -> Vec<u8> {
     records.iter().flat_map(|record| format!("{record}\n").into_bytes()).collect()
@@ -84,4 +89,47 @@ async fn a_repeated_copy_keeps_counters_and_sets() {
     let export = done(&url, "kv export --ns map-copy", b"").await;
     let record: Value = serde_json::from_slice(&export).unwrap();
     assert_eq!(record["field_types"], json!({"a.b": {"n": "counter"}, "tags": "set"}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_record_of_a_counter_waits_for_all_nodes_too() {
+    let mut cluster = Cluster::start(&Shape::default()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    done(&url, "ns create --mode eventual --type counter hits", b"").await;
+    cluster.wait_converged("hits").await;
+    let mut command = tokio::process::Command::from(binary());
+    command.args(["kv", "import", "--ns", "hits"]).env("TETRARCH_ENDPOINTS", &url);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut import = command.kill_on_drop(true).spawn().unwrap();
+    let mut stdin = import.stdin.take().unwrap();
+    let record = |value: &str| ndjson(&[json!({"key": "k", "value": value})]);
+    for value in ["5", "6"] {
+        stdin.write_all(&record(value)).await.unwrap();
+        wait_until("the record is written", async || {
+            let got = run(&url, "kv get --ns hits k", b"").await;
+            if got.stdout == value.as_bytes() { Ok(()) } else { Err(format!("{got:?}")) }
+        })
+        .await;
+    }
+    cluster.kill(3);
+    stdin.write_all(&record("7")).await.unwrap();
+    drop(stdin);
+    let ended = import.wait_with_output().await.unwrap();
+    let errors = String::from_utf8_lossy(&ended.stderr);
+    assert!(!ended.status.success() && errors.contains("could be added twice"), "{errors}");
+    assert_eq!(done(&url, "kv get --ns hits k", b"").await, b"6");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_set_that_one_put_cannot_write_is_written_in_parts() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    done(&url, "ns create --mode eventual --type set tags", b"").await;
+    let tags: Vec<String> = (0..16_400).map(|number| format!("{number:05}")).collect();
+    let record = ndjson(&[json!({"key": "k", "value": json!(tags).to_string()})]);
+    done(&url, "kv set-add --ns tags k earlier", b"").await;
+    done(&url, "kv import --ns tags", &record).await;
+    done(&url, "kv verify --ns tags -", &record).await;
 }
