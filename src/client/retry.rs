@@ -131,7 +131,7 @@ impl Client {
                     return Ok(self.succeed(Answer { is_after_unknown, unknown_at, ..answer }));
                 }
                 Ok(Answer { status: 401, .. })
-                    if self.reload_credentials(&endpoint, token.as_ref()) =>
+                    if self.reload_credentials(&endpoint, token.as_ref()).await =>
                 {
                     continue;
                 }
@@ -363,9 +363,8 @@ impl Client {
         self.inner.has_answered.store(true, Ordering::Relaxed);
         let status = response.status().as_u16();
         let headers = std::mem::take(response.headers_mut());
-        // The responses to other calls are told by their bodies.
-        if is_success(status) && call.target.key().is_some() {
-            super::origin::check_success(endpoint, status, &headers)?;
+        if is_success(status) {
+            super::origin::check_success(endpoint, call.target, status, &headers)?;
         }
         let (body, stream) = if call.streams && is_success(status) {
             (Bytes::new(), Some(response))

@@ -46,6 +46,8 @@ enum Step {
     /// A proxy's own 200.
     MaintenancePage,
     Hang,
+    /// A stream that stays open and sends nothing.
+    IdleStream,
     /// Executes the request and closes the connection before the response.
     Lose,
     /// Sends `Retry-After` with this many seconds.
@@ -151,6 +153,10 @@ async fn respond(step: Step) -> Response {
             response.status(status).header(name, value).body(body.into()).unwrap()
         }
         Step::Hang => std::future::pending().await,
+        Step::IdleStream => {
+            let nothing = futures_util::stream::pending::<std::io::Result<Bytes>>();
+            response.body(axum::body::Body::from_stream(nothing)).unwrap()
+        }
         // Ends the connection's task without a response.
         Step::Lose => std::panic::resume_unwind(Box::new(())),
         Step::Later(seconds) => response

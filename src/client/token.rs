@@ -73,7 +73,11 @@ impl Client {
     }
 
     /// Reads the credentials again after an endpoint has refused them. Returns whether there is another token now.
-    pub(super) fn reload_credentials(&self, endpoint: &str, refused: Option<&HeaderValue>) -> bool {
+    pub(super) async fn reload_credentials(
+        &self,
+        endpoint: &str,
+        refused: Option<&HeaderValue>,
+    ) -> bool {
         let Some(token) = &self.authorization else {
             if self.has_credentials_file() {
                 // Only a new connection presents a new certificate.
@@ -81,8 +85,9 @@ impl Client {
             }
             return false;
         };
-        let Some(file) = &token.file else { return false };
-        let Ok(header) = read_header(file) else { return false };
+        let Some(file) = token.file.clone() else { return false };
+        let read = self.inner.env.tasks.blocking(move || read_header(&file));
+        let Ok(header) = read.await else { return false };
         let is_new = refused != Some(&header);
         *token.header.lock() = header;
         is_new

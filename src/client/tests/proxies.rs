@@ -147,6 +147,31 @@ async fn open_watch_is_stale_until_a_node_answers_again() {
 }
 
 #[tokio::test]
+async fn idle_watch_is_current_before_its_first_event() {
+    let (url, _) = serve(vec![Step::IdleStream]).await;
+    let mut watch = client(&[&url], 60_000).watch("default", WatchRequest::default());
+    let mut status = watch.status();
+    tokio::select! {
+        biased;
+        _ = status.changed() => {}
+        _ = watch.try_next() => panic!("an idle watch has no item"),
+    }
+    assert!(!status.is_stale(), "{:?}", status.error());
+}
+
+#[tokio::test]
+async fn refused_token_is_read_again_from_its_file() {
+    let refused = Step::Problem(401, "unauthenticated", "not_applied");
+    let (url, _) = serve(vec![refused, Step::Answer(200, "v")]).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "old").unwrap();
+    let client = client(&[&url], 60_000).with_token_file(file.path()).unwrap();
+    std::fs::write(file.path(), "new").unwrap();
+    client.get("default", b"k", ReadMode::Usual).await.unwrap();
+    assert_eq!(client.authorization_header().unwrap(), "Bearer new");
+}
+
+#[tokio::test]
 async fn patience_ends_a_watch_that_gets_only_pages() {
     let (url, _) = serve(vec![Step::Answer(200, "<html>\n")]).await;
     let request = WatchRequest { patience: Some(Duration::ZERO), ..WatchRequest::default() };

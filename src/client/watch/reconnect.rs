@@ -67,6 +67,7 @@ impl Client {
                         if restarted {
                             yield Ok(Received::Event(Event::Restarted));
                         }
+                        status.set_connected(position.returns_existing);
                         let error = loop {
                             let received = match next_event(&mut lines, &mut position).await {
                                 Ok(received) => received,

@@ -16,7 +16,7 @@ use crate::{Client, ClientError};
 struct State {
     is_stale: bool,
     error: Option<ClientError>,
-    /// The causes since the last event.
+    /// The causes since it was last connected.
     causes: BTreeSet<String>,
 }
 
@@ -63,7 +63,7 @@ impl StatusSender {
         WatchStatus(self.state.subscribe())
     }
 
-    /// Records that an event has arrived.
+    /// Records that a node has accepted the watch, or has sent an event.
     pub(super) fn set_connected(&self, is_loading: bool) {
         self.state.send_if_modified(|state| {
             state.error = None;
