@@ -71,6 +71,11 @@ class Formats(unittest.TestCase):
         self.assertRaises(ValueError, op.put, "k", Decimal("NaN"))
         self.assertRaises(TypeError, op.put, "k", [b"bytes"])
 
+    def test_a_patch_can_remove_the_ttl(self) -> None:
+        self.assertIn(b'"append":"","ttl":"none"', op.patch("k", append="", remove_ttl=True).encoded)
+        self.assertRaises(ValueError, op.patch, "k", append="", remove_ttl=True, ttl=1)
+        self.assertRaises(ValueError, op.patch, "k", append="", remove_ttl=True, keep_ttl=True)
+
     def test_wrong_arguments_are_refused(self) -> None:
         for key in "", "\ud800":
             self.assertRaises(ValueError, op.get, key)

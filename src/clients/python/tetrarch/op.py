@@ -51,10 +51,16 @@ def add(key: Key, amount: Number = 1, *, ttl: Duration | None = None, keep_ttl: 
 def patch(
     key: Key, *, merge: object = None, json: Sequence[Mapping[str, object]] | None = None, append: str | None = None,
     max: Number | None = None, min: Number | None = None, ttl: Duration | None = None, keep_ttl: bool = False,
+    remove_ttl: bool = False,
 ) -> Op:
-    """Changes a value by exactly one of `merge`, `json`, `append`, `max` and `min`."""
+    """Changes a value by exactly one of `merge`, `json`, `append`, `max` and `min`.
+
+    `remove_ttl` also removes the key's TTL or lease.
+    """
+    if remove_ttl and (keep_ttl or ttl is not None):
+        raise ValueError("remove_ttl cannot be combined with ttl or keep_ttl; give only one")
     name, argument = one_patch(merge=merge, json=json, append=append, max=max, min=min)
-    return _op("patch", key, **{name: argument}, ttl=ttl_text(ttl, keep_ttl))
+    return _op("patch", key, **{name: argument}, ttl="none" if remove_ttl else ttl_text(ttl, keep_ttl))
 
 
 def _op(kind: str, key: Key, /, **fields: object) -> Op:

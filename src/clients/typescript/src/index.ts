@@ -29,7 +29,7 @@ export type { Past, Rollback, RollbackChange, RollbackOptions, Version } from ".
 export type { Lease, LeaseOptions } from "./lease.js";
 export type { Holder, Lock, LockOptions } from "./lock.js";
 export type { Mirror, MirrorOptions, Snapshot } from "./mirror.js";
-export type { Comparison, Condition, Op, Patch, TtlOptions, ValueOptions } from "./ops.js";
+export type { Comparison, Condition, Op, Patch, PatchOpOptions, TtlOptions, ValueOptions } from "./ops.js";
 export type { GetOptions } from "./reads.js";
 export type { ScanOptions } from "./scans.js";
 export type { ConnectOptions } from "./settings.js";

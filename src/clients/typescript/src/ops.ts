@@ -14,6 +14,12 @@ export interface TtlOptions {
   keepTtl?: boolean | undefined;
 }
 
+/** When the key of `op.patch` expires. */
+export interface PatchOpOptions extends TtlOptions {
+  /** Removes the key's TTL or lease. */
+  removeTtl?: boolean | undefined;
+}
+
 /** How a value is stored. */
 export interface ValueOptions extends TtlOptions {
   /** Deletes the key when this lease ends. */
@@ -77,9 +83,13 @@ export const op = {
     return operation("patch", key, { add: amountText(amount), ttl: ttlText(options) });
   },
   /** Changes a value on the server. */
-  patch(key: Key, patch: Patch, options: TtlOptions = {}): Op {
-    checkOptions(options, OPTIONS.ttl);
-    return operation("patch", key, { ...patchFields(patch), ttl: ttlText(options) });
+  patch(key: Key, patch: Patch, options: PatchOpOptions = {}): Op {
+    checkOptions(options, OPTIONS.patchOp);
+    const ttl = ttlText(options);
+    if (options.removeTtl && ttl) {
+      throw new RangeError("removeTtl cannot be combined with ttlMs or keepTtl; give only one");
+    }
+    return operation("patch", key, { ...patchFields(patch), ttl: options.removeTtl ? "none" : ttl });
   },
 };
 

@@ -14,6 +14,7 @@ export const OPTIONS = {
   connect: names("endpoints", "endpointsOnly", "namespace", "timeoutMs", "token", ...FILES),
   call: names("signal"),
   ttl: names(...TTL),
+  patchOp: names(...TTL, "removeTtl"),
   value: names(...VALUE),
   get: names("read", "maxStalenessMs", ...PAST, "signal"),
   put: names(...VALUE, "ifMatch", "ifAbsent", "context", ...WRITE),

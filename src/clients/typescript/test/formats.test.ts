@@ -178,3 +178,9 @@ test("options beat variables, and a file beats a token", async (t) => {
     await assert.rejects(loadSettings({ endpoints }, env), RangeError);
   }
 });
+
+test("a patch can remove the TTL", () => {
+  assert.match(op.patch("k", { append: "" }, { removeTtl: true }).json, /"append":"","ttl":"none"/);
+  assert.throws(() => op.patch("k", { append: "" }, { removeTtl: true, ttlMs: 1000 }), RangeError);
+  assert.throws(() => op.patch("k", { append: "" }, { removeTtl: true, keepTtl: true }), RangeError);
+});
