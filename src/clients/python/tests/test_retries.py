@@ -10,6 +10,7 @@ from unittest import mock
 import tetrarch
 from support import DROP, HANG, Case, Node, Response, problem, proxy_reply, reply, simulated
 from tetrarch._limits import PROBLEM_BYTES_MAX
+from tetrarch.asyncio import Client
 
 UNDETERMINED = problem(504, "undetermined", "unknown")
 UNACKNOWLEDGED = problem(504, "unacknowledged", "applied")
@@ -68,6 +69,7 @@ class Retries(Case):
         for response in (
             proxy_reply(200, "<html>"), proxy_reply(204), proxy_reply(200, "x" * (PROBLEM_BYTES_MAX + 1)),
             proxy_reply(200, '{"code": "key_not_found", "outcome": "not_applied"}'),
+            proxy_reply(200, "<html>", 'ETag: "65912345-264"'),
         ):
             kv = self.client(await self.node(response), timeout=1)
             for write in kv.put("k", 1), kv.delete("k"), kv.add("k"), kv.set_ttl("k", 1), kv.delete_prefix("k"):
@@ -76,6 +78,32 @@ class Retries(Case):
                 error = await self.fails(read, "bad_response")
                 self.assertIsInstance(error, tetrarch.UnavailableError)
                 self.assertIn("must pass on Request-Id and KV-*", error.detail)
+                self.assertIn("a mock must send a Request-Id", error.detail)
+
+    @simulated
+    async def test_content_of_a_node_needs_none_of_its_headers(self) -> None:
+        async def served(body: str, header: str = "Content-Type: application/json") -> Client:
+            return self.client(await self.node(proxy_reply(200, body, header)), timeout=1)
+
+        kv = await served("1", 'ETag: W/"3-14"')
+        entry = await kv.get("k")
+        self.assertEqual((entry and entry.value, (await kv.put("k", 1)).etag), (b"1", '"3-14"'))
+        self.assertEqual(await (await served('{"deleted": 2}')).delete_prefix("k"), 2)
+        kv = await served('{"n": 1, "status": 200, "outcome": "applied"}\n{"end": true}\n')
+        self.assertIsNone((await kv.batch([tetrarch.op.delete("k")]))[0].error)
+        kv = await served('{"type": "synced", "cursor": "c"}\n', "Content-Type: application/x-ndjson")
+        self.assertEqual((await anext(await kv.watch(initial=True))).type, "synced")
+        await (await (await served('{"id": "L", "ttl_ms": 9000, "keys": 0}')).lease()).revoke()
+
+    @simulated
+    async def test_json_of_a_proxy_is_no_result(self) -> None:
+        starting = proxy_reply(200, '{"status": "starting"}', "Content-Type: application/json")
+        granted = proxy_reply(200, '{"id": "L", "ttl_ms": 9000}', "Content-Type: application/json")
+        kv = self.client(await self.node(granted, starting), timeout=1)
+        lease = await kv.lease()
+        for write in lease.revoke(), kv.lease(), kv.txn(then=[tetrarch.op.delete("k")]):
+            await self.fails(write, "bad_response", "unknown")
+        await self.fails(kv.holder("x"), "bad_response")
 
     @simulated
     async def test_success_of_a_proxy_is_retried_and_one_kv_header_suffices(self) -> None:

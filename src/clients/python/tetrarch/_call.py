@@ -2,18 +2,22 @@
 
 import json
 import os
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, Protocol, TypeVar
 
 from . import _limits as limits
 from ._encoding import Document, header_text
-from ._errors import AppliedError, Outcome, TetrarchError, from_problem
+from ._errors import AppliedError, Outcome, TetrarchError, from_problem, with_outcome
 
 T = TypeVar("T")
 
 # What reading a document of the wrong shape raises.
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+
+# The ETag of a web server's file can have the same form. It then begins with a time of eight digits.
+_NODE_ETAG = re.compile(r'"(?!\d{8}-)[1-9]\d*-\d+(-entry)?"')
 
 
 @dataclass
@@ -67,6 +71,11 @@ class Call:
         return self._route not in (None, "lock", "locks", "watch", "batch")
 
     @property
+    def is_of_one_key(self) -> bool:
+        """Whether the call reads or writes a single key, so that no body shows who has answered."""
+        return bool(self.keys) and self._route in ("keys", "key")
+
+    @property
     def is_transaction(self) -> bool:
         return self._route == "txn"
 
@@ -104,8 +113,15 @@ class Reply:
 
     @property
     def ok(self) -> bool:
-        """Whether this is a node's success. A proxy may answer with such a status and forward nothing."""
-        return self._has_success_status and self._has_node_header
+        """Whether this can be a node's success. A proxy may answer with such a status and forward nothing."""
+        if not self._has_success_status:
+            return False
+        if self._has_node_header:
+            return True
+        if self.call.is_of_one_key:
+            return _NODE_ETAG.fullmatch(self.etag or "") is not None
+        # Reading the body shows the rest.
+        return not self.has_type("text/html")
 
     @property
     def _has_success_status(self) -> bool:
@@ -117,6 +133,7 @@ class Reply:
 
     @property
     def _is_proxy_success(self) -> bool:
+        """Whether a success that cannot be used may be a proxy's own."""
         return self._has_success_status and not self._has_node_header
 
     @property
@@ -139,6 +156,11 @@ class Reply:
         except MALFORMED as cause:
             raise self.unexpected() from cause
 
+    def check_origin(self, member: str) -> None:
+        """For a call that would accept any JSON: without a node's headers, the body must have this member."""
+        if not self._has_node_header:
+            self.parse(lambda document: document[member])
+
     def error(self) -> TetrarchError:
         if self._is_proxy_success:
             return self.unexpected()
@@ -149,13 +171,17 @@ class Reply:
 
     def unexpected(self, code: str = "bad_response", what: str = "a body that is not a node's") -> TetrarchError:
         """The error for a response of which only the status can be used."""
-        outcome: Outcome = "applied" if self.ok else "unknown"
+        is_of_proxy = self._is_proxy_success and code == "bad_response"
+        outcome: Outcome = "applied" if self.ok and not self._is_proxy_success else "unknown"
         if self.call.kind == "read" or 400 <= self.status < 500:
             outcome = "not_applied"
-        if self._is_proxy_success:
-            what = "none of a node's headers; check the endpoint: a proxy must pass on Request-Id and KV-*"
+        if is_of_proxy:
+            what = (
+                "none of a node's headers, so a proxy may have sent it; check the endpoint: "
+                "a proxy must pass on Request-Id and KV-*, and a mock must send a Request-Id"
+            )
         detail = f"{self.address} answered HTTP {self.status} with {what}"
         kind = AppliedError if outcome == "applied" else TetrarchError
         error = kind(code, detail, outcome, self.status, idempotency_key=self.call.idempotency_key)
-        error._is_proxy_success = self._is_proxy_success
-        return error
+        error._is_proxy_success = is_of_proxy
+        return with_outcome(error, outcome, error.idempotency_key) if self._is_proxy_success else error

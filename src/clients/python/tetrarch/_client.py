@@ -310,7 +310,7 @@ class Client(BaseClient):
     async def holder(self, name: str) -> Holder | None:
         """Returns who holds a lock or leads an election, if anybody does."""
         reply = await send(replace(self._view, session=None), Call("GET", self._view.path(lock_route(name))))
-        return reply.parse(read_holder)
+        return read_holder(reply)
 
     async def close(self) -> None:
         """Ends elections, watches, mirrors, leases and locks, and fails running and later calls with `closed`."""

@@ -119,7 +119,7 @@ def _is_invalid(error: TetrarchError) -> bool:
 
 def from_problem(problem: Mapping[str, Any], status: int) -> TetrarchError:
     """Reads a node's error document, or a failed line of a batch. Only `code` and `outcome` show that it is one."""
-    if not (isinstance(problem["code"], str) and isinstance(problem["outcome"], str)):
+    if not all(isinstance(problem[name], str) for name in ("code", "outcome")):
         raise TypeError("the code and the outcome of a node's error are strings")
     outcome: Outcome = problem["outcome"] if problem["outcome"] in ("applied", "not_applied") else "unknown"
     return TetrarchError(problem["code"], str(problem.get("detail", "")), outcome, status, problem)

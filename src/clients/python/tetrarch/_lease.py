@@ -21,7 +21,12 @@ from ._time import Scope, Stopwatch
 _GONE = ("lease_not_found", "lock_not_held", "namespace_not_found", "mode_unsupported")
 
 
-def read_holder(lock: Document) -> Holder | None:
+def read_holder(reply: Reply) -> Holder | None:
+    reply.check_origin("holder")
+    return reply.parse(_holder_of)
+
+
+def _holder_of(lock: Document) -> Holder | None:
     holder = lock.get("holder")
     return Holder(holder["owner"], holder["token"], holder["lease"]) if holder else None
 
@@ -40,7 +45,8 @@ async def grant(view: View, ttl: float, near: str | None = None) -> "Keeper":
     if asked.elapsed() > ttl / 2:
         # After a failover, for example, the lease would count as lost almost from the start.
         asked = Stopwatch()
-        await send(view, Call("POST", f"/v1/leases/{lease}/renew", try_max=_try_max(ttl), queues=False))
+        reply = await send(view, Call("POST", f"/v1/leases/{lease}/renew", try_max=_try_max(ttl), queues=False))
+        reply.check_origin("ttl_ms")
     if view.connection.calls.closed:
         raise closed("applied")
     return Keeper(view, lease, ttl, asked)
@@ -95,7 +101,7 @@ class Keeper:
         return not self.is_alive()
 
     async def holder(self, path: str) -> Holder | None:
-        return (await self._ask("GET", path)).parse(read_holder)
+        return read_holder(await self._ask("GET", path))
 
     async def holds(self, path: str, token: int) -> bool:
         holder = await self.holder(path)
@@ -164,9 +170,9 @@ class Keeper:
             self.view.connection.closers.discard(self.revoke)
 
     async def _delete(self, path: str, timeout: float) -> TetrarchError | None:
-        headers = {"Prefer": "return=minimal"}
+        call = Call("DELETE", path, None, {"Prefer": "return=minimal"}, kind="write", timeout=timeout, is_cleanup=True)
         try:
-            await send(self.view, Call("DELETE", path, None, headers, kind="write", timeout=timeout, is_cleanup=True))
+            (await send(self.view, call)).check_origin("keys")
         except TetrarchError as error:
             return None if error.code in _GONE else error
         return None

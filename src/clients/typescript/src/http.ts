@@ -9,9 +9,15 @@ import { BACKGROUND_REQUEST_MS, BODY_BYTES_MAX, PROBLEM_BYTES_MAX } from "./limi
 import type { Token } from "./settings.js";
 import { Stream } from "./stream.js";
 import { CertificateRefusal, type Chunks, type RawResponse, type Transport } from "./transport.js";
+import { required } from "./wire.js";
 
 export const NDJSON = "application/x-ndjson";
 export const JSON_HEADERS = { "content-type": "application/json" };
+
+/** The ETag of a web server's file can have the same form. It then begins with a time of eight digits. */
+const NODE_ETAG = /^"(?!\d{8}-)[1-9]\d*-\d+(-entry)?"$/;
+/** The path of a single key. */
+const KEY_PATH = /^\/v1\/ns\/[^/]+\/(keys\/|key\?)/;
 
 export interface Request {
   method?: "GET" | "PUT" | "POST" | "PATCH" | "DELETE";
@@ -33,7 +39,7 @@ export interface Request {
 /** A response of any status. */
 export class Reply {
   readonly status: number;
-  /** Whether this is a node's success. 300 is the status of a key with siblings. */
+  /** Whether this can be a node's success. 300 is the status of a key with siblings. */
   readonly isSuccess: boolean;
   body: Uint8Array = new Uint8Array();
   stream: Stream | null = null;
@@ -44,7 +50,14 @@ export class Reply {
     private readonly response: RawResponse,
   ) {
     this.status = response.status;
-    this.isSuccess = this.status <= 300 && hasNodeHeader(response.headers);
+    this.isSuccess = this.status <= 300 && this.#mayBeOfNode();
+  }
+
+  #mayBeOfNode(): boolean {
+    if (hasNodeHeader(this.response.headers)) return true;
+    // Any body may be a value, and a write needs none. For other calls, reading the body shows the rest.
+    if (KEY_PATH.test(this.request.path)) return NODE_ETAG.test(this.etag ?? "");
+    return !this.header("content-type")?.startsWith("text/html");
   }
 
   /** Whether the status is a success's, but a proxy may have answered and forwarded nothing. */
@@ -80,21 +93,33 @@ export class Reply {
     }
   }
 
+  /** For a call that needs no result: without a node's headers, the JSON body must have this member. */
+  checkOrigin(member: string): void {
+    if (!hasNodeHeader(this.response.headers)) this.parse((body: Record<string, unknown>) => required(body[member]));
+  }
+
   /** Returns the error of the response, or null for a node's success. */
   error(): TetrarchError | null {
-    const { address, status, isProxySuccess } = this;
     if (this.isSuccess) return null;
-    if (!isProxySuccess) return errorOfResponse(status, parseObject(this.body));
-    const advice = "check the endpoint: a proxy must pass on Request-Id and KV-*";
-    const detail = `${address} answered HTTP ${status} with none of a node's headers; ${advice}`;
-    return createError({ code: "bad_response", outcome: "unknown", status, detail, isProxySuccess });
+    return this.isProxySuccess ? this.#proxyError("unknown") : errorOfResponse(this.status, parseObject(this.body));
   }
 
   /** Returns the error for a success whose content cannot be used. */
   unusable(code: string, what: string, cause?: unknown): TetrarchError {
     if (code === "bad_response") this.request.onBadResponse?.();
-    const outcome = this.request.isWrite ? "applied" : "not_applied";
+    const isOfNode = hasNodeHeader(this.response.headers);
+    const outcomeOfWrite = isOfNode ? "applied" : "unknown";
+    const outcome = this.request.isWrite ? outcomeOfWrite : "not_applied";
+    if (code === "bad_response" && !isOfNode) return this.#proxyError(outcome);
     return createError({ code, outcome, status: this.status, detail: `${this.address} sent ${what}`, cause });
+  }
+
+  #proxyError(outcome: TetrarchError["outcome"]): TetrarchError {
+    const { address, status } = this;
+    const cause = "none of a node's headers, so a proxy may have sent it";
+    const advice = "check the endpoint: a proxy must pass on Request-Id and KV-*, and a mock must send a Request-Id";
+    const detail = `${address} answered HTTP ${status} with ${cause}; ${advice}`;
+    return createError({ code: "bad_response", outcome, status, detail, isProxySuccess: true });
   }
 }
 

@@ -169,6 +169,7 @@ export class Lease implements AsyncDisposable {
       send({ ...this.#view, timeoutMs }, { ...call, method: "DELETE", isCleanup: true, signal, ...idempotent() });
     // The release only makes the handover immediate: the lock also ends with its lease.
     if (this.lock) await remove({ path: this.lock.releasePath }).catch(() => {});
-    await nullIf("lease_not_found", remove({ path: leasePath(this.id), headers: { prefer: "return=minimal" } }));
+    const revocation = remove({ path: leasePath(this.id), headers: { prefer: "return=minimal" } });
+    (await nullIf("lease_not_found", revocation))?.checkOrigin("keys");
   }
 }

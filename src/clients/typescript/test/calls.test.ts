@@ -46,13 +46,15 @@ test("a failed read is not applied, and a strange 200 is applied", async (t) => 
 
 const PROXY_SUCCESSES = {
   "a page": { headers: { "content-type": "text/html" }, lines: ["<html>"] },
+  "a file with an ETag": { headers: { "content-type": "text/html", etag: '"65912345-264"' }, lines: ["<html>"] },
   "a bare 204": { status: 204 },
   "JSON like an error": { json: { code: "key_not_found", outcome: "not_applied" } },
 };
 for (const [name, answer] of Object.entries(PROXY_SUCCESSES)) {
   test(`${name} without the headers of a node is a failure`, async (t) => {
     const { kv } = await simulate(t, () => ({ ...answer, isFromProxy: true }));
-    const expected = { code: "bad_response", detail: /must pass on Request-Id and KV-\*/ };
+    const detail = /must pass on Request-Id and KV-\*.*a mock must send a Request-Id/;
+    const expected = { code: "bad_response", detail };
     await assert.rejects(kv.put("k", "v"), { ...expected, ...UNKNOWN });
     await assert.rejects(kv.delete("k"), { ...expected, ...UNKNOWN });
     await assert.rejects(kv.add("k", 1), { ...expected, ...UNKNOWN });
@@ -62,6 +64,28 @@ for (const [name, answer] of Object.entries(PROXY_SUCCESSES)) {
     await assert.rejects(kv.watch(), { ...expected, name: "UnavailableError" });
   });
 }
+
+test("the content of a node needs none of its headers", async (t) => {
+  const served = async (answer: object) => (await simulate(t, () => ({ ...answer, isFromProxy: true }))).kv;
+  const kv = await served({ headers: { etag: 'W/"3-14"' }, json: 1 });
+  assert.deepEqual([(await kv.get("k"))?.text, (await kv.put("k", "1")).etag], ["1", '"3-14"']);
+  assert.equal(await (await served({ json: { deleted: 2 } })).deletePrefix("k"), 2);
+  const batching = await served({ lines: [{ n: 1, status: 200, outcome: "applied" }, { end: true }] });
+  assert.equal((await batching.batch([op.delete("k")]))[0]?.error, null);
+  const watching = await served({ lines: [{ type: "synced", cursor: "c" }] });
+  assert.equal((await collect(await watching.watch("", { initial: true }), 1))[0]?.type, "synced");
+  await (await (await served({ json: { id: "1", ttl_ms: 9000, keys: 0 } })).lease()).revoke();
+});
+
+test("the JSON of a proxy is no result", async (t) => {
+  const starting = { json: { status: "starting" }, isFromProxy: true };
+  const { kv } = await simulate(t, inTurn({ json: { id: "1", ttl_ms: 9000 }, isFromProxy: true }, starting));
+  const lease = await kv.lease();
+  await assert.rejects(lease.revoke(), UNKNOWN);
+  await assert.rejects(kv.lease(), UNKNOWN);
+  await assert.rejects(kv.txn({ then: [op.delete("k")] }), UNKNOWN);
+  await assert.rejects(kv.holder("x"), { code: "bad_response" });
+});
 
 test("a success without the headers of a node is retried, and one KV header suffices", async (t) => {
   const bare = { status: 204, isFromProxy: true };
