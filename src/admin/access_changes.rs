@@ -27,7 +27,6 @@ use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::replica_read::{read_index, scan_error};
 use tetrarch_service::request::Context;
-use tetrarch_service::routing::epoch_fence::groups_with_keys;
 use tetrarch_service::routing::retry::wait_until;
 use tetrarch_service::{CatalogChange, across_resharding, internal};
 
@@ -161,7 +160,7 @@ impl Admin {
             }
         }
         let Some(catalog) = self.service.catalog() else { return };
-        let mut groups = groups_with_keys(&catalog);
+        let mut groups = catalog.groups_with_keys();
         pending.lock().extend(&groups);
         let raise = |group: GroupId| async move {
             let deadline = coordinator.env.clock.now() + ACCESS_FENCE_ATTEMPT_MAX;
@@ -218,7 +217,7 @@ impl Admin {
         let reader = self.service.query_context.reader.as_ref();
         let ask =
             |group| async move { read_index(reader, group, context.deadline).await.map(drop) };
-        let groups = stream::iter(groups_with_keys(&routes.catalog)).map(Ok);
+        let groups = stream::iter(routes.catalog.groups_with_keys()).map(Ok);
         groups.try_for_each_concurrent(EPOCH_FENCE_PARALLEL_MAX, ask).await.map_err(scan_error)
     }
 

@@ -38,7 +38,6 @@ use tetrarch_service::local_groups::LocalGroups;
 use tetrarch_service::replica_read::ttl_states::recorded_ttls;
 use tetrarch_service::replica_read::{read_index, scan_error};
 use tetrarch_service::request::Context;
-use tetrarch_service::routing::epoch_fence::holders_of;
 use tetrarch_service::{Coordinator, internal};
 use tetrarch_storage::checkpoint::{ChangePage, CheckpointRows, KeyChange, RowStream};
 use tetrarch_storage::state::{Change, HistoryTrimmed};
@@ -227,7 +226,7 @@ fn check_generations(catalog: &Catalog, group: GroupId, after: u64) -> Result<()
         let was_off = entry.recorded_since > 0 && entry.history_ms > 0;
         if !was_off
             || planted::active(Bug::HistoryGapIgnored)
-            || !holders_of(catalog, entry).contains(&group)
+            || !catalog.groups_of(entry).contains(&group)
         {
             continue;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tetrarch_model::floor::{FLOOR_MAX, floor_above, short_floor_above};
 use tetrarch_placement::restore::{RestoreCommand, RestoreTarget};
-use tetrarch_placement::{Catalog, Feature, Layout};
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_service::error::{ErrorKind, ServiceError};
 
 /// The floors of a restore.
@@ -31,7 +31,7 @@ impl Floors {
             let known = catalog.etcd_floor_of_name(name).max(own.unwrap_or(0));
             above = above.max(known);
             if own.is_some()
-                && target.layout == Layout::Etcd
+                && target.layout.is_unpartitioned_etcd()
                 && catalog.allows(Feature::ShortFloors)
             {
                 short.extend(short_floor_above(known, wall_ms).map(|floor| (name.clone(), floor)));
@@ -65,6 +65,7 @@ mod tests {
     use tetrarch_placement::{CatalogCommand, CatalogReply, Mode, NamespaceLimits};
 
     use super::*;
+    use tetrarch_placement::Layout;
 
     const NOW_MS: u64 = 1_800_000_000_000;
 

@@ -19,7 +19,6 @@ use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
 use tetrarch_runtime::limits::AGREED_CLOCKS_SPREAD_MS;
 use tetrarch_runtime::{ClusterTime, CollectBTree, boxed};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
-use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
 use tetrarch_service::{Context, ServiceError};
 
 impl Jobs {
@@ -46,11 +45,12 @@ impl Jobs {
     async fn update_history_starts(&self, catalog: &Catalog) -> Result<(), ServiceError> {
         let except = self.fence_undated(catalog).boxed().await;
         let command = if catalog.has_undated_except(&except) {
-            // A fence of all groups has ended the transactions without control records.
-            let all = groups_with_keys(catalog);
-            let are_ended = except.is_empty() && groups_to_fence(catalog).keys().eq(&all);
+            // A fence of all shared groups has ended the transactions without control records.
+            let fenced = groups_to_fence(catalog);
+            let has_all = catalog.shared_groups().iter().all(|group| fenced.contains_key(group));
+            let are_ended = except.is_empty() && has_all;
             let asked = match catalog.lacks_last_unmarked() {
-                true if are_ended => all,
+                true if are_ended => fenced.into_keys().collect(),
                 false if catalog.allows(Feature::VersionDetails) => {
                     groups_to_erase(catalog, &except)
                 }
@@ -83,7 +83,7 @@ impl Jobs {
         let failed: BTreeSet<GroupId> = results.into_iter().flatten().collect_btree();
         catalog
             .undated_namespaces()
-            .filter(|(entry, _)| holders_of(catalog, entry).iter().any(|it| failed.contains(it)))
+            .filter(|(entry, _)| catalog.groups_of(entry).iter().any(|it| failed.contains(it)))
             .map(|(entry, _)| entry.id)
             .collect_btree()
     }
@@ -113,7 +113,7 @@ fn command_due(catalog: &Catalog, time: ClusterTime) -> Option<CatalogCommand> {
 fn groups_to_fence(catalog: &Catalog) -> BTreeMap<GroupId, u64> {
     let mut groups: BTreeMap<GroupId, u64> = BTreeMap::new();
     for (entry, epoch) in catalog.undated_namespaces() {
-        for group in holders_of(catalog, entry) {
+        for group in catalog.groups_of(entry) {
             let newest = groups.entry(group).or_default();
             *newest = epoch.max(*newest);
         }
@@ -127,7 +127,7 @@ fn groups_to_erase(catalog: &Catalog, except: &BTreeSet<NamespaceId>) -> Vec<Gro
         (it.recorded_since > 0 || it.switch.is_some()) && !except.contains(&it.id)
     });
     Vec::from_iter(
-        erased.flat_map(|(entry, _)| holders_of(catalog, entry)).collect_btree::<BTreeSet<_>>(),
+        erased.flat_map(|(entry, _)| catalog.groups_of(entry)).collect_btree::<BTreeSet<_>>(),
     )
 }
 
@@ -150,7 +150,7 @@ mod tests {
         });
         let service = Jobs::new(world.service(1, true));
         let catalog = || world.catalog.borrow().clone().unwrap();
-        let own = holders_of(&catalog(), &catalog().namespaces["ordered"]);
+        let own = catalog().groups_of(&catalog().namespaces["ordered"]);
         let other = [GroupId(1), GroupId(2)].into_iter().find(|group| !own.contains(group));
         let is_dated =
             |name: &str| catalog().history_start_ms(catalog().namespaces[name].id).is_some();

@@ -24,13 +24,12 @@ use crate::floors::Floors;
 use crate::limits::SWITCH_STEP_MAX;
 use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::restore::{RestoreCommand, RestoreProgress, RestoreTarget, restore_alias};
-use tetrarch_placement::{Catalog, CatalogCommand, CatalogReply, Mode, NamespaceEntry};
+use tetrarch_placement::{Catalog, CatalogCommand, CatalogReply, HomeChange, Mode, NamespaceEntry};
 use tetrarch_runtime::{CollectBTree, boxed};
-use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorCode, ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::replica_read::{PageQuery, ReplicaQuery, read_index, read_page, scan_error};
-use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
+use tetrarch_service::{Context, Homes};
 
 /// A run of a restore that may write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +54,8 @@ impl Jobs {
     }
 
     /// Closes namespaces for clients, and begins a run that fills them or continues to. Their
-    /// revisions will be above `revisions_above`, or above their own number in `etcd_above`.
+    /// revisions will be above `revisions_above`, or above their own number in `etcd_above`. Each target with the
+    /// layout of a home needs its entry in `homes`.
     ///
     /// # Errors
     ///
@@ -65,6 +65,7 @@ impl Jobs {
     pub async fn begin_restore(
         &self,
         targets: BTreeMap<String, RestoreTarget>,
+        homes: BTreeMap<String, HomeChange>,
         revisions_above: u64,
         etcd_above: &BTreeMap<String, u64>,
         context: &Context,
@@ -77,12 +78,15 @@ impl Jobs {
         let floor = floors.common;
         // The clients of a namespace that is in use must not notice a restore that is refused.
         for name in targets.keys() {
+            Homes(&self.service).release_name(name, context).await?;
             if let Some(entry) = catalog.namespace(name) {
                 self.check_no_keys(&catalog, name, entry, context).await?;
             }
         }
         let names: Vec<String> = targets.keys().cloned().collect();
-        let run = self.step_restore(RestoreCommand::Begin { targets }, context).await?;
+        let begin = CatalogCommand::Restore(RestoreCommand::Begin { targets });
+        let begin = Homes(&self.service).add_to(begin, homes, context)?;
+        let run = self.service.step_switch("", &begin, context).await?;
         if let Err(error) = self.start_restore(run, &names, floors, context).await {
             let deadline = self.coordinator.env.clock.now() + SWITCH_STEP_MAX;
             let context = Context::new(deadline, context.request_id.clone());
@@ -107,7 +111,9 @@ impl Jobs {
     ) -> Result<(), ServiceError> {
         let catalog = self.restores(context).await?;
         // This ends the writes of clients, and those of an earlier run.
-        self.coordinator.raise_epoch(groups_with_keys(&catalog), run, context).await?;
+        let mut groups = groups_of_run(&catalog, run);
+        groups.extend(names.iter().flat_map(|name| catalog.deleted_home_groups(name)));
+        self.coordinator.raise_epoch(groups, run, context).await?;
         for name in names {
             let closed = catalog.restore_of(name).filter(|restore| !restore.is_filling);
             let Some(entry) = closed.and_then(|restore| restore.before.as_ref()) else { continue };
@@ -167,7 +173,7 @@ impl Jobs {
         check_finish(&catalog, run, namespaces)?;
         self.note_history_gaps(&catalog, run, context).await?;
         let reader = self.service.query_context.reader.as_ref();
-        let indexes = stream::iter(groups_with_keys(&catalog))
+        let indexes = stream::iter(groups_of_run(&catalog, run))
             .map(|group| async move {
                 read_index(reader, group, context.deadline).await.map(|index| (group, index))
             })
@@ -207,7 +213,7 @@ impl Jobs {
         let has_keys = match entry.mode {
             Mode::Eventual => self.shard_has_keys(entry.id).await?,
             Mode::Linearizable => {
-                let groups = stream::iter(holders_of(catalog, entry))
+                let groups = stream::iter(catalog.groups_of(entry))
                     .map(|group| self.group_has_keys(group, entry.id, context))
                     .buffer_unordered(EPOCH_FENCE_PARALLEL_MAX);
                 groups.try_collect::<Vec<bool>>().await?.contains(&true)
@@ -237,6 +243,13 @@ impl Jobs {
         let page = read_page(reader, group, query, context.deadline).await.map_err(scan_error)?;
         Ok(!page.items.is_empty() || page.next.is_some())
     }
+}
+
+/// Returns the shared groups, and those of the homes that a run fills.
+fn groups_of_run(catalog: &Catalog, run: u64) -> Vec<GroupId> {
+    let is_of_run = |name: &str| catalog.restore_of(name).is_some_and(|restore| restore.run == run);
+    let homes = catalog.live_homes().filter(|home| is_of_run(&home.name));
+    catalog.shared_groups().into_iter().chain(homes.map(|home| home.group)).collect()
 }
 
 /// Fails if the catalog would refuse to finish a run: a gap in the history costs each archive a full backup.

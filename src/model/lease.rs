@@ -16,11 +16,19 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError};
+use super::floor::FLOOR_MAX;
 use super::id::Slot;
+use super::recovery::{RECOVERIES_MAX, first_index_after};
 use super::ttl_index::TtlEntry;
 
-/// The id of a lease: 14 bits slot, 1 bit for single-key leases, 49 bits to distinguish it from
-/// others.
+/// The id of a lease. It has the slot, a bit for single-key leases, and a number of 49 bits:
+///
+/// ```text
+/// in a shared slot   slot (14)                                   single-key (1)   number (49)
+/// in a home          home (8)   single-key (1)   number (5)      HOME_MARK (6)    number (44)
+/// ```
+///
+/// The ids of one slot are ordered by that bit, and then by their numbers.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -31,26 +39,68 @@ const SLOT_SHIFT: u32 = 50;
 const OWN_BIT: u64 = 1 << 49;
 const NUMBER_MASK: u64 = OWN_BIT - 1;
 
+/// The bits of a number that keep their place in the id of a home.
+const LOW_BITS: u32 = 44;
+const LOW_MASK: u64 = (1 << LOW_BITS) - 1;
+
+/// The bits that are all set only in the id of a home. In a shared slot they would stand for a single-key lease with a
+/// number that neither log indexes nor floors reach.
+const HOME_MARK: u64 = OWN_BIT | (NUMBER_MASK & !LOW_MASK);
+const HOME_SHIFT: u32 = 56;
+const HOME_OWN_BIT: u64 = 1 << 55;
+
+const _: () = assert!(first_index_after(RECOVERIES_MAX + 1) <= HOME_MARK & NUMBER_MASK);
+const _: () = assert!(FLOOR_MAX >> 4 < HOME_MARK & NUMBER_MASK);
+
 impl LeaseId {
     /// Returns the id of a lease for a client. `number` is random; its low 49 bits are used.
+    #[allow(clippy::cast_lossless, reason = "From is not const")]
     pub const fn new(slot: Slot, number: u64) -> Self {
-        #[allow(clippy::cast_lossless, reason = "From is not const")]
-        Self(((slot.get() as u64) << SLOT_SHIFT) | (number & NUMBER_MASK))
+        let number = number & NUMBER_MASK;
+        if !slot.is_home() {
+            return Self(((slot.get() as u64) << SLOT_SHIFT) | number);
+        }
+        let home = ((slot.get() - Slot::COUNT) as u64) << HOME_SHIFT;
+        let high_bits = (number >> LOW_BITS) << SLOT_SHIFT;
+        Self(home | high_bits | HOME_MARK | (number & LOW_MASK))
     }
 
     /// Returns the id of the lease of one key with a time to live.
     pub const fn own(slot: Slot, number: u64) -> Self {
-        Self(Self::new(slot, number).0 | OWN_BIT)
+        let own_bit = if slot.is_home() { HOME_OWN_BIT } else { OWN_BIT };
+        Self(Self::new(slot, number).0 | own_bit)
+    }
+
+    /// Returns whether it is a lease of a home. Only keys and locks of that home can depend on it.
+    pub const fn is_of_home(self) -> bool {
+        self.0 & HOME_MARK == HOME_MARK
     }
 
     /// Returns the slot whose owner is the lease's owner group.
     pub const fn slot(self) -> Slot {
-        Slot::of_hash(self.0 >> SLOT_SHIFT)
+        if self.is_of_home() {
+            Slot::of_home(self.0 >> HOME_SHIFT)
+        } else {
+            Slot::of_hash(self.0 >> SLOT_SHIFT)
+        }
     }
 
     /// Returns whether it is the lease of one key with a time to live.
     pub const fn is_own(self) -> bool {
-        self.0 & OWN_BIT != 0
+        let own_bit = if self.is_of_home() { HOME_OWN_BIT } else { OWN_BIT };
+        self.0 & own_bit != 0
+    }
+
+    /// Returns the next higher id that is of a home if and only if this one is.
+    pub fn next(self) -> Option<Self> {
+        let next = Self(self.0.checked_add(1)?);
+        if self.is_of_home() {
+            Some(Self(next.0 | HOME_MARK))
+        } else if next.is_of_home() {
+            (next.0 | LOW_MASK).checked_add(1).map(Self)
+        } else {
+            Some(next)
+        }
     }
 }
 
@@ -191,13 +241,49 @@ mod tests {
 
     use super::*;
 
+    /// The first number that no single-key lease gets.
+    const NUMBER_END: u64 = HOME_MARK & NUMBER_MASK;
+
+    fn id_of(slot: Slot, number: u64, own: bool) -> LeaseId {
+        if own { LeaseId::own(slot, number) } else { LeaseId::new(slot, number) }
+    }
+
+    #[test]
+    fn the_next_id_skips_those_of_the_other_kind() {
+        let home = Slot::of_home(7);
+        assert_eq!(LeaseId::new(home, LOW_MASK).next(), Some(LeaseId::new(home, LOW_MASK + 1)));
+        let last = LeaseId::own(Slot::of_hash(3), NUMBER_END - 1);
+        assert_eq!(last.next(), Some(LeaseId::new(Slot::of_hash(4), 0)));
+        assert_eq!(LeaseId(u64::MAX).next(), None);
+    }
+
     proptest! {
         #[test]
-        fn an_id_contains_its_slot_and_reads_back(slot in 0..Slot::COUNT, number: u64, own: bool) {
+        fn an_id_contains_its_slot_and_reads_back(
+            slot in prop_oneof![0..Slot::COUNT, Slot::COUNT..Slot::COUNT + Slot::HOMES],
+            number in 0..NUMBER_END,
+            own: bool,
+        ) {
             let slot = Slot::new(slot).unwrap();
-            let id = if own { LeaseId::own(slot, number) } else { LeaseId::new(slot, number) };
-            prop_assert_eq!((id.slot(), id.is_own()), (slot, own));
+            let id = id_of(slot, number, own);
+            prop_assert_eq!((id.slot(), id.is_own(), id.is_of_home()), (slot, own, slot.is_home()));
             prop_assert_eq!(id.to_string().parse::<LeaseId>(), Ok(id));
+        }
+
+        #[test]
+        fn released_ids_keep_their_meaning(slot in 0..Slot::COUNT, random: u64, own: bool) {
+            let number = if own { random % NUMBER_END } else { random };
+            let released =
+                (u64::from(slot) << 50) | (u64::from(own) << 49) | (number & ((1 << 49) - 1));
+            let id = id_of(Slot::new(slot).unwrap(), number, own);
+            prop_assert_eq!((id.0, id.slot().get(), id.is_own()), (released, slot, own));
+        }
+
+        #[test]
+        fn ids_of_a_home_are_ordered_like_their_numbers(home: u64, one: (bool, u64), other: (bool, u64)) {
+            let [one, other] = [one, other].map(|(own, number)| (own, number & NUMBER_MASK));
+            let id = |(own, number)| id_of(Slot::of_home(home), number, own);
+            prop_assert_eq!(id(one).cmp(&id(other)), one.cmp(&other));
         }
 
         #[test]

@@ -16,8 +16,8 @@ const INDEX_BITS: u32 = 40;
 /// million a second over six days.
 pub const UNSEEN_ENTRIES_MAX: u64 = 1 << (INDEX_BITS - 1);
 
-/// Most recoveries of a cluster.
-pub const RECOVERIES_MAX: u64 = (1 << (49 - INDEX_BITS)) - 1;
+/// Most recoveries of a cluster. In the ids of leases, the indexes of more would mark those of homes.
+pub const RECOVERIES_MAX: u64 = 495;
 
 /// Returns the highest number of a recovery whose first index is not above this one.
 pub const fn recoveries_before(index: u64) -> u64 {
@@ -38,6 +38,6 @@ mod tests {
         assert_eq!(recoveries_before(4711), 0);
         let first = first_index_after(1);
         assert!(first > 4711 && recoveries_before(first - 1) == 0 && recoveries_before(first) == 1);
-        assert_eq!(first_index_after(RECOVERIES_MAX + 1), 1 << 49);
+        assert!(first_index_after(RECOVERIES_MAX + 1) < 1 << 49);
     }
 }

@@ -13,6 +13,7 @@ use super::departures::Departure;
 use super::floors::Floor;
 use super::generations::Generations;
 use super::history_times::HistoryTimes;
+use super::homes::Home;
 use super::mode_switch::ModeSwitch;
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
@@ -25,6 +26,7 @@ use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot,
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 pub use tetrarch_types::Layout;
+use tetrarch_types::slot_of;
 
 /// The nodes, groups and namespaces of the cluster at one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +37,8 @@ pub struct Catalog {
     pub epoch: u64,
     /// Every node that was ever added: no id is assigned twice.
     pub nodes: BTreeMap<NodeId, NodeEntry>,
-    /// Every group that serves. Group 0 has an entry too, without slots.
+    /// Every group that serves, also those of homes. Group 0 has an entry too, without slots. A request for keys needs
+    /// only [`Catalog::groups_of`] its namespace.
     pub groups: BTreeMap<GroupId, GroupEntry>,
     /// Every namespace, by its name.
     pub namespaces: BTreeMap<String, NamespaceEntry>,
@@ -84,6 +87,9 @@ pub struct Catalog {
     /// The most bytes of all namespaces whose names match a pattern, by pattern. Empty before format 6.
     #[serde(skip)]
     pub ceilings: BTreeMap<String, u64>,
+    /// The homes by their slots, also those that are deleted and still have their group. Empty before format 6.
+    #[serde(skip)]
+    pub homes: BTreeMap<Slot, Home>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -254,6 +260,7 @@ impl Catalog {
             drained: BTreeSet::new(),
             generations: Generations::default(),
             ceilings: BTreeMap::new(),
+            homes: BTreeMap::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -281,6 +288,25 @@ impl Catalog {
             .iter()
             .find(|(_, entry)| entry.ranges.iter().any(|range| range.contains(slot)))
             .map(|(&group, _)| group)
+    }
+
+    /// Returns the groups that own slots, in order: the shared groups, and those of homes.
+    pub fn groups_with_keys(&self) -> Vec<GroupId> {
+        self.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect()
+    }
+
+    /// Returns the groups that have the keys of all namespaces without a home, in order.
+    pub fn shared_groups(&self) -> Vec<GroupId> {
+        let shared = self.groups.iter().filter(|(_, entry)| entry.is_shared());
+        shared.map(|(group, _)| *group).collect()
+    }
+
+    /// Returns the groups that can hold keys of a namespace, in order.
+    pub fn groups_of(&self, entry: &NamespaceEntry) -> Vec<GroupId> {
+        if !entry.layout.has_one_slot() {
+            return self.shared_groups();
+        }
+        self.group_of(slot_of(entry.id, entry.layout, b"")).into_iter().collect()
     }
 
     /// Returns the namespace with this name. One that is being restored is found only by the alias of
@@ -320,7 +346,9 @@ impl Catalog {
                 ));
             }
             next = u32::from(range.last.get()) + 1;
-            owned += u64::from(range.last.get() - range.first.get()) + 1;
+            if !range.first.is_home() {
+                owned += u64::from(range.last.get() - range.first.get()) + 1;
+            }
         }
         if self.is_founded() && owned != u64::from(Slot::COUNT) {
             return Err(format!("{owned} slots belong to a group, expected {}", Slot::COUNT));
@@ -330,11 +358,17 @@ impl Catalog {
         }
         self.check_changes()?;
         self.check_restores()?;
+        self.check_homes()?;
         self.check_namespaces()
     }
 }
 
 impl GroupEntry {
+    /// Returns whether the group owns shared slots: it is neither the system group nor that of a home.
+    pub fn is_shared(&self) -> bool {
+        self.range().is_some_and(|range| !range.first.is_home())
+    }
+
     fn check(&self, catalog: &Catalog) -> Result<(), String> {
         let distinct: BTreeSet<_> = self.replicas.iter().collect_btree();
         if distinct.len() != self.replicas.len() || distinct.is_empty() {

@@ -18,11 +18,12 @@ use super::feature::CATALOG_FORMAT;
 use super::floors::Floor;
 use super::generations::Generations;
 use super::history_times::{ErasedIndexes, HistoryTimes};
+use super::homes::Home;
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
 use super::restore::{FinishedRuns, Restores};
 use tetrarch_model::codec::{self, CodecError};
-use tetrarch_model::{NamespaceId, NodeId};
+use tetrarch_model::{NamespaceId, NodeId, Slot};
 
 const WHAT: &str = "catalog";
 
@@ -69,6 +70,7 @@ struct Format6 {
     format_5: Format5,
     generations: Generations,
     ceilings: BTreeMap<String, u64>,
+    homes: BTreeMap<Slot, Home>,
 }
 
 impl Format2 {
@@ -147,13 +149,14 @@ impl Format6 {
         Self {
             generations: std::mem::take(&mut catalog.generations),
             ceilings: std::mem::take(&mut catalog.ceilings),
+            homes: std::mem::take(&mut catalog.homes),
             format_5: Format5::of(catalog),
         }
     }
 
     fn into_catalog(self) -> Catalog {
-        let Self { format_5, generations, ceilings } = self;
-        Catalog { generations, ceilings, ..format_5.into_catalog() }
+        let Self { format_5, generations, ceilings, homes } = self;
+        Catalog { generations, ceilings, homes, ..format_5.into_catalog() }
     }
 }
 

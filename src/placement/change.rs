@@ -17,6 +17,7 @@ use super::assign::assign;
 use super::catalog::{Catalog, DEFAULT_NAMESPACE, NamespaceEntry, NodeEntry, NodeState};
 use super::command::{CatalogCommand, CatalogReply, RejectionCode};
 use super::feature::not_finalized;
+use super::homes::NO_ZONE;
 use super::joining::check_zone;
 use super::namespaces::{NamespaceSettings, NamespaceSettingsChange};
 use super::node_checks::{check_address, check_founders};
@@ -76,6 +77,10 @@ impl Catalog {
             _ if command.min_format() > self.format() => {
                 refuse(RejectionCode::NotFinalized, not_finalized(command.min_format()))
             }
+            _ if command.needs_home() => refuse(RejectionCode::Invalid, NO_ZONE),
+            CatalogCommand::WithHomes { homes, unreachable, command } => {
+                self.apply_with_homes(homes, unreachable, command)
+            }
             CatalogCommand::AddNode { node, address, incarnation } => {
                 self.add_node(*node, address, *incarnation)
             }
@@ -106,21 +111,26 @@ impl Catalog {
             of_namespaces => self.apply_to_namespaces(of_namespaces),
         };
         match change {
-            Ok(Change::None) => self.reply(command, false),
-            Ok(Change::Made) => {
-                self.finish_replacement();
-                self.remove_unused_floors();
-                self.abort_hindered_resharding();
-                self.epoch += 1;
-                self.reply(command, true)
-            }
+            Ok(change) => self.complete(command, change),
             Err(CatalogRejection { code, reason }) => CatalogReply::Refused { code, reason },
         }
+    }
+
+    /// Does what follows every accepted command, and returns its reply.
+    fn complete(&mut self, command: &CatalogCommand, change: Change) -> CatalogReply {
+        if change == Change::Made {
+            self.finish_replacement();
+            self.remove_unused_floors();
+            self.abort_hindered_resharding();
+            self.epoch += 1;
+        }
+        self.reply(command, change == Change::Made)
     }
 
     fn reply(&self, command: &CatalogCommand, made: bool) -> CatalogReply {
         let epoch = self.epoch;
         let entry = match command {
+            CatalogCommand::WithHomes { command, .. } => return self.reply(command, made),
             CatalogCommand::CreateNamespace { name, .. }
             | CatalogCommand::ChangeNamespace { name, .. }
             | CatalogCommand::SwitchNamespace { name, .. }
@@ -133,7 +143,7 @@ impl Catalog {
         }
     }
 
-    fn apply_to_namespaces(
+    pub(super) fn apply_to_namespaces(
         &mut self,
         command: &CatalogCommand,
     ) -> Result<Change, CatalogRejection> {
@@ -199,6 +209,7 @@ impl Catalog {
             | CatalogCommand::SetEtcdUrls { .. }
             | CatalogCommand::SetName(_)
             | CatalogCommand::SetCeiling { .. }
+            | CatalogCommand::WithHomes { .. }
             | CatalogCommand::NoteTime { .. }
             | CatalogCommand::RepairTimes { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
@@ -361,6 +372,7 @@ impl Catalog {
             // It cannot take everything over, since it has some of it already.
             self.check_enough_stay(old)?;
         }
+        self.check_homes_do_without(old)?;
         for entry in self.nodes.values_mut() {
             if entry.state == (NodeState::Replaced { by: old }) {
                 entry.state = NodeState::Replaced { by: new };

@@ -13,6 +13,7 @@ use super::access_changes::AccessCommand;
 use super::authorized::Proof;
 use super::catalog::{Layout, Mode, NamespaceEntry, NamespaceLimits};
 use super::feature::CATALOG_FORMAT;
+use super::homes::HomeChange;
 use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
 use super::placement_state::{NodeAttributes, ReplicaChange};
 use super::resharding::ReshardCommand;
@@ -237,6 +238,15 @@ pub enum CatalogCommand {
         pattern: String,
         /// The limit; `None` removes it.
         bytes: Option<u64>,
+    },
+    /// Creates, changes or begins to restore namespaces, and sets their homes in the same change. Needs format 6.
+    WithHomes {
+        /// The homes, by the names of their namespaces.
+        homes: BTreeMap<String, HomeChange>,
+        /// The nodes that the proposer does not reach. A new group avoids them.
+        unreachable: BTreeSet<NodeId>,
+        /// `CreateNamespace`, `ChangeNamespace`, or the `Begin` of a restore.
+        command: Box<Self>,
     },
 }
 

@@ -10,6 +10,7 @@ use super::catalog::{Catalog, Mode, NodeState};
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
 use super::feature::Feature;
+use super::homes::Home;
 use super::placement_state::ReplicaChange;
 use super::planner::ClusterFacts;
 use tetrarch_model::{GroupId, NodeId};
@@ -20,7 +21,7 @@ pub struct Departure {
     /// Whether the node was joining when it began to leave.
     pub was_joining: bool,
     /// Whether an operator has given up the node's writes of eventual namespaces, and its replicas of
-    /// retired parents, in case that it does not answer.
+    /// retired parents and deleted homes, in case that it does not answer.
     pub drops_writes: bool,
 }
 
@@ -71,6 +72,23 @@ impl Catalog {
         let is_given_up = |node: &NodeId| self.drops_writes_of(*node) && facts.is_gone(*node);
         self.retired(parent)
             .is_some_and(|(entry, _)| entry.replicas.iter().chain(&added).all(is_given_up))
+    }
+
+    /// Returns whether a deleted home has no majority without dead nodes whose data an operator has given up. It
+    /// serves nothing then, and the removal of these nodes would wait for ever for its epoch fence.
+    pub fn is_deleted_home_lost(&self, home: &Home, facts: &ClusterFacts) -> bool {
+        let Some(entry) = self.groups.get(&home.group) else { return false };
+        let is_given_up = |node: NodeId| self.drops_writes_of(node) && facts.is_gone(node);
+        let lacks_majority = |change: ReplicaChange| {
+            let voters = change.voters_after(&entry.replicas);
+            2 * voters.iter().filter(|node| is_given_up(**node)).count() >= voters.len()
+        };
+        // Also a cancelled change may have committed its voters.
+        let planned = self.change_of(home.group);
+        let changed = planned.map(|change| ReplicaChange::new(change.add, change.remove));
+        self.is_deleted_home(home)
+            && lacks_majority(ReplicaChange::new(None, None))
+            && changed.is_none_or(lacks_majority)
     }
 
     /// Gives a node a state in which it leaves.

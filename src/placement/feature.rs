@@ -132,6 +132,8 @@ pub enum Feature {
     SharedQuotas,
     /// Manifests of version 3, with deletion vectors.
     DeletionVectors,
+    /// Namespaces with a group of their own in one zone.
+    Homes,
 }
 
 impl Feature {
@@ -192,7 +194,8 @@ impl Feature {
             | Self::CounterResets
             | Self::GroupFitness
             | Self::SharedQuotas
-            | Self::DeletionVectors => 6,
+            | Self::DeletionVectors
+            | Self::Homes => 6,
         }
     }
 }
@@ -238,6 +241,8 @@ impl CatalogCommand {
     fn own_format(&self) -> u64 {
         match self {
             Self::SetCeiling { .. } => Feature::SharedQuotas.min_format(),
+            Self::WithHomes { .. } => Feature::Homes.min_format(),
+            _ if self.needs_home() => Feature::Homes.min_format(),
             Self::CreateNamespace { topology: Topology::Zones, .. }
             | Self::ChangeNamespace { topology: Some(Topology::Zones), .. }
             | Self::SwitchNamespace {

@@ -60,10 +60,10 @@ impl Catalog {
 
     fn etcd_floor(&self, entry: &NamespaceEntry) -> u64 {
         match entry.layout {
-            Layout::Etcd => self.floor_of(entry.id),
+            Layout::Etcd | Layout::HomeEtcd => self.floor_of(entry.id),
             // Its revisions follow the clock.
             Layout::Kubernetes => self.floor_of(entry.id).max(FLOOR_MIN),
-            Layout::Spread | Layout::Ordered => 0,
+            Layout::Spread | Layout::Ordered | Layout::Home => 0,
         }
     }
 
@@ -97,7 +97,7 @@ impl Catalog {
     pub(super) fn set_first_floor(&mut self, name: &str, id: NamespaceId, layout: Layout) {
         self.floors.remove(&id_of_deleted(name));
         self.inherit_floor(NEW_NAMESPACES, id);
-        let is_short = layout == Layout::Etcd && self.allows(Feature::ShortFloors);
+        let is_short = layout.is_unpartitioned_etcd() && self.allows(Feature::ShortFloors);
         if let Some(floor) = self.floors.get_mut(&id).filter(|_| is_short) {
             floor.number = short_floor_at(time_of_floor(floor.number)).max(FLOOR_MARGIN);
         }

@@ -166,3 +166,12 @@ pub const LEASE_LOG_KEPT_MS_MAX: u64 = 60 * 60 * 1_000;
 
 /// Most ceilings of a cluster: as many as it can have roles. Each node matches all names against them once a second.
 pub const CEILINGS_MAX: usize = 256;
+
+/// Most read zones of a home: the catalog contains them.
+pub const READ_ZONES_MAX: usize = 16;
+
+/// The bits of a log index below the range of a home. Homes that follow each other in a slot begin that far apart.
+pub(crate) const HOME_INDEX_BITS: u32 = 30;
+
+/// The number of those ranges. All of them fill half of the indexes between two recoveries.
+pub(crate) const HOME_INDEX_RANGES: u64 = 512;

@@ -184,6 +184,11 @@ impl Catalog {
             let reason = "a namespace with the layout etcd or kubernetes is always linearizable";
             return refuse(RejectionCode::Invalid, reason);
         }
+        if entry.layout.is_home() || to.layout.is_home() {
+            let reason = "a namespace with a home is always linearizable, and no switch gives one a home: copy its \
+                keys with `tetrarch kv export` and `tetrarch kv import`";
+            return refuse(RejectionCode::Invalid, reason);
+        }
         let settings = NamespaceSettings {
             mode: to.mode,
             layout: to.layout,

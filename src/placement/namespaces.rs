@@ -137,7 +137,10 @@ impl Catalog {
                 ),
             );
         }
-        let mut id = self.next_namespace;
+        if settings.layout.is_home() {
+            self.check_space_for_homes(1)?;
+        }
+        let mut id = self.next_namespace_id(settings.layout);
         if planted::active(Bug::DeletedNamespaceKept)
             && let Some((old, _)) = self.deleted_namespaces.pop_last()
         {
@@ -196,17 +199,7 @@ impl Catalog {
         if next == *entry {
             return Ok(Change::None);
         }
-        if let Some(seen) = change.if_epoch
-            && seen != entry.epoch
-        {
-            return refuse(
-                RejectionCode::NamespaceChanged,
-                format!(
-                    "namespace {name} was changed at epoch {}, not {seen}: look at it again",
-                    entry.epoch
-                ),
-            );
-        }
+        check_epoch(name, entry, change.if_epoch)?;
         if entry.history_ms == 0 && next.history_ms > 0 {
             next.recorded_since = epoch;
             self.begin_history(&next);
@@ -244,6 +237,7 @@ impl Catalog {
             self.restores.forget(namespace);
             self.history_times.forget(namespace);
             self.generations.forget(namespace);
+            self.drop_home(namespace);
             return Ok(Change::Made);
         }
         if self.entries().any(|entry| entry.id == namespace) {
@@ -354,6 +348,22 @@ impl Catalog {
         }
         Ok(())
     }
+}
+
+/// Refuses the change of a namespace that was changed after the client had read it.
+pub(super) fn check_epoch(
+    name: &str,
+    entry: &NamespaceEntry,
+    if_epoch: Option<u64>,
+) -> Result<(), CatalogRejection> {
+    let Some(seen) = if_epoch.filter(|seen| *seen != entry.epoch) else { return Ok(()) };
+    refuse(
+        RejectionCode::NamespaceChanged,
+        format!(
+            "namespace {name} was changed at epoch {}, not {seen}: look at it again",
+            entry.epoch
+        ),
+    )
 }
 
 pub(super) fn settings_of(entry: &NamespaceEntry) -> NamespaceSettings {

@@ -57,7 +57,7 @@ impl Default for PlacementSettings {
 pub struct NodeAttributes {
     /// Its zone, from the widest part to the narrowest: `region/rack`. Empty if it has none.
     pub zone: String,
-    /// Whether it holds a learner of every group and never votes.
+    /// Whether it holds only learners, and never votes.
     pub is_reader: bool,
 }
 
@@ -119,6 +119,12 @@ impl Catalog {
         self.attributes(node).is_some_and(|attributes| attributes.is_reader)
     }
 
+    /// Returns whether a node holds a learner of a group. That of a home has learners only in the zones that it names.
+    pub fn is_reader_of(&self, group: GroupId, node: NodeId) -> bool {
+        self.is_reader(node)
+            && self.home_of_group(group).is_none_or(|home| home.is_read_in(self.zone(node)))
+    }
+
     /// Returns the zone of a node; empty if it has none.
     pub fn zone(&self, node: NodeId) -> &str {
         self.attributes(node).map_or("", |attributes| &attributes.zone)
@@ -143,7 +149,7 @@ impl Catalog {
             || match &self.placement {
                 Some(placement) => {
                     placement.changes.get(&group).is_some_and(|change| change.add == Some(node))
-                        || self.is_reader(node)
+                        || self.is_reader_of(group, node)
                 }
                 None => self.replaces_replica(entry, node),
             }
@@ -158,13 +164,13 @@ impl Catalog {
     }
 
     /// Returns the nodes that a group should have as learners when no change of it is planned: all
-    /// other nodes for the system group, the readers for the others.
+    /// other nodes for the system group, its readers for the others.
     pub fn learners(&self, group: GroupId) -> BTreeSet<NodeId> {
         let Some(entry) = self.hosted_group(group) else { return BTreeSet::new() };
         self.present_nodes()
             .map(|(node, _)| node)
             .filter(|node| !entry.replicas.contains(node))
-            .filter(|node| group == GroupId::SYSTEM || self.is_reader(*node))
+            .filter(|node| group == GroupId::SYSTEM || self.is_reader_of(group, *node))
             .collect_btree()
     }
 }

@@ -1,7 +1,8 @@
 //! Decides which replicas and leaderships should move next.
 //!
 //! ```text
-//!   catalog + facts --> repairs: off nodes that leave or are lost, more copies, fewer copies
+//!   catalog + facts --> repairs: off nodes that leave or are lost, more copies, fewer copies,
+//!                                into the zone of a home
 //!                   --> zones:   as few voters as possible in one region and zone
 //!                   --> balance: replicas by number and bytes, then leaders by load and number
 //! ```
@@ -123,11 +124,11 @@ struct Planner<'a> {
     changes: BTreeMap<GroupId, ReplicaChange>,
     /// The nodes that hold voters and stay, except those that were silent for too long.
     eligible: BTreeSet<NodeId>,
-    /// The homes that can get more now.
+    /// The eligible nodes that can get more now.
     targets: BTreeSet<NodeId>,
     /// The nodes that were silent for too long.
     lost: BTreeSet<NodeId>,
-    /// What each home holds, with planned changes counted as done.
+    /// What each eligible node holds, with planned changes counted as done.
     shares: BTreeMap<NodeId, Share>,
     /// How many replicas of retired parents each node has, with those that are planned for it.
     retired: BTreeMap<NodeId, u64>,

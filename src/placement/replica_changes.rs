@@ -11,6 +11,7 @@ use super::catalog::{Catalog, NodeState};
 use super::change::{CatalogRejection, Change, refuse, removed_node};
 use super::command::{PlacementCommand, RejectionCode};
 use super::feature::Feature;
+use super::homes::Home;
 use super::placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 use crate::limits::{COPY_BYTES_PER_S_MIN, REPLACE_AFTER_MS_MIN};
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
@@ -23,6 +24,9 @@ impl Catalog {
         &mut self,
         command: &PlacementCommand,
     ) -> Result<Change, CatalogRejection> {
+        if let PlacementCommand::Configure { replicas: Some(replicas), .. } = command {
+            self.check_homes_have_nodes_for(*replicas)?;
+        }
         let placement = self.placement.as_mut().expect("`apply` has checked the format");
         match command {
             PlacementCommand::DescribeNode { node, attributes } => {
@@ -138,6 +142,7 @@ impl Catalog {
             NodeState::Active | NodeState::Joining => {}
         }
         self.check_enough_stay(node)?;
+        self.check_homes_do_without(node)?;
         self.begin_departure(node, NodeState::Leaving);
         Ok(Change::Made)
     }
@@ -234,6 +239,14 @@ impl Catalog {
             if !self.staying_voters().contains(&node) {
                 return Some(format!(
                     "node {node} gets no replicas: it does not exist, leaves, or is a reader"
+                ));
+            }
+            if let Some(Home { name, zone, .. }) = self.home_of_group(group)
+                && !self.may_vote_in(group, node)
+            {
+                return Some(format!(
+                    "node {node} is not in zone {zone}, the home of namespace {name}: choose a node there, or move \
+                     the home with `tetrarch ns set {name} --home ZONE`"
                 ));
             }
         }

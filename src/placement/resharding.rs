@@ -27,9 +27,9 @@ use tetrarch_runtime::CollectBTree;
 pub struct Resharding {
     /// The wanted number of groups; `None` keeps the present one.
     pub wanted: Option<GroupCount>,
-    /// The number of groups with which the cluster was founded; 0 before the first operation.
+    /// The number of groups with which the cluster was founded; 0 before the first operation or home.
     pub founding_groups: u64,
-    /// The highest id of a group so far; 0 before the first operation.
+    /// The highest id of a group so far; 0 before the first operation or home.
     pub highest_group: u64,
     /// The running operation.
     pub operation: Option<Operation>,
@@ -163,9 +163,34 @@ impl Catalog {
         group.0 <= self.resharding.highest_group && self.hosted_group(group).is_none()
     }
 
-    /// Returns the highest id of a group that serves. It grows with each committed operation, and only then.
+    /// Returns the highest id of a shared group. It grows with each committed operation, and only then.
     pub fn newest_group(&self) -> GroupId {
-        self.groups.last_key_value().map_or(GroupId::SYSTEM, |(group, _)| *group)
+        let newest = self.groups.iter().rfind(|(_, entry)| entry.is_shared());
+        newest.map_or(GroupId::SYSTEM, |(group, _)| *group)
+    }
+
+    /// Returns the highest id that a group has got so far.
+    pub fn highest_group(&self) -> GroupId {
+        let founded = self.groups.last_key_value().map_or(GroupId::SYSTEM, |(group, _)| *group);
+        founded.max(GroupId(self.resharding.highest_group))
+    }
+
+    /// Records that the ids after [`Self::highest_group`] are given to so many new groups.
+    pub(super) fn use_group_ids(&mut self, count: u64) {
+        let highest = self.highest_group().0;
+        if self.resharding.founding_groups == 0 {
+            self.resharding.founding_groups = highest;
+        }
+        self.resharding.highest_group = highest + count;
+    }
+
+    /// Removes what the placement records of groups that no longer exist.
+    pub(super) fn forget_dropped_groups(&mut self) {
+        if let Some(mut placement) = self.placement.take() {
+            placement.counts_from.retain(|group, _| self.hosted_group(*group).is_some());
+            placement.changes.retain(|group, _| self.placed_group(*group).is_some());
+            self.placement = Some(placement);
+        }
     }
 
     /// Returns the operation that may still be committed.
@@ -219,11 +244,7 @@ impl Catalog {
         {
             self.abort("another number of groups was ordered");
         }
-        if let Some(mut placement) = self.placement.take() {
-            placement.counts_from.retain(|group, _| self.hosted_group(*group).is_some());
-            placement.changes.retain(|group, _| self.placed_group(*group).is_some());
-            self.placement = Some(placement);
-        }
+        self.forget_dropped_groups();
         Ok(if self.resharding == before { Change::None } else { Change::Made })
     }
 
@@ -241,7 +262,7 @@ impl Catalog {
         if epoch != self.epoch || self.resharding.operation.is_some() {
             return refuse(RejectionCode::NotPlanned, "the catalog has changed since the plan");
         }
-        let highest = self.resharding.highest_group.max(self.newest_group().0);
+        let highest = self.highest_group().0;
         let children =
             (highest + 1..).map(GroupId).zip(plan.children.iter().cloned()).collect_btree();
         let parents = plan.parents.clone();
@@ -261,10 +282,7 @@ impl Catalog {
             );
         }
         after.check().or_else(|reason| refuse(RejectionCode::NotPlanned, reason))?;
-        if self.resharding.founding_groups == 0 {
-            self.resharding.founding_groups = highest;
-        }
-        self.resharding.highest_group = highest + plan.children.len() as u64;
+        self.use_group_ids(plan.children.len() as u64);
         self.resharding.operation = Some(operation);
         Ok(())
     }

@@ -44,6 +44,10 @@ pub enum Obstacle {
     NoSpace(BTreeSet<NodeId>),
     /// Every node that stays has a copy already.
     NoNode,
+    /// The groups of homes have no majority without these nodes, which do not answer.
+    HomeDown(BTreeSet<NodeId>),
+    /// The groups are of homes in this zone, which has no node without a copy.
+    NoNodeInZone(String),
     /// The leader of the group gives this reason.
     Reported(String),
 }
@@ -59,7 +63,7 @@ pub enum Wait {
         leaving: BTreeSet<NodeId>,
         /// The reason.
         obstacle: Obstacle,
-        /// Whether the groups are retired parents. Then the wait also ends when they are dropped.
+        /// Whether the groups are retired parents or deleted homes. Then the wait also ends when they are dropped.
         are_retired: bool,
     },
     /// A leaving node answers, and has writes of eventual namespaces that other nodes lack.
@@ -147,7 +151,14 @@ impl Forecast {
         let mut by_obstacle: BTreeMap<_, (Vec<GroupId>, BTreeSet<NodeId>)> = BTreeMap::new();
         for (group, entry) in self.unfinished() {
             let Some(obstacle) = self.obstacle(group, entry) else { continue };
-            let is_retired = self.catalog.retired(group).is_some();
+            let home = self.catalog.home_of_group(group);
+            let obstacle = match (obstacle, home) {
+                (Obstacle::NoMajority(nodes), Some(_)) => Obstacle::HomeDown(nodes),
+                (Obstacle::NoNode, Some(home)) => Obstacle::NoNodeInZone(home.zone.clone()),
+                (obstacle, _) => obstacle,
+            };
+            let is_retired = self.catalog.retired(group).is_some()
+                || home.is_some_and(|home| self.catalog.is_deleted_home(home));
             let (groups, leaving) = by_obstacle.entry((is_retired, obstacle)).or_default();
             groups.push(group);
             leaving.extend(entry.replicas.iter().filter(|node| self.catalog.is_leaving(**node)));
@@ -184,9 +195,13 @@ impl Forecast {
         let wanted = max.min(self.eligible.len())..=max;
         self.catalog.placed().filter(move |(group, entry)| {
             self.catalog.change_of(*group).is_some()
-                || entry.replicas.iter().any(|node| !self.eligible.contains(node))
+                || !entry.replicas.iter().all(|node| self.may_hold(*group, *node))
                 || (*group != GroupId::SYSTEM && !wanted.contains(&entry.replicas.len()))
         })
+    }
+
+    fn may_hold(&self, group: GroupId, node: NodeId) -> bool {
+        self.eligible.contains(&node) && self.catalog.may_vote_in(group, node)
     }
 
     /// Returns why a group cannot change; `None` if it only waits for its turn.
@@ -199,8 +214,7 @@ impl Forecast {
         {
             return Some(obstacle);
         }
-        let is_free =
-            |node: &NodeId| self.eligible.contains(node) && !entry.replicas.contains(node);
+        let is_free = |node: &NodeId| self.may_hold(group, *node) && !entry.replicas.contains(node);
         let successor = |node: &NodeId| match self.catalog.nodes.get(node)?.state {
             NodeState::Replaced { by } => Some(by).filter(is_free),
             _ => None,
@@ -219,6 +233,7 @@ impl Forecast {
         if silent.is_empty() {
             // A copy too many stays as long as it stands in for a silent one.
             silent = self.silent(&self.catalog.staying_voters());
+            silent.retain(|node| self.catalog.may_vote_in(group, *node));
         }
         Some(if silent.is_empty() { Obstacle::NoNode } else { Obstacle::Silent(silent) })
     }

@@ -15,7 +15,7 @@ use tetrarch_model::etcd::rows::partition_of_row;
 use tetrarch_model::etcd::{Partition, PartitionId, deleting_partitions};
 use tetrarch_model::floor::is_short_floor;
 use tetrarch_model::{Effect, NamespaceId, NamespaceUsage, rows};
-use tetrarch_placement::{Catalog, Feature, Layout};
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::StorageError;
 
@@ -43,7 +43,7 @@ pub(super) fn short_floors(
 ) -> BTreeMap<NamespaceId, u64> {
     // Otherwise release 0.3.0 may have restored or recovered them since, with a floor of the other kind.
     let is_safe = old.allows(Feature::ShortFloors);
-    let entries = old.entries().filter(|entry| is_safe && entry.layout == Layout::Etcd);
+    let entries = old.entries().filter(|entry| is_safe && entry.layout.is_unpartitioned_etcd());
     let floors = entries.filter_map(|entry| {
         let known = old.floor_of(entry.id).max(counters.get(&entry.id).copied().unwrap_or(0));
         Some((entry.id, short_number_above(known, wall_ms)?))

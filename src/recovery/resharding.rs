@@ -16,7 +16,7 @@ use tetrarch_model::reshard::{Import, MovedRow, Reshard, SealState, Summary};
 use tetrarch_model::rows::{SEAL_KEY, purged_from_parent_key};
 use tetrarch_model::transaction::decode_table;
 use tetrarch_model::{Command, GroupId, MetadataCache, OWNED_KEY, SlotRange, View, apply};
-use tetrarch_placement::{Catalog, CatalogCommand, Layout, ReshardCommand, slot_of};
+use tetrarch_placement::{Catalog, CatalogCommand, ReshardCommand, slot_of};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::{Applied, State, StorageError};
 
@@ -168,7 +168,7 @@ pub(super) fn refill(
     let layouts: BTreeMap<_, _> =
         catalog.entries().map(|entry| (entry.id, entry.layout)).collect_btree();
     let locate = |id, key: &[u8]| {
-        layouts.get(&id).map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
+        layouts.get(&id).map(|layout| (slot_of(id, *layout, key), layout.is_ordered()))
     };
     let allows_records_v3 = catalog.allows(tetrarch_placement::Feature::RecordsV3);
     // No lease clock runs during a recovery.

@@ -23,7 +23,7 @@ use tetrarch_model::recovery::first_index_after;
 use tetrarch_model::{
     CATALOG_KEY, CodecError, Effect, GroupId, GroupTotals, NamespaceId, NamespaceUsage, rows,
 };
-use tetrarch_placement::{Layout, Mode, slot_of};
+use tetrarch_placement::{Mode, slot_of};
 use tetrarch_runtime::DirectoryLock;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_storage::disk::RealDisk;
@@ -92,7 +92,7 @@ impl RecoveryPlan {
                 address: self.only.address.clone(),
                 incarnation: self.only.incarnation,
             }],
-            groups: self.catalog.groups.len().saturating_sub(1) as u64,
+            groups: self.catalog.data_groups(),
             // As for a node that joins a cluster, which has its groups already.
             replicas: 0,
         });
@@ -183,7 +183,7 @@ impl RecoveryPlan {
         effects.push(Effect::plain(Bytes::from_static(rows::TOTALS_KEY), Some(totals.encode())));
         for entry in self.catalog.namespaces.values() {
             let slot = slot_of(entry.id, entry.layout, b"");
-            if entry.layout != Layout::Ordered
+            if !entry.layout.is_ordered()
                 || entry.mode != Mode::Linearizable
                 || self.catalog.group_of(slot) != Some(group)
             {

@@ -234,6 +234,16 @@ pub enum Bug {
     HistoryGapIgnored,
     /// The versions of a key have the same ids before and after a mode switch.
     VersionIdsRepeat,
+    /// A repair gives a home a voter outside its zone.
+    RepairLeavesHome,
+    /// The group of a deleted home is dropped before it rejects requests of older catalogs.
+    HomeDroppedUnfenced,
+    /// The log of every home begins at index 0.
+    HomeSeededAtZero,
+    /// A scan of a spread namespace also needs the groups of homes.
+    ScanIncludesHomes,
+    /// A backup leaves out a home that it cannot reach, and does not say so.
+    BackupOmitsHome,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -23,7 +23,7 @@ use crate::replica_read::{
     DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, scan_error, unexpected_response,
 };
 use crate::{
-    Context, ErrorCode, ErrorKind, Kind, ReadMode, ReadResult, Service, ServiceError,
+    Context, ErrorCode, ErrorKind, Homes, Kind, ReadMode, ReadResult, Service, ServiceError,
     across_resharding,
 };
 use deadlines::Deadlines;
@@ -189,7 +189,7 @@ impl Service {
         error
     }
 
-    /// Returns a namespace whose history can be read, the newest catalog, and the earliest time that this allows.
+    /// Returns a namespace whose history can be read, a catalog with all its changes, and the earliest time that this allows.
     #[boxed]
     pub async fn history_of(
         &self,
@@ -197,7 +197,7 @@ impl Service {
         context: &Context,
     ) -> Result<(NamespaceGroups, Arc<Catalog>, u64), ServiceError> {
         self.require_format(Feature::KeyHistory.min_format(), context).await?;
-        let mut catalog = Arc::clone(&self.newest_routes(context).await?.catalog);
+        let mut catalog = Arc::clone(&Homes(self).routes_of(name, context).await?.catalog);
         loop {
             let namespace = NamespaceGroups::of(&catalog, name)?;
             let history_ms = catalog.namespace(name).map_or(0, |entry| entry.history_ms);

@@ -28,6 +28,7 @@ pub mod error;
 pub mod etcd;
 pub mod eventual;
 pub mod history;
+mod homes;
 pub mod keys;
 pub mod limits;
 pub mod local_groups;
@@ -74,6 +75,7 @@ pub use catalog_change::CatalogChange;
 pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
 pub use eventual::LocalShards;
 pub use history::{HISTORY_PAGE_VERSIONS_MAX, HISTORY_READ_BYTES, Version, VersionAt, VersionPage};
+pub use homes::Homes;
 pub use keys::batch::{Batch, BlockedKeys};
 pub use keys::idempotency::inherited::InheritedLines;
 pub use local_groups::{LocalGroups, LocalRow};
@@ -89,8 +91,8 @@ pub use request::{
     RequestId, Step, TxnRequest,
 };
 pub use response::{
-    BatchOpResult, BatchResult, LeaseGranted, LeaseRevoked, LeaseView, LockAcquired, LockView,
-    NamespaceChangeResult, NamespaceRemoved, NamespaceView, ReadResult, Route, TxnResult,
+    BatchOpResult, BatchResult, HomeView, LeaseGranted, LeaseRevoked, LeaseView, LockAcquired,
+    LockView, NamespaceChangeResult, NamespaceRemoved, NamespaceView, ReadResult, Route, TxnResult,
     WriteResult,
 };
 pub use routing::forward::ceil_ms;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{Catalog, weakest_voters};
+use tetrarch_placement::{Catalog, Home, weakest_voters};
 use tetrarch_runtime::CollectBTree;
 
 use super::{Coordinator, ErrorCode, Service};
@@ -29,13 +29,24 @@ impl Coordinator {
 
     /// Returns a sentence that names the unreachable voters and the remedy.
     pub fn describe_unreachable(&self, silent: &[&NodeId]) -> String {
+        let remedy = "if their disks are permanently lost, see `tetrarch recover`";
+        self.describe_unreachable_with(silent, remedy)
+    }
+
+    /// Returns that sentence for the voters of a home, whose loss needs no recovery of the cluster.
+    pub fn describe_unreachable_home(&self, silent: &[&NodeId]) -> String {
+        let remedy = "if that region is lost for good, delete the namespace, remove these nodes with --drop-writes, \
+            and restore it from a backup";
+        self.describe_unreachable_with(silent, remedy)
+    }
+
+    fn describe_unreachable_with(&self, silent: &[&NodeId], remedy: &str) -> String {
         let obstacle =
             silent.iter().find_map(|node| Some((node, self.transport.obstacle(**node)?)));
         let cause =
             obstacle.map(|(node, obstacle)| format!("for node {node}, {obstacle}; otherwise "));
         format!(
-            "node {} does not reach {}: {}start what is stopped, or restore the network between the nodes; if their \
-             disks are permanently lost, see `tetrarch recover`",
+            "node {} does not reach {}: {}start what is stopped, or restore the network between the nodes; {remedy}",
             self.node,
             names(silent),
             cause.unwrap_or_default(),
@@ -57,15 +68,22 @@ impl Service {
         let (answering, silent): (Vec<&NodeId>, Vec<&NodeId>) =
             voters.iter().partition(|node| answers(**node));
         let needed = voters.len() / 2 + 1;
-        (answering.len() < needed).then(|| {
-            format!(
-                "group {group} has no majority: {} of its {} voters answer{} and {needed} are needed; {}",
-                answering.len(),
-                voters.len(),
-                if answering.len() == 1 { "s" } else { "" },
-                coordinator.describe_unreachable(&silent),
-            )
-        })
+        if answering.len() >= needed {
+            return None;
+        }
+        let (subject, advice) = match routes.catalog.home_of_group(group) {
+            Some(Home { name, zone, .. }) => (
+                format!("group {group}, the home of namespace {name:?} in zone {zone},"),
+                coordinator.describe_unreachable_home(&silent),
+            ),
+            None => (format!("group {group}"), coordinator.describe_unreachable(&silent)),
+        };
+        Some(format!(
+            "{subject} has no majority: {} of its {} voters answer{} and {needed} are needed; {advice}",
+            answering.len(),
+            voters.len(),
+            if answering.len() == 1 { "s" } else { "" },
+        ))
     }
 }
 

@@ -14,16 +14,15 @@ use tokio::sync::MutexGuard;
 use super::catalog_change::CatalogChange;
 use super::error::{ErrorCode, ErrorKind, ServiceError};
 use super::request::{Context, NamespaceChange, NamespaceRequest};
-use super::response::{NamespaceChangeResult, NamespaceRemoved, NamespaceView};
-use super::routing::epoch_fence::{groups_with_keys, holders_of};
+use super::response::{HomeView, NamespaceChangeResult, NamespaceRemoved, NamespaceView};
 use super::routing::route::RoutingTable;
-use super::{Service, ceil_ms};
+use super::{Homes, Service, ceil_ms};
 use crate::routing::route::missing_namespace;
 use crate::shared_permits::has_share;
 use tetrarch_model::NamespaceId;
 use tetrarch_placement::limits::{NAMESPACES_MAX, NAMESPACES_RESERVE};
-use tetrarch_placement::{CatalogCommand, Feature, Layout, Mode, NamespaceEntry, Right};
-use tetrarch_runtime::boxed;
+use tetrarch_placement::{CatalogCommand, Feature, HomeChange, Mode, NamespaceEntry, Right};
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The namespaces of the cluster, as one node reaches them.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +52,7 @@ impl Namespaces<'_> {
     /// When no namespace has this name, or no catalog is known in time.
     #[boxed]
     pub async fn get(&self, name: &str, context: Context) -> Result<NamespaceView, ServiceError> {
-        let routes = self.0.newest_routes(&context).await?;
+        let routes = Homes(self.0).routes_to_describe(name, &context).await?;
         let entry = routes
             .catalog
             .namespace(name)
@@ -73,8 +72,17 @@ impl Namespaces<'_> {
         request: NamespaceRequest,
         context: Context,
     ) -> Result<NamespaceChangeResult, ServiceError> {
-        let NamespaceRequest { name, mode, layout, limits, quota, history, data_type, topology } =
-            request;
+        let NamespaceRequest {
+            name,
+            mode,
+            layout,
+            limits,
+            quota,
+            history,
+            data_type,
+            topology,
+            home,
+        } = request;
         let command = CatalogCommand::CreateNamespace {
             name: name.clone(),
             mode,
@@ -85,18 +93,33 @@ impl Namespaces<'_> {
             data_type,
             topology,
         };
+        let command = self.with_home(command, &name, home, &context)?;
+        Homes(self.0).release_name(&name, &context).await?;
         let turn = self.check_namespace_share(&name, &context).await?;
         let change = self.0.apply_namespace_command(&name, &command, &context).await?;
         let routes = self.0.routes_at_epoch(change.epoch, &context).await?;
         drop(turn);
         // The groups may also hold keys of an earlier namespace of this name, whose deletion was
         // never acknowledged.
-        let groups = groups_with_keys(&routes.catalog);
-        self.0
-            .coordinator
-            .raise_epoch(groups, routes.catalog.last_deletion_epoch(), &context)
-            .await?;
+        let catalog = &routes.catalog;
+        let groups = [catalog.shared_groups(), catalog.deleted_home_groups(&name)].concat();
+        self.0.coordinator.raise_epoch(groups, catalog.last_deletion_epoch(), &context).await?;
+        if let Some(entry) = change.entry.as_ref().filter(|entry| entry.layout.is_home()) {
+            // The new group confirms that as soon as it serves.
+            self.0.coordinator.raise_epoch(catalog.groups_of(entry), entry.epoch, &context).await?;
+        }
         self.change_result(&routes, &name, change, &context).await
+    }
+
+    fn with_home(
+        &self,
+        command: CatalogCommand,
+        name: &str,
+        home: Option<HomeChange>,
+        context: &Context,
+    ) -> Result<CatalogCommand, ServiceError> {
+        let homes = home.into_iter().map(|home| (name.to_owned(), home)).collect_btree();
+        Homes(self.0).add_to(command, homes, context)
     }
 
     /// Refuses a new namespace beyond the limit, unless its user administers few or the whole cluster. The caller
@@ -142,8 +165,15 @@ impl Namespaces<'_> {
         change: NamespaceChange,
         context: Context,
     ) -> Result<NamespaceChangeResult, ServiceError> {
-        let NamespaceChange { key_bytes_max, value_bytes_max, quota, history, topology, if_epoch } =
-            change;
+        let NamespaceChange {
+            key_bytes_max,
+            value_bytes_max,
+            quota,
+            history,
+            topology,
+            home,
+            if_epoch,
+        } = change;
         let command = CatalogCommand::ChangeNamespace {
             name: name.to_owned(),
             if_epoch,
@@ -153,11 +183,12 @@ impl Namespaces<'_> {
             history_ms: history.map(ceil_ms),
             topology,
         };
+        let command = self.with_home(command, name, home, &context)?;
         let change = self.0.apply_namespace_command(name, &command, &context).await?;
         let routes = self.0.routes_at_epoch(change.epoch, &context).await?;
         if let Some(entry) = change.entry.as_ref().filter(|entry| entry.mode == Mode::Linearizable)
         {
-            let groups = holders_of(&routes.catalog, entry);
+            let groups = routes.catalog.groups_of(entry);
             self.0.coordinator.raise_epoch(groups, entry.epoch, &context).await?;
             if entry.recorded_since == entry.epoch {
                 // Only writes after the recorded start are listed. The change is made even if that is late.
@@ -205,21 +236,24 @@ impl Namespaces<'_> {
         context: Context,
     ) -> Result<NamespaceRemoved, ServiceError> {
         let command = CatalogCommand::DeleteNamespace { name: name.to_owned() };
-        let CatalogChange { epoch, replayed, .. } =
-            self.0.apply_namespace_command(name, &command, &context).await?;
+        let deleted = self.0.apply_namespace_command(name, &command, &context).await;
+        if deleted.as_ref().is_err_and(ServiceError::is_unknown_namespace) {
+            // This may be the repetition of a deletion that a home has not confirmed.
+            Homes(self.0).fence_deleted(name, &context).await?;
+        }
+        let CatalogChange { epoch, replayed, .. } = deleted?;
         let routes = self.0.routes_at_epoch(epoch, &context).await?;
-        self.0.coordinator.raise_epoch(groups_with_keys(&routes.catalog), epoch, &context).await?;
+        self.0.coordinator.raise_epoch(routes.catalog.shared_groups(), epoch, &context).await?;
+        Homes(self.0).fence_deleted(name, &context).await?;
         Ok(NamespaceRemoved { epoch, replayed })
     }
 
     fn view(&self, routes: &RoutingTable, name: &str, entry: &NamespaceEntry) -> NamespaceView {
         let (keys, bytes) = self.0.size_of(entry);
-        let groups = match (entry.mode, entry.layout) {
-            (Mode::Eventual, _) => 0,
-            (_, Layout::Ordered | Layout::Etcd) => 1,
-            (_, Layout::Spread | Layout::Kubernetes) => {
-                routes.catalog.groups.values().filter(|g| !g.ranges.is_empty()).count()
-            }
+        let groups = match entry.mode {
+            Mode::Eventual => 0,
+            Mode::Linearizable if entry.layout.has_one_slot() => 1,
+            Mode::Linearizable => routes.catalog.data_groups(),
         };
         let is_limited =
             self.0.with_catalog(|catalog| catalog.is_limited(name, entry)) == Some(true);
@@ -237,12 +271,13 @@ impl Namespaces<'_> {
             history_bytes: self.0.coordinator.usage.history_bytes(entry.id),
             overhead_bytes: charge.map(|charge| charge.overhead),
             // Backups with this number get short floors. One that may have got a long floor before must not.
-            revision_floor: (entry.layout == Layout::Etcd
+            revision_floor: (entry.layout.is_unpartitioned_etcd()
                 && routes.catalog.allows(Feature::ShortFloors))
             .then(|| routes.catalog.floor_of(entry.id)),
-            groups: u64::try_from(groups).unwrap_or(u64::MAX),
+            groups,
             data_type: entry.data_type,
             topology: (entry.mode == Mode::Eventual).then(|| entry.topology.clone()),
+            home: HomeView::of(&routes.catalog, entry.id),
             epoch: routes.catalog.epoch,
         }
     }

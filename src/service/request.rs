@@ -16,7 +16,7 @@ use tetrarch_model::{
     Cmp, GroupId, LeaseId, NamespaceSpec, Precondition, ReturnRow, WriteIndex, WriteOp,
 };
 use tetrarch_placement::{
-    Catalog, Feature, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology,
+    Catalog, Feature, HomeChange, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology,
 };
 use tetrarch_runtime::Instant;
 
@@ -321,6 +321,8 @@ pub struct NamespaceRequest {
     pub data_type: Option<DataType>,
     /// How its replicas are linked, if it is eventual.
     pub topology: Topology,
+    /// Its home, which the layouts `home` and `home-etcd` need, and no other takes.
+    pub home: Option<HomeChange>,
 }
 
 /// A request to change a namespace; `None` leaves a setting as it is.
@@ -336,6 +338,8 @@ pub struct NamespaceChange {
     pub history: Option<Duration>,
     /// How its replicas are linked.
     pub topology: Option<Topology>,
+    /// The zone of its home, or the zones of its read replicas.
+    pub home: Option<HomeChange>,
     /// The epoch that the catalog must have for the change to be made.
     pub if_epoch: Option<u64>,
 }
@@ -346,7 +350,7 @@ pub fn namespace_spec(catalog: &Catalog, entry: &NamespaceEntry) -> NamespaceSpe
     let has_transactions = entry.layout == Layout::Spread && catalog.allows(Feature::Transactions);
     NamespaceSpec {
         id: entry.id,
-        ordered: entry.layout == Layout::Ordered,
+        ordered: entry.layout.is_ordered(),
         recorded: has_transactions || catalog.is_recorded(entry),
         quota: entry.quota,
         value_bytes_max: entry.limits.value_bytes_max,

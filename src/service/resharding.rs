@@ -3,7 +3,7 @@
 //!
 //! Promises: a request that depends on the division into groups starts again, within its deadline, when that
 //! division changes. An ETag names the group that owned the key's slot when the cluster was founded, so it is
-//! the same in every later group.
+//! the same in every later group. That of a home names its own group, which no resharding replaces.
 
 pub(crate) mod stale_reads;
 
@@ -64,7 +64,7 @@ impl TagGroups {
 
     /// Returns the group in the ETags of a key that `group` holds.
     pub(crate) fn of_key(self, key: &[u8], group: GroupId) -> GroupId {
-        if self.founding_groups == 0 || group.0 <= self.founding_groups {
+        if self.founding_groups == 0 || group.0 <= self.founding_groups || self.layout.is_home() {
             return group;
         }
         founding_group(self.founding_groups, slot_of(self.namespace, self.layout, key))
@@ -108,9 +108,14 @@ impl Coordinator {
         &self,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        let Some(seen) = context.session.newest_group() else { return Ok(()) };
-        let is_known =
-            self.routing_table().is_some_and(|routes| seen <= routes.catalog.newest_group());
+        let session = &context.session;
+        let Some(seen) = session.newest_group() else { return Ok(()) };
+        let is_known = self.routing_table().is_some_and(|routes| {
+            let operation = routes.catalog.resharding.operation.iter();
+            let mut children = operation.flat_map(|operation| operation.children.keys());
+            seen <= routes.catalog.highest_group()
+                && !children.any(|child| session.has_seen(*child))
+        });
         if !is_known && !planted::active(Bug::SessionIgnoresChildren) {
             Box::pin(self.catalog_refresher.catalog(context.deadline)).await?;
         }

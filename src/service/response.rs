@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tetrarch_model::eventual::DataType;
 use tetrarch_model::{GroupId, KeyReply, LeaseId, LockQueueEntry, NodeId, Row, Slot, TxnReply};
-use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
+use tetrarch_placement::{Home, Layout, Mode, NamespaceLimits, Topology};
 
 use super::request::ReadMode;
 
@@ -141,6 +141,19 @@ pub struct NamespaceView {
     pub data_type: Option<DataType>,
     /// How its replicas are linked, if it is eventual.
     pub topology: Option<Topology>,
+    /// Its home, if it has one.
+    pub home: Option<HomeView>,
+}
+
+/// The home of a namespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HomeView {
+    /// Its zone, its read zones and its group.
+    pub home: Home,
+    /// The number of the group's voters.
+    pub voters: usize,
+    /// How many of them are not in the zone. The home moves until there are none.
+    pub voters_outside: usize,
 }
 
 /// The result of creating or changing a namespace.

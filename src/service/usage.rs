@@ -6,7 +6,7 @@
 //! requests the usage of the remaining groups about once a second, and only for namespaces that
 //! have a quota or a ceiling, or whose usage was requested in the last minute.
 //!
-//! Promises: the size of a namespace is published only when every group has reported; it is about a
+//! Promises: the size of a namespace is published only when each of its groups has reported; it is about a
 //! second old. Limits are enforced by the groups that have reported. A namespace that grows faster than that can exceed its
 //! quota by what arrives in a second. A caller that needs a namespace without a sum can wait for
 //! the first one, which is then computed at once. Relies on [`UsageSource`].
@@ -30,8 +30,8 @@ use crate::request::Context;
 use tetrarch_consensus::Groups;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
-use tetrarch_runtime::boxed;
+use tetrarch_placement::{Catalog, Mode, NamespaceEntry, SlotTable, slot_of};
+use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The source of usage reports.
 #[async_trait]
@@ -190,11 +190,10 @@ impl Usage {
 async fn refresh(source: &dyn UsageSource, shards: &dyn LocalShards, usage: &Usage) {
     let Some(catalog) = source.catalog().borrow().clone() else { return };
     let entries = usage.requested_namespaces(&catalog);
-    let namespaces: Vec<NamespaceId> = entries.iter().map(|entry| entry.id).collect();
-    let reports = GroupReports::collect(source, &catalog, &namespaces).await;
+    let reports = GroupReports::collect(source, &catalog, &entries).await;
     let (sizes, summed) = (reports.sizes(), reports.charges());
     let mut charges = BTreeMap::new();
-    for entry in entries {
+    for entry in &entries {
         let mut charge = summed.get(&entry.id).copied().unwrap_or_default();
         if let Some(shard) = shards.shard(entry.id) {
             let stored = shard.usage();
@@ -208,11 +207,8 @@ async fn refresh(source: &dyn UsageSource, shards: &dyn LocalShards, usage: &Usa
     // A partial sum is too low, so a limit that it reaches is reached.
     let charges = Charges::new(&catalog, &charges);
     *usage.charges.write() = charges;
-    let mut known = BTreeMap::new();
-    if !reports.is_incomplete(&catalog) {
-        known.extend(namespaces.iter().map(|id| (*id, sizes.get(id).copied().unwrap_or_default())));
-    }
-    usage.set(known);
+    let complete = reports.complete(&catalog, &entries).into_iter();
+    usage.set(complete.map(|id| (id, sizes.get(&id).copied().unwrap_or_default())).collect_btree());
 }
 
 /// Refreshes the sums, for ever.
@@ -241,16 +237,17 @@ impl GroupReports {
     async fn collect(
         source: &dyn UsageSource,
         catalog: &Catalog,
-        namespaces: &[NamespaceId],
+        entries: &[&NamespaceEntry],
     ) -> Self {
         let mut reports = Self::default();
-        if namespaces.is_empty() {
+        if entries.is_empty() {
             return reports;
         }
-        reports.record_reports(source.local_usage(namespaces));
-        if reports.is_incomplete(catalog) {
+        let namespaces: Vec<NamespaceId> = entries.iter().map(|entry| entry.id).collect();
+        reports.record_reports(source.local_usage(&namespaces));
+        if reports.complete(catalog, entries).len() < entries.len() {
             let nodes = source.other_nodes();
-            let requests = nodes.iter().map(|node| source.remote_usage(*node, namespaces));
+            let requests = nodes.iter().map(|node| source.remote_usage(*node, &namespaces));
             for response in join_all(requests).await.into_iter().flatten() {
                 reports.record_reports(response);
             }
@@ -269,9 +266,18 @@ impl GroupReports {
         }
     }
 
-    fn is_incomplete(&self, catalog: &Catalog) -> bool {
-        let mut data = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
-        data.any(|group| !self.groups.contains_key(group))
+    /// Returns the namespaces of which every group has reported.
+    fn complete(&self, catalog: &Catalog, entries: &[&NamespaceEntry]) -> Vec<NamespaceId> {
+        let has_reported = |group: GroupId| self.groups.contains_key(&group);
+        let has_all_shared = catalog.shared_groups().into_iter().all(has_reported);
+        let slots = SlotTable::of(catalog);
+        let is_complete = |entry: &NamespaceEntry| {
+            if !entry.layout.has_one_slot() {
+                return has_all_shared;
+            }
+            slots.group_of(slot_of(entry.id, entry.layout, b"")).is_some_and(has_reported)
+        };
+        entries.iter().filter(|entry| is_complete(entry)).map(|entry| entry.id).collect()
     }
 
     fn charges(&self) -> BTreeMap<NamespaceId, Charge> {

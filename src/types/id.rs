@@ -64,21 +64,36 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// One of the hash buckets of the keyspace: the unit that is moved between groups.
+/// One of the hash buckets of the keyspace: the unit that is moved between groups. The buckets are *shared* by all
+/// namespaces without a home. They are followed by the slots of homes, each of which has one namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Slot(u16);
 
 impl Slot {
-    /// The number of slots.
+    /// The number of shared slots.
     pub const COUNT: u16 = 16_384;
 
-    /// Returns the slot; `None` when the number is not below [`Slot::COUNT`].
+    /// The number of slots for homes, and so the most homes of a cluster.
+    pub const HOMES: u16 = 256;
+
+    /// Returns the slot; `None` when the number is neither that of a shared slot nor that of a home.
     pub const fn new(number: u16) -> Option<Self> {
-        if number < Self::COUNT { Some(Self(number)) } else { None }
+        if number < Self::COUNT + Self::HOMES { Some(Self(number)) } else { None }
     }
 
-    /// Returns the slot of a hash.
+    /// Returns the slot of the home with a number, modulo [`Slot::HOMES`].
+    pub const fn of_home(number: u64) -> Self {
+        #[allow(clippy::cast_possible_truncation, reason = "the remainder is below 256")]
+        Self(Self::COUNT + (number % Self::HOMES as u64) as u16)
+    }
+
+    /// Returns whether it is the slot of a home.
+    pub const fn is_home(self) -> bool {
+        self.0 >= Self::COUNT
+    }
+
+    /// Returns the shared slot of a hash.
     pub const fn of_hash(hash: u64) -> Self {
         #[allow(clippy::cast_possible_truncation, reason = "the remainder is below 16,384")]
         Self((hash % Self::COUNT as u64) as u16)
@@ -94,7 +109,8 @@ impl TryFrom<u16> for Slot {
     type Error = String;
 
     fn try_from(number: u16) -> Result<Self, String> {
-        Self::new(number).ok_or_else(|| format!("slot {number} is not below {}", Self::COUNT))
+        let end = Self::COUNT + Self::HOMES;
+        Self::new(number).ok_or_else(|| format!("slot {number} is not below {end}"))
     }
 }
 
@@ -131,10 +147,12 @@ mod tests {
 
     #[test]
     fn slots_stay_below_their_count() {
-        assert!(Slot::new(16_383).is_some());
-        assert!(Slot::new(16_384).is_none());
+        assert!(!Slot::new(16_383).unwrap().is_home());
+        assert!(Slot::new(16_384).unwrap().is_home());
+        assert_eq!(Slot::new(16_639), Some(Slot::of_home(u64::MAX)));
+        assert!(Slot::new(16_640).is_none());
         assert_eq!(Slot::of_hash(u64::MAX).get(), 16_383);
-        assert!(Slot::try_from(20_000).unwrap_err().contains("16384"));
+        assert!(Slot::try_from(20_000).unwrap_err().contains("16640"));
     }
 
     #[test]

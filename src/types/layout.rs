@@ -20,11 +20,16 @@ pub enum Layout {
     Etcd,
     /// The keys of each resource type of Kubernetes in one slot, with the semantics of etcd. Needs catalog format 3.
     Kubernetes,
+    /// As `Ordered`, in a slot and a group that no other namespace shares. Needs catalog format 6.
+    Home,
+    /// As `Etcd`, in a slot and a group that no other namespace shares. Needs catalog format 6.
+    HomeEtcd,
 }
 
 impl Layout {
     /// All layouts.
-    pub const ALL: [Self; 4] = [Self::Spread, Self::Ordered, Self::Etcd, Self::Kubernetes];
+    pub const ALL: [Self; 6] =
+        [Self::Spread, Self::Ordered, Self::Etcd, Self::Kubernetes, Self::Home, Self::HomeEtcd];
 
     /// Returns the name of the layout, which is part of the public API.
     pub const fn name(self) -> &'static str {
@@ -33,6 +38,8 @@ impl Layout {
             Self::Ordered => "ordered",
             Self::Etcd => "etcd",
             Self::Kubernetes => "kubernetes",
+            Self::Home => "home",
+            Self::HomeEtcd => "home-etcd",
         }
     }
 
@@ -43,21 +50,56 @@ impl Layout {
 
     /// Returns whether all keys are in one slot.
     pub const fn has_one_slot(self) -> bool {
-        matches!(self, Self::Ordered | Self::Etcd)
+        matches!(self, Self::Ordered | Self::Etcd | Self::Home | Self::HomeEtcd)
     }
 
     /// Returns whether the keys are written through etcd's API.
     pub const fn is_etcd(self) -> bool {
-        matches!(self, Self::Etcd | Self::Kubernetes)
+        matches!(self, Self::Etcd | Self::Kubernetes | Self::HomeEtcd)
+    }
+
+    /// Returns whether the keys are written through etcd's API, and have one sequence of revisions.
+    pub const fn is_unpartitioned_etcd(self) -> bool {
+        matches!(self, Self::Etcd | Self::HomeEtcd)
+    }
+
+    /// Returns whether the revisions of the native API order the changes of all keys.
+    pub const fn is_ordered(self) -> bool {
+        matches!(self, Self::Ordered | Self::Home)
+    }
+
+    /// Returns whether the namespace has a group of its own, in one zone.
+    pub const fn is_home(self) -> bool {
+        matches!(self, Self::Home | Self::HomeEtcd)
+    }
+
+    /// Returns the layout that behaves in the same way in a home; `None` if the keys need several groups.
+    pub const fn with_home(self) -> Option<Self> {
+        match self {
+            Self::Ordered | Self::Home => Some(Self::Home),
+            Self::Etcd | Self::HomeEtcd => Some(Self::HomeEtcd),
+            Self::Spread | Self::Kubernetes => None,
+        }
+    }
+
+    /// Returns the layout that behaves in the same way in the shared groups.
+    #[must_use]
+    pub const fn without_home(self) -> Self {
+        match self {
+            Self::Home => Self::Ordered,
+            Self::HomeEtcd => Self::Etcd,
+            Self::Spread | Self::Ordered | Self::Etcd | Self::Kubernetes => self,
+        }
     }
 }
 
 /// Returns the slot of a key: xxh3-64 of the namespace id (little-endian) and the partition key,
-/// modulo the number of slots.
+/// modulo the number of shared slots. The slot of a home follows from the namespace id alone.
 pub fn slot_of(namespace: NamespaceId, layout: Layout, key: &[u8]) -> Slot {
     let partition = match layout {
         Layout::Spread => partition_key(key),
         Layout::Ordered | Layout::Etcd => &[],
+        Layout::Home | Layout::HomeEtcd => return Slot::of_home(namespace.0),
         Layout::Kubernetes => {
             let partition = kubernetes_partition(key);
             if let Some(slot) = pinned_slot(partition) {
@@ -168,6 +210,15 @@ mod tests {
             assert_eq!(slot_of(NS, Layout::Ordered, key.as_bytes()), one, "key {key}");
         }
         assert_ne!(slot_of(NamespaceId(2), Layout::Ordered, b"a"), one, "namespaces differ");
+    }
+
+    #[test]
+    fn the_slot_of_a_home_follows_from_its_id() {
+        for (id, slot) in [(2, 16_386), (255, 16_639), (256, 16_384), (258, 16_386)] {
+            for layout in [Layout::Home, Layout::HomeEtcd] {
+                assert_eq!(slot_of(NamespaceId(id), layout, b"{tag}key").get(), slot);
+            }
+        }
     }
 
     /// Checks 64 buckets of slots with a chi-squared test. With 63 degrees of freedom random keys

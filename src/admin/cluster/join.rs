@@ -120,7 +120,9 @@ impl Admin {
         if catalog.is_reader(node) {
             let is_current =
                 |group: &GroupId| groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX);
-            return catalog.groups.keys().all(is_current);
+            let mut assigned =
+                catalog.groups.keys().filter(|group| catalog.assigns_replica(**group, node));
+            return assigned.all(is_current);
         }
         if !may_be_spare(&catalog, node) {
             return false;

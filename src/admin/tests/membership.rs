@@ -59,6 +59,7 @@ async fn joining_and_leaving_nodes_refuse_clients() {
         history: Duration::ZERO,
         data_type: Some(DataType::Counter),
         topology: Topology::Mesh,
+        home: None,
     };
     Namespaces(&members[0]).create(request, within(&members[0], 5_000)).await.unwrap();
     add(&members[0]).await.unwrap();

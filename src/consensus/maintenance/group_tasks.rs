@@ -70,6 +70,14 @@ pub enum MaintenanceStep {
     StartLeaseLog,
 }
 
+/// What a group does for the deleted namespaces.
+enum DeletionStep {
+    None,
+    /// It raises its minimum epoch, so that no row is added.
+    Fence(MaintenanceStep),
+    Purge(NamespaceId),
+}
+
 /// The state of the newest step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StepState {
@@ -201,34 +209,59 @@ impl GroupMaintenance {
         if self.lacks_lease_log(facts, catalog) {
             return Some(MaintenanceStep::StartLeaseLog);
         }
-        let floor = if catalog.deleted_namespaces.is_empty() { None } else { facts.ownership() };
-        let deletion_epoch = catalog.last_deletion_epoch();
-        if let Some(Ownership { ranges, epoch }) = &floor
-            && *epoch < deletion_epoch
-        {
-            return Some(MaintenanceStep::RaiseEpoch {
-                ranges: ranges.clone(),
-                epoch: deletion_epoch,
-            });
-        }
-        // A group that owns no slots yet receives the epoch with its first command. The system
-        // group holds no rows of namespaces.
-        let may_purge = floor.is_some() && facts.group() != GroupId::SYSTEM;
-        let purge =
-            catalog.deleted_namespaces.keys().find(|id| may_purge && !self.purged.contains(id));
-        let purge = purge.filter(|_| !planted::active(Bug::DeletedNamespaceKept));
+        let purge = match self.next_deletion_step(facts, catalog) {
+            DeletionStep::Fence(step) => return Some(step),
+            DeletionStep::Purge(namespace) => Some(namespace),
+            DeletionStep::None => None,
+        };
         let expire =
             self.own_window.choose(self.deadlines.lock().expired(self.timer.expiry_time()));
         let mut maintenance = Maintenance {
             expired_leases: expire,
             remote_expired: self.remote_window.choose(self.expired_remote.iter().copied()),
             idempotency_up_to: self.idempotency_trim_index(facts, now),
-            purge: purge.map(|namespace| (*namespace, MAINTENANCE_PURGE_ROWS_MAX)),
+            purge: purge.map(|namespace| (namespace, MAINTENANCE_PURGE_ROWS_MAX)),
         };
         if self.timer.is_current() {
             maintenance.expired_leases.extend(self.sweep.take_expired(self.timer.expiry_ms()));
         }
         (maintenance != Maintenance::default()).then_some(MaintenanceStep::Maintain(maintenance))
+    }
+
+    /// Returns what the group does next for the deleted namespaces.
+    fn next_deletion_step(&mut self, facts: &dyn ReplicaFacts, catalog: &Catalog) -> DeletionStep {
+        // A higher epoch would stop a home whose region is cut off before it has that catalog.
+        let home = catalog.home_of_group(facts.group());
+        let deletion_epoch = match home {
+            Some(home) => catalog.deleted_namespaces.get(&home.namespace).copied().unwrap_or(0),
+            None => catalog.last_deletion_epoch(),
+        };
+        if deletion_epoch == 0 {
+            return DeletionStep::None;
+        }
+        // A group that owns no slots yet receives the epoch with its first command.
+        let Some(Ownership { ranges, epoch }) = facts.ownership() else {
+            return DeletionStep::None;
+        };
+        if epoch < deletion_epoch {
+            return DeletionStep::Fence(MaintenanceStep::RaiseEpoch {
+                ranges,
+                epoch: deletion_epoch,
+            });
+        }
+        if let Some(home) = home {
+            // Its rows are deleted with the group.
+            self.purged.insert(home.namespace);
+            return DeletionStep::None;
+        }
+        // The system group holds no rows of namespaces.
+        if facts.group() == GroupId::SYSTEM || planted::active(Bug::DeletedNamespaceKept) {
+            return DeletionStep::None;
+        }
+        let may_have_rows =
+            |id: &NamespaceId| !self.purged.contains(id) && catalog.home_of(*id).is_none();
+        let next = catalog.deleted_namespaces.keys().copied().find(may_have_rows);
+        next.map_or(DeletionStep::None, DeletionStep::Purge)
     }
 
     /// Returns whether the group has leases whose changes are not recorded yet.

@@ -6,7 +6,7 @@
 //! minimum epoch was raised, so no later leader can undo it. The leader of the system group
 //! collects the reports of all nodes and removes from the catalog the namespaces that every group
 //! has purged. Reports are kept in memory; a new leader purges once more, finds nothing, and
-//! reports again.
+//! reports again. The group of a home reports as soon as its minimum epoch is raised, and is then dropped with its rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use crate::rpc_channels::PURGED_NAMESPACES;
 use tetrarch_model::{Command, GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, CatalogCommand};
 use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// The namespaces that each group reports as purged.
 pub(crate) type PurgedNamespaces = BTreeMap<GroupId, BTreeSet<NamespaceId>>;
@@ -44,7 +45,12 @@ pub(super) async fn collect_purged(groups: Arc<Groups>, catalog: Arc<Catalog>) {
             reports.entry(group).or_default().extend(purged);
         }
     }
-    for namespace in purged_everywhere(&catalog, &reports) {
+    let facts = groups.placement_view().facts();
+    let lost_homes =
+        catalog.homes.values().filter(|home| catalog.is_deleted_home_lost(home, &facts));
+    let mut purged = purged_everywhere(&catalog, &reports);
+    purged.extend(lost_homes.map(|home| home.namespace));
+    for namespace in purged {
         let command = CatalogCommand::Purged { namespace }.encode();
         let deadline = groups.env().clock.now() + CATALOG_PROPOSE_MAX;
         let proposed =
@@ -65,11 +71,17 @@ pub(super) async fn collect_purged(groups: Arc<Groups>, catalog: Arc<Catalog>) {
 
 /// Returns the deleted namespaces that every group which may hold rows has purged.
 fn purged_everywhere(catalog: &Catalog, reports: &PurgedNamespaces) -> Vec<NamespaceId> {
-    let is_purged = |group: &GroupId, namespace: &NamespaceId| {
-        *group == GroupId::SYSTEM || reports.get(group).is_some_and(|c| c.contains(namespace))
+    let has_purged = |group: GroupId, namespace: NamespaceId| {
+        reports.get(&group).is_some_and(|purged| purged.contains(&namespace))
     };
-    let deleted = catalog.deleted_namespaces.keys();
-    deleted.filter(|id| catalog.groups.keys().all(|group| is_purged(group, id))).copied().collect()
+    let shared = catalog.shared_groups();
+    let is_purged = |namespace: &NamespaceId| match catalog.home_of(*namespace) {
+        Some(home) => {
+            has_purged(home.group, *namespace) || planted::active(Bug::HomeDroppedUnfenced)
+        }
+        None => shared.iter().all(|group| has_purged(*group, *namespace)),
+    };
+    catalog.deleted_namespaces.keys().copied().filter(is_purged).collect()
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! The founding replicas of a group initialize it with the same members: the preferred one at once,
 //! the others only if the preferred one does not. The leader of a group that owns no slots yet
 //! proposes the catalog's ranges as its first command. A replica that the catalog no longer places
-//! here is stopped and deleted, and so is what an earlier run has left of one. The children of a
-//! resharding have no founders: each replica is seeded.
+//! here is stopped and deleted, and so is what an earlier run has left of one. Homes and the children of a
+//! resharding are not initialized: each first replica is seeded.
 //!
 //! Promises: no replica is deleted because of a catalog that is older than the start of the node. After
 //! a crash the node may have an older catalog than the one by which it has received a replica.
@@ -20,12 +20,12 @@ use openraft::EmptyNode;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::identity::BootstrapRecord;
+use super::seeding;
 use crate::limits::{CATALOG_PROPOSE_MAX, HOSTING_REST, HOSTING_TICK};
 use crate::raft::check_quorum::has_lost_quorum;
 use crate::raft::group::Group;
 use crate::raft::groups::{Groups, OpenError};
 use crate::raft::rebuild;
-use crate::resharding;
 use tetrarch_model::{self as model, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature, GroupEntry};
 use tetrarch_runtime::clock::Instant;
@@ -127,7 +127,8 @@ async fn reconcile(
             is_settled = false;
             continue;
         }
-        resharding::seed(groups, catalog, *id)
+        let was_open = groups.group(*id).is_some();
+        seeding::seed(groups, catalog, *id)
             .map_err(|source| OpenError::Storage { group: *id, source })?;
         let group = match groups.open(*id).await {
             Err(OpenError::Quarantined { .. }) => continue,
@@ -137,7 +138,12 @@ async fn reconcile(
         if !is_system && (owned.contains(id) || !catalog.groups.contains_key(id)) {
             continue;
         }
-        if entry.founders.contains(&node) && is_uninitialized(&group) {
+        if catalog.home_of_group(*id).is_some() {
+            // A tick after this replica, the others are open too.
+            if was_open && entry.preferred == node && entry.founders.contains(&node) {
+                seeding::begin_first_election(&group).await;
+            }
+        } else if entry.founders.contains(&node) && is_uninitialized(&group) {
             is_settled = false;
             let waited = groups.env().clock.now().since(known_since);
             if waited >= wait_before_initializing(groups, entry) {
@@ -158,7 +164,7 @@ async fn reconcile(
     Ok(is_settled)
 }
 
-/// Deletes the replicas of groups that a resharding has dropped; returns whether none is left.
+/// Deletes the replicas of dropped groups, those of a resharding or of deleted homes; returns whether none is left.
 async fn discard_dropped(groups: &Groups, catalog: &Catalog, may_delete: bool) -> bool {
     if catalog.resharding.highest_group == 0 {
         return true;

@@ -18,4 +18,5 @@ pub mod placement_view;
 mod refusal_code;
 pub mod replica_change;
 pub mod rollback_detector;
+mod seeding;
 pub mod starts;

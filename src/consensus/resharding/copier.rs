@@ -29,7 +29,7 @@ use tetrarch_model::apply::reshard::{Exporter, namespace_of};
 use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardReply, Summary};
 use tetrarch_model::rows::{IDEMPOTENCY, RECORD};
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, SlotRange, View};
-use tetrarch_placement::{Catalog, Feature, Layout, slot_of};
+use tetrarch_placement::{Catalog, Feature, slot_of};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::state::Page;
@@ -378,9 +378,7 @@ impl Copier {
             let layouts: BTreeMap<_, _> =
                 catalog.entries().map(|entry| (entry.id, entry.layout)).collect_btree();
             let locate = |id, key: &[u8]| {
-                layouts
-                    .get(&id)
-                    .map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
+                layouts.get(&id).map(|layout| (slot_of(id, *layout, key), layout.is_ordered()))
             };
             let view = &StoredRows { state: groups.state(), group };
             let allows_records_v3 = catalog.allows(Feature::RecordsV3);

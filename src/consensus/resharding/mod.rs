@@ -20,14 +20,10 @@ mod messages;
 mod retired;
 
 use std::collections::BTreeMap;
-use std::io;
 
 use parking_lot::Mutex;
 
-use crate::raft::groups::Groups;
-use crate::raft::offline;
 use tetrarch_model::GroupId;
-use tetrarch_placement::Catalog;
 
 pub(crate) use copier::{CopyOrder, CopyStatus, order};
 pub use driver::run;
@@ -43,20 +39,4 @@ pub(crate) struct ReshardTasks {
     /// Set while the driver runs here.
     progress: Mutex<Option<ReshardProgress>>,
     retired: Mutex<retired::Retired>,
-}
-
-/// Gives a new replica of a child its first state: no rows, at the base of the operation. All replicas do the
-/// same, as founders begin a log with the same entry.
-pub(crate) fn seed(groups: &Groups, catalog: &Catalog, id: GroupId) -> Result<(), io::Error> {
-    let Some(operation) = &catalog.resharding.operation else { return Ok(()) };
-    let Some(child) = operation.children.get(&id) else { return Ok(()) };
-    let log = groups.log().state(id.0);
-    let has_begun = groups.group(id).is_some()
-        || groups.state().has_data(id.0)
-        || log.vote.is_some()
-        || log.purged.is_some();
-    if has_begun {
-        return Ok(());
-    }
-    Ok(offline::seed(groups.state(), id, operation.base, &child.replicas)?)
 }

@@ -33,7 +33,7 @@ impl EtcdNamespace {
         context: &Context,
     ) -> Result<u64, EtcdError> {
         let op = |is_checked| EtcdOp::Compact { revision, is_checked };
-        let compacted = self.propose(self.home(), None, op(true), context).await;
+        let compacted = self.propose(self.main_slot(), None, op(true), context).await;
         // The repetition of a request completes it.
         if !matches!(compacted, Ok(_) | Err(EtcdError::Refused(Refusal::Compacted(_)))) {
             return compacted.map(|(current, _)| current);
@@ -66,15 +66,19 @@ impl EtcdNamespace {
         compacted.map(|(current, _)| current)
     }
 
-    /// Returns a slot of each group that may have partitions, beginning with that of the home partition.
+    /// Returns a slot of each group that may have partitions, beginning with that of the main partition.
     fn slots_of_groups(&self) -> Vec<Slot> {
-        let (home, catalog) =
-            (self.home(), self.service.catalog().filter(|_| self.is_partitioned()));
+        let (main, catalog) =
+            (self.main_slot(), self.service.catalog().filter(|_| self.is_partitioned()));
         let ranges =
             catalog.iter().flat_map(|catalog| catalog.groups.values()).filter_map(|it| it.range());
-        [home]
+        [main]
             .into_iter()
-            .chain(ranges.filter(|range| !range.contains(home)).map(|range| range.first))
+            .chain(
+                ranges
+                    .filter(|range| !range.contains(main) && !range.first.is_home())
+                    .map(|range| range.first),
+            )
             .collect()
     }
 

@@ -31,13 +31,12 @@ impl EtcdNamespace {
     /// Returns whether full disks leave a group of the namespace without a majority that has space.
     pub(super) async fn has_full_disks(&self) -> bool {
         let Some(catalog) = self.service.catalog() else { return false };
-        let (home, leaders) = (catalog.group_of(self.home()), &self.service.coordinator.leaders);
+        let (main, leaders) =
+            (catalog.group_of(self.main_slot()), &self.service.coordinator.leaders);
         let groups: Vec<_> = catalog
             .groups
             .iter()
-            .filter(|(id, it)| {
-                Some(**id) == home || (self.is_partitioned() && !it.ranges.is_empty())
-            })
+            .filter(|(id, it)| Some(**id) == main || (self.is_partitioned() && it.is_shared()))
             .map(|(_, group)| &group.replicas)
             .collect();
         // A status must not wait for a dead node.

@@ -433,9 +433,9 @@ impl Entry {
             ..election.by_age()
         };
         let Some(ahead) = election.first(older, &context).await?.1 else {
-            // Outside the home partition, a key outlives its lease for a moment.
+            // Outside the main partition, a key outlives its lease for a moment.
             let namespace = &election.namespace;
-            if namespace.slot_of(&self.key) != namespace.home() {
+            if namespace.slot_of(&self.key) != namespace.main_slot() {
                 let (_, life) = Box::pin(namespace.lease(self.lease, false, &context)).await?;
                 life.ok_or(ElectionError::Expired)?;
             }

@@ -1,4 +1,4 @@
-//! Leases with ids that clients choose. Each id names a native lease in the group of the home partition.
+//! Leases with ids that clients choose. Each id names a native lease in the group of the main partition.
 //!
 //! Promises: an id may be used again after its lease has ended. The rules of native leases decide who may use one.
 //! As in etcd, revoking and listing also need permissions for the attached keys. A refusal names no key.
@@ -20,7 +20,6 @@ use tetrarch_service::etcd::deletions::EtcdDeletions;
 use tetrarch_service::limits::{LEASE_GROUPS_AT_ONCE, REPLICA_READ_RETRY};
 use tetrarch_service::locks::etcd_rights::{KeysOfLeases, REVOKE_RIGHTS};
 use tetrarch_service::locks::lease_access::{LeaseCheck, LeaseUse, lease_user};
-use tetrarch_service::routing::epoch_fence::holders_of;
 use tetrarch_service::routing::forward::GroupRequest;
 use tetrarch_service::routing::retry::{RoutedRequest, execute_with_retry};
 use tetrarch_service::routing::route::{RoutingTable, Target};
@@ -84,14 +83,14 @@ impl EtcdNamespace {
         kind: GrantKind,
         context: &Context,
     ) -> Result<(u64, Option<LeaseId>), EtcdError> {
-        let native = LeaseId::new(self.home(), self.service.env().rng.next());
+        let native = LeaseId::new(self.main_slot(), self.service.env().rng.next());
         let user = context
             .access
             .identity()
             .filter(|_| kind == GrantKind::New)
             .map(|user| lease_user(&user));
         let grant = Grant { id, native, ttl_ms, user, kind };
-        match self.propose(self.home(), None, EtcdOp::Grant(grant), context).await? {
+        match self.propose(self.main_slot(), None, EtcdOp::Grant(grant), context).await? {
             (revision, Done::Granted(native)) => Ok((revision, Some(native))),
             (revision, Done::All) => Ok((revision, None)),
             _ => Err(internal(GroupId::SYSTEM, "a grant got a reply of another kind").into()),
@@ -101,7 +100,8 @@ impl EtcdNamespace {
     /// Returns the revision, and the native lease of an id.
     async fn find(&self, id: i64, context: &Context) -> Result<(u64, Option<LeaseId>), EtcdError> {
         let wanted = Wanted::Leases(vec![id]);
-        let (answer, _) = self.read(self.home(), &wanted, Freshness::Linearizable, context).await?;
+        let (answer, _) =
+            self.read(self.main_slot(), &wanted, Freshness::Linearizable, context).await?;
         Ok((answer.state.revision, answer.leases.first().map(|(_, native)| *native)))
     }
 
@@ -112,7 +112,8 @@ impl EtcdNamespace {
         context: &Context,
     ) -> Result<Vec<(i64, LeaseId)>, EtcdError> {
         let wanted = Wanted::Leases(ids.into_iter().collect());
-        let (answer, _) = self.read(self.home(), &wanted, Freshness::Linearizable, context).await?;
+        let (answer, _) =
+            self.read(self.main_slot(), &wanted, Freshness::Linearizable, context).await?;
         let mut allowed = Vec::new();
         for (id, native) in answer.leases {
             let check = self.service.check_lease_use(native, LeaseUse::Attach, context).await;
@@ -137,7 +138,7 @@ impl EtcdNamespace {
         let context = self.service.with_gained_rights(context.clone());
         // An id names a native lease until that ends, so a successful renewal confirms what any replica says.
         if let Some(known) =
-            self.read_nearby(self.home(), &Wanted::Leases(vec![id]), &context).await
+            self.read_nearby(self.main_slot(), &Wanted::Leases(vec![id]), &context).await
             && let Some(&(_, native)) = known.leases.first()
         {
             match unless_ended(self.service.lease_renew(native, context.clone()).await) {
@@ -210,7 +211,7 @@ impl EtcdNamespace {
     /// Deletes the keys of an ended lease in all groups. Their leaders would do that themselves, a second or two later.
     async fn end_in_all(&self, lease: LeaseId, context: &Context) -> Result<(), ServiceError> {
         let routes = self.service.coordinator.wait_for_catalog(context).await?;
-        let holders = holders_of(&routes.catalog, self.entry(&routes)?);
+        let holders = routes.catalog.groups_of(self.entry(&routes)?);
         let ends: Vec<_> = holders.into_iter().map(|it| self.end_in(it, lease, context)).collect();
         stream::iter(ends).buffer_unordered(LEASE_GROUPS_AT_ONCE).try_collect().await
     }
@@ -281,7 +282,7 @@ impl EtcdNamespace {
 
     async fn keys_of(&self, lease: LeaseId, context: &Context) -> Result<Vec<Bytes>, ServiceError> {
         let routes = self.service.coordinator.wait_for_catalog(context).await?;
-        let holders = Vec::from_iter(holders_of(&routes.catalog, self.entry(&routes)?));
+        let holders = routes.catalog.groups_of(self.entry(&routes)?);
         let mut rows = Vec::new();
         let read = async {
             rows = self.service.dependents(lease, holders.clone(), context).try_concat().await?;
@@ -307,13 +308,13 @@ impl EtcdNamespace {
     ///
     /// When a lease has a key that the client may not read, or a group does not respond in time.
     pub async fn leases(&self, context: &Context) -> Result<(u64, Vec<i64>), EtcdError> {
-        let all = (LeaseId::new(self.home(), 0), LeaseId::new(self.home(), u64::MAX));
+        let all = (LeaseId::new(self.main_slot(), 0), LeaseId::new(self.main_slot(), u64::MAX));
         self.keys_of_leases().check(all, &[Right::Read], "list the leases", context).await?;
         let (mut ids, mut freshness) = (Vec::new(), Freshness::Linearizable);
         loop {
             let wanted = Wanted::AllLeases(ids.last().map_or(0, |last: &i64| last.wrapping_add(1)));
             let answer;
-            (answer, freshness) = self.read(self.home(), &wanted, freshness, context).await?;
+            (answer, freshness) = self.read(self.main_slot(), &wanted, freshness, context).await?;
             ids.extend(answer.leases.iter().map(|(id, _)| *id));
             // -1 is the last of all ids.
             if answer.leases.len() < ETCD_PAGE_ROWS || ids.last() == Some(&-1) {

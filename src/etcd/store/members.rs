@@ -33,7 +33,7 @@ pub struct EtcdMember {
 /// The status of a namespace, as far as this node knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EtcdStatus {
-    /// The revision of the home partition.
+    /// The revision of the main partition.
     pub revision: u64,
     /// The leader of that partition's group.
     pub leader: Option<NodeId>,
@@ -83,24 +83,24 @@ impl EtcdNamespace {
         Ok(self.service.usage().allowance(&catalog, entry).is_reached)
     }
 
-    /// Makes the shortest read of the home partition, for a health check.
+    /// Makes the shortest read of the main partition, for a health check.
     ///
     /// # Errors
     ///
     /// When it does not succeed in time.
     pub async fn probe(&self, is_serializable: bool, context: &Context) -> Result<(), EtcdError> {
         let freshness = if is_serializable { Freshness::Any } else { Freshness::Linearizable };
-        self.read(self.home(), &Wanted::State, freshness, context).await.map(drop)
+        self.read(self.main_slot(), &Wanted::State, freshness, context).await.map(drop)
     }
 
     /// Lets a node without a replica learn who leads. A read does not tell, since a near follower may serve it.
     /// Returns whether the node's knowledge is current.
     async fn find_leader(&self, context: &Context) -> bool {
         let coordinator = &self.service.coordinator;
-        let group = coordinator.routing_table().and_then(|routes| routes.group(self.home()));
+        let group = coordinator.routing_table().and_then(|routes| routes.group(self.main_slot()));
         if let Some(group) = group.filter(|group| !coordinator.groups.hosts(*group)) {
             let request = |_: &RoutingTable| {
-                Ok(RoutedRequest::read(Target::Slot(self.home()), GroupRequest::ReadIndex))
+                Ok(RoutedRequest::read(Target::Slot(self.main_slot()), GroupRequest::ReadIndex))
             };
             if let Err(error) = execute_with_retry(coordinator, context, &request).await {
                 tracing::debug!(%group, %error, "cannot find the leader");
@@ -121,7 +121,7 @@ impl EtcdNamespace {
         let (revision, is_found) = tokio::join!(self.revision(&short), self.find_leader(&short));
         let is_led = revision.is_ok() && is_found;
         let (answer, seen) =
-            self.read(self.home(), &Wanted::State, Freshness::Any, context).await?;
+            self.read(self.main_slot(), &Wanted::State, Freshness::Any, context).await?;
         let (leader, index) = match seen {
             Freshness::AtLeast(group, index) => {
                 (self.service.coordinator.leaders.known(group).filter(|_| is_led), index)

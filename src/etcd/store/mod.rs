@@ -184,7 +184,7 @@ impl EtcdNamespace {
     }
 
     /// Returns the slot of the partition that has the leases.
-    fn home(&self) -> Slot {
+    fn main_slot(&self) -> Slot {
         self.slot_of(b"")
     }
 

@@ -157,7 +157,7 @@ impl EtcdNamespace {
     ///
     /// When its group does not respond in time.
     pub async fn revision(&self, context: &Context) -> Result<u64, EtcdError> {
-        let read = self.read(self.home(), &Wanted::State, Freshness::Linearizable, context);
+        let read = self.read(self.main_slot(), &Wanted::State, Freshness::Linearizable, context);
         Ok(read.await?.0.state.revision)
     }
 }

@@ -25,9 +25,10 @@ impl EtcdNamespace {
             catalog
                 .groups
                 .keys()
+                .filter(|group| catalog.home_of_group(**group).is_none())
                 .all(|group| is_cut_off_from(&self.service.coordinator, &catalog, *group))
         };
-        self.is_leaderless(self.home())
+        self.is_leaderless(self.main_slot())
             && (!self.is_partitioned() || self.service.catalog().is_some_and(of_all))
     }
 }

@@ -47,6 +47,7 @@ impl TestEtcd {
             history: Duration::from_secs(300),
             data_type: None,
             topology: Topology::Mesh,
+            home: None,
         };
         Namespaces(&service).create(request, context_of(&service)).await.unwrap();
         Self::of(world, service, Arc::default()).await

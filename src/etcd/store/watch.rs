@@ -155,7 +155,7 @@ impl EtcdWatches {
     ///
     /// When the group does not respond in time.
     pub async fn revision(&self, context: &Context) -> Result<u64, EtcdError> {
-        Ok(self.namespace.watched_state(self.namespace.home(), context).await?.revision)
+        Ok(self.namespace.watched_state(self.namespace.main_slot(), context).await?.revision)
     }
 
     /// Ends a watch. Returns the revision of its partition, as far as this node knows it; `None` if no watch has the id.

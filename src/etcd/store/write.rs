@@ -125,7 +125,7 @@ impl EtcdNamespace {
         context: &Context,
     ) -> Result<Written, EtcdError> {
         leases.remove(&0);
-        let is_checked_here = slot == self.home() && context.access.allows_cluster();
+        let is_checked_here = slot == self.main_slot() && context.access.allows_cluster();
         let leases = match leases.is_empty() || is_checked_here {
             true => None,
             false => Some(Box::pin(self.leases_to_attach(leases, context)).await?),

@@ -64,7 +64,7 @@ pub(crate) fn changed(
         cluster: catalog.as_ref().map(|catalog| catalog.cluster.to_string()),
         epoch: change.epoch,
         nodes: nodes.map(known).collect(),
-        groups: catalog.as_ref().map_or(0, |c| c.groups.keys().filter(|g| g.0 != 0).count() as u64),
+        groups: catalog.as_ref().map_or(0, |catalog| catalog.data_groups()),
     };
     answer_to_change(state, request_ctx, change, reply)
 }

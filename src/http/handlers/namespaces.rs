@@ -192,6 +192,7 @@ pub(crate) fn parse_create(
         history: history.unwrap_or(usual),
         data_type: data_type.as_deref().map(topology::type_of).transpose()?,
         topology: topology.map(topology::from_wire).transpose()?.unwrap_or_default(),
+        home: None,
     })
 }
 
@@ -201,7 +202,15 @@ fn parse_change(requested: wire::NamespaceChange) -> Result<NamespaceChange, Htt
     let limits = limits.unwrap_or_default();
     let (key_bytes_max, value_bytes_max) = (limits.key_bytes, limits.value_bytes);
     let topology = topology.map(topology::from_wire).transpose()?;
-    Ok(NamespaceChange { key_bytes_max, value_bytes_max, quota, history, topology, if_epoch: None })
+    Ok(NamespaceChange {
+        key_bytes_max,
+        value_bytes_max,
+        quota,
+        history,
+        topology,
+        home: None,
+        if_epoch: None,
+    })
 }
 
 /// Returns the requested limits; limits that the request leaves out keep their values.

@@ -74,7 +74,13 @@ pub(crate) async fn begin(
     let context = request_ctx.context();
     let begun = state
         .jobs
-        .begin_restore(targets, begin.revisions_above, &begin.etcd_revisions_above, &context)
+        .begin_restore(
+            targets,
+            BTreeMap::new(),
+            begin.revisions_above,
+            &begin.etcd_revisions_above,
+            &context,
+        )
         .await?;
     let namespaces = begun.progress.iter().map(|(name, one)| progress_view(name, one)).collect();
     let prefix = restore_alias(begun.run, "");

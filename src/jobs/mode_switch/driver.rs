@@ -29,7 +29,6 @@ use tetrarch_placement::{
     CatalogCommand, Mode, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, NamespaceEntry,
 };
 use tetrarch_runtime::{CollectBTree, boxed};
-use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
 
 /// Drives the mode switches and removes their expired idempotency records while this node leads
 /// group 0, for ever.
@@ -172,7 +171,7 @@ impl SwitchJob<'_> {
             "a mode switch is complete"
         );
         // This keeps every node from serving the old namespace; the purge of deleted namespaces does it too.
-        let groups = groups_with_keys(&copy_job.routes.catalog);
+        let groups = copy_job.routes.catalog.shared_groups();
         drop(coordinator.raise_epoch(groups, epoch, &context(coordinator)).await);
         Ok(())
     }
@@ -183,7 +182,7 @@ impl SwitchJob<'_> {
         let (coordinator, catalog) = (&self.jobs.coordinator, &*copy_job.routes.catalog);
         match switch.to.mode {
             Mode::Linearizable => {
-                let groups = holders_of(catalog, &switch.to);
+                let groups = catalog.groups_of(&switch.to);
                 Ok(coordinator.raise_epoch(groups, switch.epoch, &context(coordinator)).await?)
             }
             Mode::Eventual => {

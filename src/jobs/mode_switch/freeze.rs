@@ -23,7 +23,6 @@ use tetrarch_eventual::{AccessMode, Shard};
 use tetrarch_model::eventual::{Vector, WriteFence};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
-use tetrarch_service::routing::epoch_fence::holders_of;
 use tetrarch_service::routing::retry::wait_until;
 use tetrarch_service::{Context, Coordinator};
 
@@ -45,7 +44,7 @@ impl Freeze<'_> {
         let Self { coordinator, catalog, from, epoch, sealed } = *self;
         if from.mode == Mode::Linearizable {
             let context = context(coordinator);
-            return Ok(coordinator.raise_epoch(holders_of(catalog, from), epoch, &context).await?);
+            return Ok(coordinator.raise_epoch(catalog.groups_of(from), epoch, &context).await?);
         }
         let request = FreezeRequest::Close { namespace: from.id, epoch, sealed };
         let vector =

@@ -22,7 +22,6 @@ use tetrarch_placement::{Feature, Mode};
 use tetrarch_service::replica_read::{
     PageQuery, ReplicaQuery, RowFields, read_index, read_page, scan_error,
 };
-use tetrarch_service::routing::epoch_fence::holders_of;
 use tetrarch_service::routing::forward::GroupRequest;
 use tetrarch_service::routing::retry::{RoutedRequest, execute_with_retry};
 use tetrarch_service::routing::route::{RoutingTable, Target};
@@ -65,7 +64,7 @@ impl CopyJob<'_> {
         // Also without records of its own the old namespace may have inherited some.
         self.add(Vec::new()).await?;
         if self.from.mode == Mode::Linearizable {
-            for group in holders_of(&catalog, self.from) {
+            for group in catalog.groups_of(self.from) {
                 self.copy_of_group(group).await?;
             }
         } else {

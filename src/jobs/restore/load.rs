@@ -20,7 +20,6 @@ use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::request::namespace_spec;
-use tetrarch_service::routing::epoch_fence::holders_of;
 use tetrarch_service::routing::forward::GroupRequest;
 use tetrarch_service::routing::full_disk::FullDiskWaits;
 use tetrarch_service::routing::retry::lost_attempt::execute_after;
@@ -137,7 +136,7 @@ fn loaded_groups(catalog: &Catalog, run: u64) -> BTreeSet<GroupId> {
         .filter(|(_, restore)| restore.run == run && catalog.allows(Feature::RestoreBlocks))
         .filter_map(|(name, _)| catalog.namespaces.get(name))
         .filter(|entry| entry.mode == Mode::Linearizable && !entry.layout.is_etcd())
-        .flat_map(|entry| holders_of(catalog, entry))
+        .flat_map(|entry| catalog.groups_of(entry))
         .collect_btree()
 }
 

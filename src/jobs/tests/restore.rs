@@ -30,7 +30,10 @@ async fn begin(
         data_type,
     };
     let targets = BTreeMap::from([(name.to_owned(), target)]);
-    Ok(service.begin_restore(targets, 0, &[].into(), &within(service, 15_000)).await?.run)
+    Ok(service
+        .begin_restore(targets, [].into(), 0, &[].into(), &within(service, 15_000))
+        .await?
+        .run)
 }
 
 async fn finish(service: &Jobs, run: u64, name: &str, copies: Option<RestoredCopies>) {
@@ -71,6 +74,7 @@ async fn with_visits() -> (Arc<World>, [Jobs; 3]) {
         history: Duration::ZERO,
         data_type: Some(DataType::Counter),
         topology: Topology::Mesh,
+        home: None,
     };
     Namespaces(&services[0]).create(request, within(&services[0], 5_000)).await.unwrap();
     for service in &services {

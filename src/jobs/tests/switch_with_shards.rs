@@ -42,6 +42,7 @@ async fn cluster_in(world: Arc<World>, data_type: Option<DataType>) -> (Arc<Worl
         history: Duration::ZERO,
         data_type,
         topology: Topology::Mesh,
+        home: None,
     };
     Namespaces(&services[0]).create(request, within(&services[0], 5_000)).await.unwrap();
     if data_type.is_some() {

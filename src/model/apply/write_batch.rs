@@ -353,7 +353,10 @@ impl<'a> EntryWriteBatch<'a> {
             let rejection = WriteRejection::TooManyKeys { limit: LEASE_KEYS_MAX };
             return Ok(if full { Err(rejection) } else { Ok(LeaseReference { id, row }) });
         }
-        if self.owned()?.owns(id.slot()) {
+        let owned = self.owned()?;
+        // No lease leads into a home or out of it: one side would depend on the other's region.
+        let is_home = owned.ranges.iter().any(|range| range.first.is_home());
+        if owned.owns(id.slot()) || is_home || id.is_of_home() {
             return Ok(Err(WriteRejection::NoLease(id)));
         }
         let index = self.index;

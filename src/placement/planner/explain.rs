@@ -6,6 +6,7 @@ use super::estimate::when_stable;
 use super::progress::{awaited_nodes, missing_majority};
 use super::{Action, CHANGES_MAX, Planner, WRITE_COST_US, plan};
 use crate::catalog::{Catalog, GroupEntry};
+use crate::homes::Home;
 use crate::placement_state::ReplicaChange;
 use crate::planner::facts::ClusterFacts;
 use tetrarch_model::zone::{WRITERS, is_in_zone};
@@ -211,6 +212,11 @@ impl Planner<'_> {
 
     /// Says that a group lies as well as the nodes allow, and what more nodes would improve.
     fn describe_rest(&self, group: GroupId, entry: &GroupEntry) -> String {
+        if let Some(Home { name, zone, .. }) = self.catalog.home_of_group(group) {
+            return format!(
+                "nothing: its voters stay in zone {zone}, the home of namespace {name}"
+            );
+        }
         let (held, copies) = (entry.replicas.len(), self.copies_max());
         if group != GroupId::SYSTEM && held < copies {
             return format!(
@@ -238,7 +244,9 @@ impl Planner<'_> {
             let waits = || format!("it {}, but {}", describe_change(*change), silent(&awaited));
             return Some(self.describe_missing_majority(entry).unwrap_or_else(waits));
         }
-        let away = entry.replicas.iter().any(|node| !self.eligible.contains(node));
+        let may_stay =
+            |node: &NodeId| self.eligible.contains(node) && self.catalog.may_vote_in(group, *node);
+        let away = !entry.replicas.iter().all(may_stay);
         let is_needed = away || entry.replicas.len() < self.copies_wanted(group);
         (is_needed && self.repair(group, entry).is_none()).then(|| {
             self.describe_missing_majority(entry)
@@ -249,11 +257,13 @@ impl Planner<'_> {
     /// Says why no node takes a copy of a group.
     fn describe_missing_target(&self, group: GroupId, entry: &GroupEntry, away: bool) -> String {
         let need = if away { "a copy cannot leave its node" } else { "it lacks a copy" };
-        let free = || self.eligible.iter().copied().filter(|node| !entry.replicas.contains(node));
+        let may_vote = |node: &NodeId| self.catalog.may_vote_in(group, *node);
+        let allowed = || self.eligible.iter().copied().filter(may_vote);
+        let free = || allowed().filter(|node| !entry.replicas.contains(node));
         let full: BTreeSet<NodeId> = free()
             .filter(|node| self.answers(*node) && !self.has_space(*node, group))
             .collect_btree();
-        let staying = self.eligible.iter().chain(&self.lost).copied();
+        let staying = self.eligible.iter().chain(&self.lost).copied().filter(may_vote);
         let absent: BTreeSet<NodeId> = staying.filter(|node| !self.answers(*node)).collect_btree();
         let failing: BTreeSet<NodeId> =
             free().filter(|n| !self.targets.contains(n)).collect_btree();
@@ -263,6 +273,8 @@ impl Planner<'_> {
             silent(&absent)
         } else if !failing.is_empty() {
             format!("{} write to the disk", sentence(&failing, "cannot", "cannot"))
+        } else if let Some(Home { zone, .. }) = self.catalog.home_of_group(group) {
+            format!("zone {zone}, its home, has no other node: add one there")
         } else {
             "every other node has one already: add a node".to_owned()
         };

@@ -4,6 +4,9 @@
 //! gives a group to a neighbour, which may give another one on. So every node gets its share, also
 //! one that has no group in common with the node that leads too much.
 //!
+//! The shared groups and the homes are balanced apart, so that every node leads a part of the shared groups, however
+//! many homes its region has.
+//!
 //! Load comes first, and the number of groups second. Promises: a move for load lowers the sum of the
 //! squares of the nodes' loads, and a move for number does not raise it, so the moves come to an end.
 //! A move for load needs a margin, so that loads that vary a little do not move a group back.
@@ -81,13 +84,11 @@ impl Led {
 impl Planner<'_> {
     /// Returns the preferred leaders that should change now, if there are any.
     pub(super) fn leaders(&self) -> Option<Action> {
-        let mut leaderships = Leaderships::new(self);
-        leaderships.correct();
-        while leaderships.moved().len() < LEADERS_MAX
-            && (leaderships.balance(Goal::Load) || leaderships.balance(Goal::Number))
-        {}
-        let mut leaders = leaderships.moved();
-        leaders.extend(leaderships.unbalanced_moves());
+        let shared = Leaderships::balanced(self, &self.catalog.shared_groups());
+        let homes: Vec<GroupId> = self.catalog.homes.values().map(|home| home.group).collect();
+        let mut leaders = shared.moved();
+        leaders.extend(Leaderships::balanced(self, &homes).moved());
+        leaders.extend(shared.unbalanced_moves());
         (!leaders.is_empty()).then_some(Action::Prefer { leaders })
     }
 
@@ -131,14 +132,19 @@ impl Planner<'_> {
 }
 
 impl<'a> Leaderships<'a> {
-    fn new(planner: &'a Planner<'a>) -> Self {
+    /// Returns the leaders that these groups should get next.
+    fn balanced(planner: &'a Planner<'a>, groups: &[GroupId]) -> Self {
         let led = planner.eligible.iter().map(|node| (*node, Led::default())).collect_btree();
         let mut leaderships = Self { planner, preferred: BTreeMap::new(), led };
-        for (group, entry) in &planner.catalog.groups {
-            if *group != GroupId::SYSTEM {
+        for group in groups {
+            if let Some(entry) = planner.catalog.groups.get(group) {
                 leaderships.set(*group, entry.preferred);
             }
         }
+        leaderships.correct();
+        while leaderships.moved().len() < LEADERS_MAX
+            && (leaderships.balance(Goal::Load) || leaderships.balance(Goal::Number))
+        {}
         leaderships
     }
 
@@ -178,7 +184,9 @@ impl<'a> Leaderships<'a> {
     /// only off a drained node.
     fn unbalanced_moves(&self) -> impl Iterator<Item = (GroupId, NodeId)> {
         let catalog = self.planner.catalog;
-        let unbalanced = catalog.placed().filter(|(group, _)| !self.preferred.contains_key(group));
+        let unbalanced = catalog
+            .placed()
+            .filter(|(group, _)| *group == GroupId::SYSTEM || self.planner.is_retired(*group));
         unbalanced
             .filter(move |(_, entry)| catalog.is_drained(entry.preferred))
             .filter_map(|(group, entry)| Some((group, self.successor(group, entry)?)))

@@ -75,8 +75,8 @@ impl Planner<'_> {
         unwanted.into_iter().map(|group| Action::Cancel { group }).collect()
     }
 
-    /// Returns whether the new node of a change was silent for too long, leaves or is a reader, or
-    /// the removed copy is needed again since others are silent.
+    /// Returns whether the new node of a change was silent for too long, leaves, is a reader or is outside the zone
+    /// of a home, or the removed copy is needed again since others are silent.
     fn is_unwanted(&self, group: GroupId, change: ReplicaChange) -> bool {
         let is_silent = |node| self.facts.silent_ms(node) > 0;
         let Some(added) = change.add else {
@@ -89,6 +89,9 @@ impl Planner<'_> {
         };
         if self.facts.is_gone(added) || self.lost.contains(&added) || self.catalog.is_reader(added)
         {
+            return true;
+        }
+        if !self.catalog.may_vote_in(group, added) {
             return true;
         }
         // A copy on a node that leaves is better than one on a silent node, and moves on later.

@@ -11,7 +11,7 @@ use tetrarch_runtime::CollectBTree;
 
 impl Planner<'_> {
     /// Returns the change that a group needs and that can proceed: a replica on a node that leaves or
-    /// is lost moves, a missing one is added, one too many is removed.
+    /// is lost moves, a missing one is added, one too many is removed, one outside the zone of its home moves.
     pub(super) fn repair(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
         let is_possible = |change: &ReplicaChange| {
             self.can_proceed(entry, *change)
@@ -38,12 +38,24 @@ impl Planner<'_> {
         }
         let max = match group {
             GroupId::SYSTEM => wanted,
-            // While nodes are silent, fewer homes must not cost copies.
+            // While nodes are silent, fewer eligible nodes must not cost copies.
             _ => self.copies_max(),
         };
-        (held > max)
-            .then(|| ReplicaChange::new(None, self.surplus(&entry.replicas)))
-            .filter(is_possible)
+        if held > max {
+            let removal = ReplicaChange::new(None, self.surplus(group, &entry.replicas));
+            return Some(removal).filter(is_possible);
+        }
+        self.move_to_home(group, entry).filter(is_possible)
+    }
+
+    /// Returns the next step of a home that has voters outside its zone. A silent one goes first, and the leader last,
+    /// so that the leadership moves once.
+    fn move_to_home(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
+        let outside = self.catalog.voters_outside(self.catalog.home_of_group(group)?);
+        let order = |node: &NodeId| (self.answers(*node), *node == entry.preferred);
+        let from = outside.into_iter().min_by_key(order)?;
+        let to = self.target(group, &entry.replicas, Some(from))?;
+        Some(ReplicaChange::new(Some(to), Some(from)))
     }
 
     /// Returns whether a removal would leave a group with too few live copies, because others are
@@ -69,6 +81,7 @@ impl Planner<'_> {
         if let Some(NodeState::Replaced { by }) = state
             && self.eligible.contains(&by)
             && !entry.replicas.contains(&by)
+            && self.catalog.may_vote_in(group, by)
         {
             // It was named, so nothing else takes its place while it starts.
             let answers = self.facts.nodes.get(&by).is_some_and(|node| node.stable_ms > 0);
@@ -88,6 +101,7 @@ impl Planner<'_> {
         let rest: BTreeSet<NodeId> =
             replicas.iter().copied().filter(|node| Some(*node) != without).collect_btree();
         let fit = self.targets.iter().copied().filter(|node| !replicas.contains(node));
+        let fit = fit.filter(|node| self.catalog.may_vote_in(group, *node));
         fit.filter(|node| self.has_space(*node, group)).min_by_key(|node| {
             let mut after = rest.clone();
             after.insert(*node);
@@ -97,13 +111,15 @@ impl Planner<'_> {
         })
     }
 
-    /// Returns the replica that can best be spared: a silent one, one beside another, one on a full
-    /// node.
-    fn surplus(&self, replicas: &[NodeId]) -> Option<NodeId> {
+    /// Returns the replica that can best be spared: a silent one, one outside the zone of its home, one beside another,
+    /// one on a full node.
+    fn surplus(&self, group: GroupId, replicas: &[NodeId]) -> Option<NodeId> {
         replicas.iter().copied().max_by_key(|node| {
             let rest = replicas.iter().copied().filter(|other| other != node).collect_btree();
             let silent = self.facts.silent_ms(*node) > 0;
-            (silent, Reverse(self.zones.concentration(&rest)), self.weight_of(*node), *node)
+            let is_outside = !self.catalog.may_vote_in(group, *node);
+            let separation = Reverse(self.zones.concentration(&rest));
+            (silent, is_outside, separation, self.weight_of(*node), *node)
         })
     }
 
@@ -172,6 +188,7 @@ impl Planner<'_> {
         let mut fit: Vec<(u64, GroupId, &GroupEntry)> = groups
             .iter()
             .filter(|(_, entry)| !entry.replicas.contains(&to))
+            .filter(|(group, _)| self.catalog.may_vote_in(*group, to))
             .filter_map(|(group, entry)| {
                 let moved = self.share(*group);
                 let gain = gain(count, moved.count) + gain(size, moved.size);

@@ -2,6 +2,7 @@
 //! kept.
 
 mod drain;
+mod homes;
 mod load;
 mod optimum;
 mod random;

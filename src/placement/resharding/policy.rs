@@ -52,9 +52,9 @@ impl Catalog {
         if inside.is_empty() { outside } else { inside }
     }
 
-    /// Returns the number of groups that hold keys.
+    /// Returns the number of shared groups.
     pub fn data_groups(&self) -> u64 {
-        self.groups.len().saturating_sub(1) as u64
+        self.groups.len().saturating_sub(1 + self.homes.len()) as u64
     }
 
     /// Returns whether the groups are those that the cluster should have.
@@ -93,9 +93,9 @@ impl Catalog {
 pub fn groups_per_node(catalog: &Catalog, facts: &ClusterFacts) -> Option<(u64, u64)> {
     let Some(GroupCount::Auto(now)) = catalog.resharding.wanted else { return None };
     let nodes = catalog.possible_leaders().len().max(1) as u64;
-    let data = || catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM);
-    let bytes: u64 = data().map(|group| facts.bytes(group)).sum();
-    let load: u64 = data().map(|group| facts.load(group)).sum();
+    let shared = catalog.shared_groups();
+    let bytes: u64 = shared.iter().map(|group| facts.bytes(*group)).sum();
+    let load: u64 = shared.iter().map(|group| facts.load(*group)).sum();
     let parts = |total: u64, limit: u64| total.div_ceil(nodes * limit).max(1).next_power_of_two();
     let needed = |margin: u64| {
         let busy = parts(load, GROUP_LOAD_MAX / margin).min(BUSY_GROUPS_PER_NODE_MAX);
@@ -158,7 +158,7 @@ pub fn next_operation(catalog: &Catalog, facts: &ClusterFacts) -> NextOperation 
 type Ranges = Vec<(SlotRange, GroupId)>;
 
 /// Returns the first present groups that differ from the wanted ones, and those wanted ones with their
-/// positions. Both cover the same slots.
+/// positions. Both cover the same slots. The wanted ones end before the slots of homes.
 fn first_difference(catalog: &Catalog) -> Option<(Ranges, Ranges)> {
     let (table, wanted) = (SlotTable::of(catalog), ranges(catalog.groups_wanted()));
     let (mut present, mut wanted) =
@@ -229,7 +229,12 @@ pub(super) fn assign(catalog: &Catalog, facts: &ClusterFacts) -> BTreeMap<GroupI
 }
 
 /// Returns nodes from `first` on in the order, as far as no other node shares fewer regions and zones with them.
-fn spread(catalog: &Catalog, order: &[NodeId], first: NodeId, count: usize) -> Vec<NodeId> {
+pub(crate) fn spread(
+    catalog: &Catalog,
+    order: &[NodeId],
+    first: NodeId,
+    count: usize,
+) -> Vec<NodeId> {
     let mut chosen = vec![first];
     while chosen.len() < count {
         let shared = |node: &NodeId| {

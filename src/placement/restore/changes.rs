@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::{Restore, RestoreCommand, RestoreProgress, RestoreTarget};
 use crate::NamespaceLimits;
-use crate::catalog::{Catalog, Layout, Mode, NamespaceEntry, wide};
+use crate::catalog::{Catalog, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
 use crate::feature::Feature;
@@ -112,6 +112,9 @@ impl Catalog {
             return refuse(RejectionCode::TooManyNamespaces, reason);
         }
         self.check_space_for_ids(targets.len())?;
+        let is_filling = |name: &str| self.restore_of(name).is_some_and(|known| known.is_filling);
+        let homes = targets.iter().filter(|(_, target)| target.layout.is_home());
+        self.check_space_for_homes(homes.filter(|(name, _)| !is_filling(name)).count())?;
         let run = self.epoch + 1;
         for (name, target) in targets {
             if let Some(known) = self.restores.unfinished.get_mut(name).filter(|r| r.is_filling) {
@@ -124,7 +127,10 @@ impl Catalog {
             let before = self.namespaces.get(name).cloned();
             let id = match &before {
                 Some(entry) => entry.id,
-                None => self.replace_entry(name, |id| target.unlimited_entry(id, run)),
+                None => {
+                    self.next_namespace = self.next_namespace_id(target.layout);
+                    self.replace_entry(name, |id| target.unlimited_entry(id, run))
+                }
             };
             let (target, progress) = (target.clone(), RestoreProgress::default());
             let restore = Restore { run, target, is_filling: false, before, progress };
@@ -154,6 +160,17 @@ impl Catalog {
         if self.namespaces.get(name).is_some_and(|entry| entry.active_switch().is_some()) {
             let reason = format!("namespace {name} is being switched; cancel that first");
             return refuse(RejectionCode::Switching, reason);
+        }
+        let existing = match self.restore_of(name) {
+            Some(known) => known.before.as_ref(),
+            None => self.namespaces.get(name),
+        };
+        if existing.is_some_and(|entry| entry.layout.is_home() || target.layout.is_home()) {
+            let reason = format!(
+                "namespace {name} exists, and a restore replaces neither a home nor another namespace by a home: \
+                 delete {name} first, or restore under another name"
+            );
+            return refuse(RejectionCode::Invalid, reason);
         }
         match self.restore_of(name) {
             Some(known) if known.is_filling && !known.target.has_data_of(target) => refuse(
@@ -195,7 +212,7 @@ impl Catalog {
             if restore.before.is_some() {
                 id = self.replace_entry(name, |id| restore.target.unlimited_entry(id, epoch));
             }
-            match short.get(name).filter(|_| restore.target.layout == Layout::Etcd) {
+            match short.get(name).filter(|_| restore.target.layout.is_unpartitioned_etcd()) {
                 Some(short) => self.set_short_floor(id, *short),
                 None => self.set_floor(id, floor),
             }
@@ -294,7 +311,7 @@ impl Catalog {
                 // The clients of the namespace may know revisions from before an earlier restore.
                 self.inherit_floor(id, new);
                 if let Some(floor) =
-                    self.floors.get_mut(&new).filter(|_| before.layout != Layout::Etcd)
+                    self.floors.get_mut(&new).filter(|_| !before.layout.is_unpartitioned_etcd())
                 {
                     floor.lengthen();
                 }

@@ -58,6 +58,15 @@ impl Obstacle {
                  free space there, or add a node",
                 listed("node", nodes)
             ),
+            Self::HomeDown(nodes) => format!(
+                "{groups} {has} no majority, since {}; if that region is lost for good, delete the namespaces whose \
+                 home it is, and remove its nodes with --drop-writes",
+                silent(nodes)
+            ),
+            Self::NoNodeInZone(zone) => format!(
+                "{groups} {needs} a node for a copy in the home zone {zone}, which has no other: add a node there, or \
+                 move the home"
+            ),
             Self::Reported(reason) => {
                 format!("the change of {groups} does not end, since {reason}")
             }

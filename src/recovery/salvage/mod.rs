@@ -51,10 +51,7 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     fn ordered(self) -> BTreeSet<NamespaceId> {
         let entries = self.catalog.into_iter().flat_map(Catalog::entries);
-        entries
-            .filter(|entry| entry.layout == Layout::Ordered)
-            .map(|entry| entry.id)
-            .collect_btree()
+        entries.filter(|entry| entry.layout.is_ordered()).map(|entry| entry.id).collect_btree()
     }
 
     /// Returns the layouts of the namespaces that have the semantics of etcd.
@@ -288,7 +285,8 @@ fn renumber(
     let usage = group.decoded(&keys::usage_key(namespace), NamespaceUsage::decode)?;
     let highest = written.last().map(|(revision, _)| *revision).max(usage.map(|it| it.counter));
     let highest = highest.unwrap_or(0);
-    let is_etcd = context.etcd_layouts().get(&namespace) == Some(&Layout::Etcd);
+    let is_etcd =
+        context.etcd_layouts().get(&namespace).is_some_and(|layout| layout.is_unpartitioned_etcd());
     let short = short_number_above(highest, context.wall_ms).filter(|_| is_etcd);
     for (revision, (_, key)) in
         (short.unwrap_or_else(|| context.number_above(highest))..).zip(written)

@@ -8,7 +8,7 @@ use super::doubts::{Certainty, Doubts, OlderRange};
 use super::ranges::{self, KeyRange};
 use tetrarch_model::eventual::rows::split_cell_key;
 use tetrarch_model::{GroupId, rows};
-use tetrarch_placement::{Catalog, Layout, Mode, slot_of};
+use tetrarch_placement::{Catalog, Mode};
 
 /// Most uncertain keys that the text names; the JSON has all.
 const UNCERTAIN_SHOWN_MAX: usize = 20;
@@ -95,14 +95,7 @@ impl LostKeys {
         let mut lost =
             Self { idempotency_records: doubts.lacks_records, leases, ..Self::default() };
         for (name, entry) in &catalog.namespaces {
-            let is_here = match entry.layout {
-                Layout::Ordered | Layout::Etcd => {
-                    catalog.group_of(slot_of(entry.id, entry.layout, b"")) == Some(group)
-                }
-                Layout::Spread | Layout::Kubernetes => {
-                    catalog.groups.get(&group).is_some_and(|it| !it.ranges.is_empty())
-                }
-            };
+            let is_here = catalog.groups_of(entry).contains(&group);
             if entry.mode != Mode::Linearizable || !is_here {
                 continue;
             }

@@ -113,7 +113,7 @@ impl EtcdDeletions<'_> {
         }
     }
 
-    /// Waits for that in all groups.
+    /// Waits for that in all shared groups.
     #[boxed]
     pub async fn wait_for_all_deletions(
         &self,
@@ -122,9 +122,9 @@ impl EtcdDeletions<'_> {
     ) -> Result<(), ServiceError> {
         let wait = || async {
             let catalog = self.0.catalog().ok_or_else(no_catalog)?;
-            let groups = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
+            let groups = catalog.shared_groups().into_iter();
             let waits: Vec<_> =
-                groups.map(|group| self.wait_for_deletions(*group, states, context)).collect();
+                groups.map(|group| self.wait_for_deletions(group, states, context)).collect();
             join_all(waits).await.into_iter().try_for_each(|waited| waited.map(drop))
         };
         across_resharding!(self.0.coordinator, context, wait().await)

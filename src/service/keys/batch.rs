@@ -38,7 +38,7 @@ use tetrarch_model::{
     Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
     Slot, WriteOp,
 };
-use tetrarch_placement::{Feature, Layout, NamespaceEntry, slot_of};
+use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
 use tetrarch_runtime::{CollectBTree, boxed};
 
 pub use self::blocked_keys::BlockedKeys;
@@ -154,7 +154,7 @@ impl Batch {
 
     /// Returns whether revisions show the order of writes on different keys.
     fn is_ordered(&self, routes: &RoutingTable) -> bool {
-        routes.namespace(&self.namespace).is_ok_and(|entry| entry.layout == Layout::Ordered)
+        routes.namespace(&self.namespace).is_ok_and(|entry| entry.layout.is_ordered())
     }
 
     /// Runs the operations of one group, one stage after the other.

@@ -26,9 +26,9 @@ impl Service {
         context: &Context,
     ) -> Result<Option<LeaseId>, ServiceError> {
         let of_etcd = catalog.namespaces.values().filter(|entry| entry.layout.is_etcd());
-        let homes: BTreeSet<_> = of_etcd.map(|it| slot_of(it.id, it.layout, b"")).collect_btree();
+        let slots: BTreeSet<_> = of_etcd.map(|it| slot_of(it.id, it.layout, b"")).collect_btree();
         let (mut reads, mut keys, mut next) = (Vec::new(), 0, None);
-        for lease in leases.iter_mut().filter(|lease| homes.contains(&lease.id.slot())) {
+        for lease in leases.iter_mut().filter(|lease| slots.contains(&lease.id.slot())) {
             if keys >= LIST_COUNTED_KEYS_MAX {
                 next = Some(lease.id);
                 break;

@@ -6,7 +6,6 @@
 //! Promises: a refusal names no key. A native lease costs no read, unless its id is in the slot of an etcd namespace.
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
-use crate::routing::epoch_fence::holders_of;
 use crate::{Context, Service, across_resharding};
 use tetrarch_model::etcd::rows::partition_of_row;
 use tetrarch_model::{LeaseId, NamespaceId, split_data_key};
@@ -51,7 +50,7 @@ impl KeysOfLeases<'_> {
         };
         let attempt = || async move {
             let routes = service.coordinator.wait_for_catalog(context).await?;
-            let holders = holders_of(&routes.catalog, routes.namespace(name)?);
+            let holders = routes.catalog.groups_of(routes.namespace(name)?);
             service.has_dependent(leases, holders, is_forbidden, context).await
         };
         if !across_resharding!(service.coordinator, context, attempt().await)? {

@@ -26,7 +26,7 @@ use crate::{Service, ceil_ms, check_key, internal};
 use tetrarch_model::{
     Action, GroupId, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot,
 };
-use tetrarch_placement::{Feature, slot_of};
+use tetrarch_placement::{Feature, Home, slot_of};
 use tetrarch_runtime::boxed;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
@@ -60,7 +60,7 @@ pub(crate) struct NamespaceSlot {
 }
 
 impl Service {
-    /// Creates a lease, owned by the group of `near` if that is given.
+    /// Creates a lease, owned by the group of `near` if that is given: a namespace, and a key that may be empty.
     ///
     /// # Errors
     ///
@@ -78,7 +78,9 @@ impl Service {
                 let routes =
                     self.coordinator.linearizable_routing_table(namespace, &context).await?;
                 let entry = routes.namespace(namespace)?;
-                check_key(&key, entry.limits)?;
+                if !key.is_empty() {
+                    check_key(&key, entry.limits)?;
+                }
                 slot_of(entry.id, entry.layout, &key)
             }
             // Not by the user: a repetition must reach the group in which an older release has its record.
@@ -213,8 +215,8 @@ impl Service {
         id: LeaseId,
         context: Context,
     ) -> Result<LeaseView, ServiceError> {
-        let router = |_: &RoutingTable| {
-            Ok(RoutedRequest::read(Target::Slot(id.slot()), GroupRequest::Lease(id)))
+        let router = |routes: &RoutingTable| {
+            Ok(RoutedRequest::read(Target::Slot(routes.lease_slot(id)?), GroupRequest::Lease(id)))
         };
         let GroupResult { group, node: by, response, .. } =
             execute_with_retry(&self.coordinator, &context, &router).await?;
@@ -238,6 +240,7 @@ impl Service {
         idempotency_key: Option<&IdempotencyKey>,
         context: &Context,
     ) -> Result<(), ServiceError> {
+        check_same_home(routes, id, slot)?;
         let error = match self.check_lease_use(id, LeaseUse::Attach, context).boxed().await? {
             _ if routes.group(id.slot()) == routes.group(slot) => return Ok(()),
             LeaseCheck::Missing => ServiceError::from(ErrorKind::NoLease { id }),
@@ -292,7 +295,7 @@ impl Service {
             {
                 return Err(ServiceError::from(ErrorKind::Switching));
             }
-            let target = Target::Slot(id.slot());
+            let target = Target::Slot(routes.lease_slot(id)?);
             let proposal = self.coordinator.proposal(
                 routes,
                 target,
@@ -305,6 +308,24 @@ impl Service {
         };
         execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()
     }
+}
+
+/// Refuses a lease that would lead into a home or out of one: a namespace would then depend on another region.
+fn check_same_home(routes: &RoutingTable, id: LeaseId, slot: Slot) -> Result<(), ServiceError> {
+    if id.slot() == slot || !(id.is_of_home() || slot.is_home()) {
+        return Ok(());
+    }
+    let reason = match routes.catalog.homes.get(&slot) {
+        Some(Home { name, .. }) => format!(
+            "namespace {name:?} has a home, and takes only leases of its own, which lease {id} is not: grant one \
+             with `\"near\": {{\"ns\": {name:?}}}`, or with `tetrarch lease grant --ns {name}`"
+        ),
+        None => format!(
+            "lease {id} belongs to a namespace with a home, and can be used only there: grant another lease for \
+             this namespace"
+        ),
+    };
+    Err(ErrorKind::Invalid { reason }.into())
 }
 
 /// Decodes the row of a lease in its owner group; `None` if the lease has ended.

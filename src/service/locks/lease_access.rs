@@ -218,8 +218,8 @@ impl Service {
         min_index: u64,
         context: &Context,
     ) -> Result<(GroupId, u64, Option<Bytes>), ServiceError> {
-        let row_read_for = |_: &RoutingTable| {
-            Ok(RowRead { slot: id.slot(), key: key.clone(), staleness, min_index })
+        let row_read_for = |routes: &RoutingTable| {
+            Ok(RowRead { slot: routes.lease_slot(id)?, key: key.clone(), staleness, min_index })
         };
         let result = self.read_row(&row_read_for, context).await?;
         match result.response {
@@ -253,7 +253,7 @@ impl Service {
             }
             let epoch = known.catalog.epoch;
             let (newest, mut found) =
-                try_join(self.newest_routes(context), attached(known, true)).await?;
+                try_join(self.routes_of_dependents(id, context), attached(known, true)).await?;
             if newest.catalog.epoch != epoch {
                 // The test may have lacked a namespace or a group.
                 found = attached(newest, true).await?;

@@ -4,6 +4,7 @@
 //! names a key or lock that the client may not read.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -43,10 +44,10 @@ pub struct DependentPage {
 
 /// Returns the groups that may have dependents of a lease.
 pub(super) fn groups_of(routes: &RoutingTable, id: LeaseId) -> Vec<GroupId> {
-    if id.is_own() {
+    if id.is_own() || id.is_of_home() {
         return routes.group(id.slot()).into_iter().collect();
     }
-    routes.catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect()
+    routes.catalog.shared_groups()
 }
 
 impl Service {
@@ -66,7 +67,7 @@ impl Service {
         self.lease_get(id, context.clone()).await?;
         let limit = limit.min(LIST_ITEMS_MAX);
         let attempt = async || {
-            let routes = self.newest_routes(context).await?;
+            let routes = self.routes_of_dependents(id, context).await?;
             let names: BTreeMap<NamespaceId, &String> = routes
                 .catalog
                 .namespaces
@@ -100,6 +101,20 @@ impl Service {
             Ok::<_, ServiceError>(page)
         };
         across_resharding!(self.coordinator, context, attempt().await)
+    }
+
+    /// Returns a routing table with all namespaces and groups that may have dependents of a lease.
+    pub(super) async fn routes_of_dependents(
+        &self,
+        id: LeaseId,
+        context: &Context,
+    ) -> Result<Arc<RoutingTable>, ServiceError> {
+        let known = self.coordinator.wait_for_catalog(context).await?;
+        // A home has one namespace and one group for ever, and must not wait for other regions.
+        if id.is_of_home() && known.lease_slot(id).is_ok() {
+            return Ok(known);
+        }
+        self.newest_routes(context).await
     }
 
     /// Counts the dependents of a lease outside its owner group. It leaves out the groups that do not respond within

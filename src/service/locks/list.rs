@@ -19,8 +19,7 @@ use crate::limits::{
 use crate::replica_read::{
     PageQuery, PageResponse, Pages, ReplicaQuery, RowFields, read_index, read_page, scan_error,
 };
-use crate::routing::epoch_fence::holders_of;
-use crate::{Context, Service, across_resharding, internal, no_catalog};
+use crate::{Context, Service, across_resharding, internal};
 use tetrarch_model::rows::{
     LEASE, LOCK, kind_rows, lease_user_key, lock_key, namespace_rows, split_lease_key,
     split_lock_key,
@@ -46,7 +45,7 @@ pub struct ListedLease {
     pub etcd: Option<(String, i64)>,
 }
 
-/// Leases in the order of their ids, and the id at which the next page begins.
+/// Leases in the order of their slots and ids, and the id at which the next page begins.
 pub type LeasePage = (Vec<ListedLease>, Option<LeaseId>);
 
 /// Locks by their names, and the name at which the next page begins.
@@ -58,11 +57,30 @@ fn rows_of(range: (Bytes, Bytes), at_least: u64) -> PageQuery {
     PageQuery { limit, bytes_max, fields, ..PageQuery::of_keys(range, at_least) }
 }
 
-/// Returns the owner group of a lease, and the first later id that another group may own.
-fn owner_of(catalog: &Catalog, id: LeaseId) -> Option<(GroupId, Option<LeaseId>)> {
-    let group = catalog.group_of(id.slot())?;
-    let range = catalog.groups.get(&group)?.ranges.iter().find(|it| it.contains(id.slot()))?;
-    Some((group, Slot::new(range.last.get() + 1).map(|slot| LeaseId::new(slot, 0))))
+/// The ids of leases from one on that have the same owner group.
+struct OwnedIds {
+    /// The group; `None` for the slot of a home that does not exist.
+    group: Option<GroupId>,
+    /// The bounds of their rows.
+    rows: (Bytes, Bytes),
+    /// The first id of the next group. The homes come after the last shared slot.
+    next: Option<LeaseId>,
+}
+
+impl OwnedIds {
+    fn from(catalog: &Catalog, first: LeaseId) -> Self {
+        let slot = first.slot();
+        let is_deleted = catalog.homes.get(&slot).is_some_and(|home| catalog.is_deleted_home(home));
+        let group = catalog.group_of(slot).filter(|_| !is_deleted);
+        let range = group.and_then(|group| catalog.groups.get(&group)?.range());
+        let last = range.map_or(slot, |range| range.last);
+        let next_shared = Slot::new(last.get() + 1).filter(|next| !next.is_home());
+        let mut homes = catalog.live_homes().map(|home| Slot::of_home(home.namespace.0));
+        let next = next_shared.or_else(|| homes.find(|home| *home > last));
+        let end =
+            next_shared.map_or_else(|| kind_rows(LEASE).1, |next| lease_key(LeaseId::new(next, 0)));
+        Self { group, rows: (lease_key(first), end), next: next.map(|next| LeaseId::new(next, 0)) }
+    }
 }
 
 impl Service {
@@ -85,10 +103,17 @@ impl Service {
         let late = clock.now() + step;
         for number in 0..LIST_READS_MAX {
             let has_capacity = leases.len() < limit && (number == 0 || clock.now() < late);
-            let Some(from) = next.filter(|_| has_capacity) else { break };
+            // A home that is down must not fail the page of the shared groups.
+            let is_same_kind = |first: &LeaseId| first.is_of_home() == from.is_of_home();
+            let Some(first) = next.filter(|first| has_capacity && is_same_kind(first)) else {
+                break;
+            };
             let found;
-            (found, next) =
-                across_resharding!(self.coordinator, context, self.leases_at(from, context).await)?;
+            (found, next) = across_resharding!(
+                self.coordinator,
+                context,
+                self.leases_at(first, context).await
+            )?;
             leases.extend(found);
         }
         next = leases.get(limit).map(|first| first.id).or(next);
@@ -111,9 +136,9 @@ impl Service {
     /// Reads one page of the rows of the group that owns an id.
     async fn leases_at(&self, from: LeaseId, context: &Context) -> Result<LeasePage, ServiceError> {
         let routes = self.coordinator.wait_for_catalog(context).await?;
-        let (group, end) = owner_of(&routes.catalog, from).ok_or_else(no_catalog)?;
-        let range = (lease_key(from), end.map_or_else(|| kind_rows(LEASE).1, lease_key));
-        let page = self.newest_rows(group, range, context).await?;
+        let OwnedIds { group, rows, next: end } = OwnedIds::from(&routes.catalog, from);
+        let Some(group) = group else { return Ok((Vec::new(), end)) };
+        let page = self.newest_rows(group, rows, context).await?;
         let mut leases = Vec::new();
         for item in &page.items {
             let Some((id, row)) = split_lease_key(&item.key).zip(item.row.as_ref()) else {
@@ -155,7 +180,7 @@ impl Service {
             self.add_etcd_names(&routes.catalog, (group, holders), &mut leases, context).await?;
         // Any user may learn an id: it gives no right.
         let last = page.items.last().and_then(|item| split_lease_key(&item.key));
-        let after = last.and_then(|id| id.0.checked_add(1)).map(LeaseId);
+        let after = last.and_then(LeaseId::next);
         Ok((leases, cut.or(after.filter(|_| page.next.is_some())).or(end)))
     }
 
@@ -172,9 +197,9 @@ impl Service {
         let Some((first, last)) = leases.first().zip(leases.last()) else { return Ok(holders) };
         let range = &(lease_key(first.id), lease_key(LeaseId(last.id.0 + 1)));
         let (reader, deadline) = (self.query_context.reader.as_ref(), context.deadline);
-        let others =
-            catalog.groups.iter().filter(|(id, it)| **id != owner && !it.ranges.is_empty());
-        let reads = others.map(|(&group, _)| async move {
+        let shared = if first.id.is_of_home() { Vec::new() } else { catalog.shared_groups() };
+        let others = shared.into_iter().filter(|group| *group != owner);
+        let reads = others.map(|group| async move {
             let at_least = read_index(reader, group, deadline).await.map_err(scan_error)?;
             let mut pages = Pages::new(reader, group, rows_of(range.clone(), at_least), deadline);
             let mut counts = BTreeMap::new();
@@ -224,7 +249,7 @@ impl Service {
                 .map_or_else(|| namespace_rows(LOCK, entry.id).1, |end| lock_key(entry.id, &end));
             let range = (lock_key(entry.id, from), to);
             let reads =
-                holders_of(&routes.catalog, entry).into_iter().map(|group| {
+                routes.catalog.groups_of(entry).into_iter().map(|group| {
                     let range = range.clone();
                     async move {
                         self.newest_rows(group, range, context).await.map(|page| (group, page))

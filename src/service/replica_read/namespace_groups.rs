@@ -51,17 +51,10 @@ impl NamespaceGroups {
 
     /// Returns the groups of a linearizable namespace.
     pub fn of_entry(catalog: &Catalog, name: &str, entry: &NamespaceEntry) -> Self {
-        let groups: Vec<GroupId> = match entry.layout {
-            Layout::Ordered | Layout::Etcd => {
-                catalog.group_of(slot_of(entry.id, entry.layout, b"")).into_iter().collect()
-            }
-            Layout::Spread | Layout::Kubernetes => catalog
-                .groups
-                .iter()
-                .filter(|(_, group)| !group.ranges.is_empty())
-                .map(|(id, _)| *id)
-                .collect(),
-        };
+        let mut groups = catalog.groups_of(entry);
+        if planted::active(Bug::ScanIncludesHomes) && !entry.layout.has_one_slot() {
+            groups = catalog.groups_with_keys();
+        }
         let has_intents = groups.len() > 1 && catalog.allows(Feature::Transactions);
         let restored =
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));

@@ -20,32 +20,14 @@ use crate::{Coordinator, no_catalog};
 use tetrarch_model::rows::LOCKS_KEY;
 use tetrarch_model::transaction::LockTable;
 use tetrarch_model::{Command, GroupId, OWNED_KEY, Ownership};
-use tetrarch_placement::{Catalog, Layout, NamespaceEntry, slot_of};
 use tetrarch_runtime::boxed;
-
-/// Returns all groups that can hold keys.
-pub fn groups_with_keys(catalog: &Catalog) -> Vec<GroupId> {
-    let holds = catalog.groups.iter().filter(|(_, entry)| !entry.ranges.is_empty());
-    holds.map(|(group, _)| *group).collect()
-}
-
-/// Returns the groups that can hold keys of a namespace.
-pub fn holders_of(catalog: &Catalog, entry: &NamespaceEntry) -> Vec<GroupId> {
-    match entry.layout {
-        Layout::Ordered | Layout::Etcd => {
-            let slot = slot_of(entry.id, entry.layout, b"");
-            catalog.group_of(slot).into_iter().collect()
-        }
-        Layout::Spread | Layout::Kubernetes => groups_with_keys(catalog),
-    }
-}
 
 /// The result of a fence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fenced {
     Yes,
     /// A resharding has replaced a group. A child that begins to serve after the fence of its parent has a later
-    /// epoch anyway.
+    /// epoch anyway. Or the group was that of a deleted home, which is dropped only after its fence.
     Replaced,
 }
 
@@ -63,8 +45,10 @@ impl Coordinator {
         context: &Context,
     ) -> Result<(), ServiceError> {
         let mut groups = groups;
-        while self.raise_epoch_of(groups, epoch, context).await? == Fenced::Replaced {
-            groups = groups_with_keys(&self.routing_table().ok_or_else(no_catalog)?.catalog);
+        while self.raise_epoch_of(groups.clone(), epoch, context).await? == Fenced::Replaced {
+            let routes = self.routing_table().ok_or_else(no_catalog)?;
+            groups.retain(|group| routes.catalog.home_of_group(*group).is_some());
+            groups.extend(routes.catalog.shared_groups());
         }
         Ok(())
     }

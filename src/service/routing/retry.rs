@@ -183,14 +183,14 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
-    /// Succeeds when a newer catalog may contain the namespace that this one lacks; otherwise the
-    /// error is final.
+    /// Succeeds when a newer catalog may contain the namespace that this one lacks, also as the home of a lease;
+    /// otherwise the error is final.
     async fn confirm_missing_namespace(
         &self,
         routes: &RoutingTable,
         error: ServiceError,
     ) -> Result<(), ServiceError> {
-        if !error.is_unknown_namespace() {
+        if !error.is_unknown_namespace() && !matches!(error.kind, ErrorKind::NoLease { .. }) {
             return Err(error);
         }
         let newest = self.coordinator.catalog_refresher.catalog(self.context.deadline).await?;
@@ -321,7 +321,7 @@ impl<'a> RetryLoop<'a> {
             // The replica of a reader may only just be receiving its rows; then its age is unknown.
             let is_read = || self.coordinator.groups.staleness(group).is_some();
             entry.is_some_and(|entry| entry.replicas.contains(&here))
-                || (routes.catalog.is_reader(here) && is_read())
+                || (routes.catalog.is_reader_of(group, here) && is_read())
         };
         let waits_in_vain = matches!(routed.request, GroupRequest::LockWait(_))
             && self.coordinator.leaders.is_cut_off(here, group);

@@ -9,7 +9,7 @@ use crate::ErrorCode;
 use crate::access::table::AccessTable;
 use crate::error::{ErrorKind, ServiceError};
 use crate::session::SessionOrigin;
-use tetrarch_model::{GroupId, NodeId, Slot};
+use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
 use tetrarch_placement::{Catalog, GroupEntry, Mode, NamespaceEntry, SlotTable};
 
 /// The destination of a request.
@@ -61,8 +61,18 @@ impl RoutingTable {
     pub(crate) fn tag_group(&self, slot: Slot) -> Option<GroupId> {
         match self.catalog.resharding.founding_groups {
             0 => self.group(slot),
+            _ if slot.is_home() => self.group(slot),
             groups => Some(tetrarch_placement::resharding::founding_group(groups, slot)),
         }
+    }
+
+    /// Returns the slot of a lease. The leases of a home end with its namespace.
+    pub(crate) fn lease_slot(&self, id: LeaseId) -> Result<Slot, ServiceError> {
+        let home = self.catalog.homes.get(&id.slot());
+        if id.is_of_home() && home.is_none_or(|home| self.catalog.is_deleted_home(home)) {
+            return Err(ErrorKind::NoLease { id }.into());
+        }
+        Ok(id.slot())
     }
 
     /// Returns a linearizable namespace that accepts writes: an error while its mode is being

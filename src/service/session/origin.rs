@@ -66,6 +66,11 @@ impl Session {
         self.groups.range(..GroupId(FIRST_CLUSTER)).next_back().map(|(group, _)| *group)
     }
 
+    /// Returns whether the session has a position in a group.
+    pub(crate) fn has_seen(&self, group: GroupId) -> bool {
+        self.groups.contains_key(&group)
+    }
+
     /// Records the origin.
     pub fn note_origin(&mut self, origin: SessionOrigin) {
         self.note(origin.group, origin.index);

@@ -45,6 +45,7 @@ async fn cluster(world: &Arc<World>, network: &MemoryNetwork, ty: DataType) -> [
         history: Duration::ZERO,
         data_type: Some(ty),
         topology: Topology::Mesh,
+        home: None,
     };
     Namespaces(&nodes[0]).create(request, within(&nodes[0], 5_000)).await.unwrap();
     for node in [1, 2] {

@@ -239,6 +239,7 @@ async fn namespace_changes_are_visible_at_once() {
         history: Duration::from_secs(300),
         data_type: None,
         topology: Topology::Mesh,
+        home: None,
     };
     let context = || within(&service, 1_000);
     let made = Namespaces(&service).create(request.clone(), context()).await.unwrap();

@@ -23,6 +23,7 @@ fn namespace_request(layout: Layout) -> NamespaceRequest {
         history: Duration::from_secs(300),
         data_type: None,
         topology: Topology::Mesh,
+        home: None,
     }
 }
 

@@ -153,7 +153,7 @@ impl<'a> Sizing<'a> {
             Err(refusal) if range.revision != 0 => return Err(refusal.into()),
             Err(_) => {
                 Box::pin(self.select_across_partitions(range, &mut selection)).await?;
-                self.pages.namespace.home()
+                self.pages.namespace.main_slot()
             }
         };
         if !selection.unsorted.is_empty() {
@@ -177,7 +177,7 @@ impl<'a> Sizing<'a> {
         range: &Range,
         selection: &mut Selection,
     ) -> Result<(), Stop> {
-        self.pages.snapshot(self.pages.namespace.home()).await?;
+        self.pages.snapshot(self.pages.namespace.main_slot()).await?;
         for piece in self.pages.namespace.pieces(&range.span, &self.pages.next_context()).await? {
             self.select(range, piece, selection).await?;
         }

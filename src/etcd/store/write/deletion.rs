@@ -12,7 +12,7 @@ use crate::store::limits::ETCD_STEP_MAX;
 use crate::store::{EtcdError, EtcdNamespace, EtcdStore};
 use tetrarch_model::etcd::{Done, EtcdOp, PartitionId, StepResult, TxnResult, deleting_partitions};
 use tetrarch_model::rows::{ETCD_PARTITION, namespace_rows};
-use tetrarch_model::{GroupId, Slot, View};
+use tetrarch_model::{Slot, View};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::etcd::deletions::{EtcdDeletions, may_have_deletions};
@@ -124,21 +124,19 @@ impl EtcdNamespace {
         context: &Context,
     ) -> Result<(), ServiceError> {
         if !self.is_partitioned() {
-            return self.wait_for_partition(self.home(), context).await;
+            return self.wait_for_partition(self.main_slot(), context).await;
         }
         EtcdDeletions(&self.service)
             .wait_for_all_deletions(&namespace_rows(ETCD_PARTITION, self.id), context)
             .await
     }
 
-    /// Makes later serializable reads at this node wait for all that any group has committed by now.
+    /// Makes later serializable reads at this node wait for all that any shared group has committed by now.
     pub(super) async fn record_all_seen(&self, context: &Context) -> Result<(), ServiceError> {
         let service = &self.service;
         let read = || async {
             let catalog = service.catalog().ok_or_else(no_catalog)?;
-            let owners = catalog.groups.iter().filter(|(_, group)| !group.ranges.is_empty());
-            let groups: Vec<GroupId> = owners.map(|(id, _)| *id).collect();
-            service.indexes(&groups, context).await
+            service.indexes(&catalog.shared_groups(), context).await
         };
         for (group, index) in across_resharding!(service.coordinator, context, read().await)? {
             self.record_seen(group, index);

@@ -69,9 +69,9 @@ async fn others_wait_until_the_leader_finishes_an_abandoned_deletion() {
     etcd.put_leased("a", "", 7).await;
     let op =
         EtcdOp::LargeTxn(Txn { then: vec![Step::Delete(of_prefix("a", false))], ..Txn::default() });
-    let group = service.catalog().unwrap().group_of(namespace.home()).unwrap();
+    let group = service.catalog().unwrap().group_of(namespace.main_slot()).unwrap();
     let begin = async {
-        namespace.propose(namespace.home(), None, op, &etcd.context()).await.unwrap();
+        namespace.propose(namespace.main_slot(), None, op, &etcd.context()).await.unwrap();
         service.indexes(&[group], &etcd.context()).await
     };
     let jobs = tetrarch_jobs::Jobs::new(service.clone());

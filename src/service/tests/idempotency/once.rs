@@ -251,6 +251,7 @@ async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
             history: Duration::ZERO,
             data_type: Some(DataType::Lww),
             topology: Topology::Mesh,
+            home: None,
         };
         Namespaces(service).create(request, by(user, keyed(service, "new"))).await.unwrap();
     }

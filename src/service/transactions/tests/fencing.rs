@@ -62,6 +62,7 @@ async fn a_holder_from_a_deleted_namespace_fails_even_with_an_equal_token() {
         history: Duration::from_secs(300),
         data_type: None,
         topology: Topology::Mesh,
+        home: None,
     };
     Namespaces(service).create(jobs.clone(), context()).await.unwrap();
     let old = acquire(service, "jobs", "l").await;
