@@ -265,6 +265,7 @@ cluster_steps() {
     --overload --concurrency 100n --rate 0 --request-timeout 1s --until-ok 1000 --time-limit 10m
   wants harness && once "near reads of etcd's API" matrix near-reads --nodes 5 --jobs "$jobs" -w etcd-register \
     --serve-flag=--zone=north,south -n partition,pause -n packet
+  wants harness && home_steps
   wants sites && site_steps
   wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
     --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m
@@ -283,6 +284,15 @@ cluster_steps() {
       --older-binary "$(tests/older_binary.sh "${RELEASES[-1]#*:}")"
   fi
   wants unit && [ -n "$soak" ] && once "short unit tests" run_tests plain "kind(lib) - ($HARNESS_TESTS)"
+}
+
+# A run has six or nine nodes, and so counts as two. One in which no home moves, or no region is cut off, is not valid.
+home_steps() {
+  local clients=4n home=(--home --jobs $(((jobs + 1) / 2))) faults=partition:region,move:home many=()
+  [ -n "$soak" ] || many=(-w "register,append,bank-watch,idempotency,watch,lease,lock,sessions,namespace,etcd-lease")
+  once "homes in two regions" matrix homes "${home[@]}" "${many[@]}" -n "$faults,kill"
+  once "homes in three regions, with TLS" matrix homes-secure "${home[@]}" -w register,lock --nodes 9 --secure \
+    -n "$faults,pause,reshard"
 }
 
 # Followers answer writes only if the nodes are far apart. A run in which none does is not valid.
@@ -360,6 +370,7 @@ last_steps() {
   once "backup and restore of a million keys" tests/backup_figures.sh
   once "failover when packets are dropped" tests/dropped_packets.sh
   once "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
+  once "homes in three regions: latency, a cut and a move" tests/regions.py "$TETRARCH_BINARY"
   once "goodput under overload" tests/overload.py "$TETRARCH_BINARY"
   once "cost of eventual namespaces" tests/eventual_figures.sh
 }

@@ -179,6 +179,8 @@ pub struct Api {
     timeout: Duration,
     run: String,
     topology: &'static str,
+    /// The region in which the workload's namespaces have their home.
+    home: Option<&'static str>,
     command_line: Option<CommandLine>,
     variations: Option<Variations>,
     /// The number of responses over HTTP/2.
@@ -206,6 +208,7 @@ impl Api {
             timeout,
             run: "run".into(),
             topology: "mesh",
+            home: None,
             command_line: None,
             variations: None,
             http2_responses: AtomicU64::new(0),
@@ -250,6 +253,26 @@ impl Api {
         self.topology
     }
 
+    /// Gives the namespaces that workloads create a home in this region.
+    #[must_use]
+    pub(crate) fn with_home(self, home: Option<&'static str>) -> Self {
+        Self { home, ..self }
+    }
+
+    /// Returns whether the workload's namespaces have a home.
+    pub(crate) const fn has_home(&self) -> bool {
+        self.home.is_some()
+    }
+
+    /// Returns the settings of a new namespace of the workload, with the home of the run if it has one.
+    pub(crate) fn add_home_to(&self, mut settings: Json) -> Json {
+        if let Some((home, fields)) = self.home.zip(settings.as_object_mut()) {
+            fields.retain(|name, value| name != "layout" || *value != "spread");
+            fields.insert("home".to_owned(), home.into());
+        }
+        settings
+    }
+
     /// Lets workloads run commands of the server's binary, if the run has one.
     #[must_use]
     pub(crate) fn with_command_line(self, command_line: Option<CommandLine>) -> Self {
@@ -269,7 +292,7 @@ impl Api {
     /// When the HTTP client cannot be created.
     pub fn same(&self) -> Result<Self, ApiError> {
         let same = Self::new(self.nodes.clone(), self.timeout)?.named(self.run.clone());
-        let same = same.with_command_line(self.command_line.clone());
+        let same = same.with_command_line(self.command_line.clone()).with_home(self.home);
         Ok(same.with_topology(self.topology).with_credentials(self.http.credentials()))
     }
 

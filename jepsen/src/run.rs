@@ -51,7 +51,7 @@ use crate::run::output_dir::RunDirectory;
 use crate::workload::{self, Workload};
 use after_faults::{final_state, recovery};
 use counters::Counters;
-use start::{run_name, start};
+use start::{HOME, check_usage, run_name, start};
 use verdicts::{after_error, finding, judge};
 
 /// How long open operations may continue after all faults are healed.
@@ -98,22 +98,8 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         .ok_or_else(|| RunError::Usage(format!("there is no workload {}", options.workload)))?
         .into();
     let plan = workload::plan_for(&*workload, &options.nemesis).map_err(RunError::Usage)?;
+    check_usage(options, &plan, workload.as_ref()).map_err(RunError::Usage)?;
     let attached = matches!(options.target, Target::Attach(_));
-    if attached && !plan.is_empty() {
-        return Err(RunError::Usage(
-            "faults cannot be injected into an attached cluster: use -n none".into(),
-        ));
-    }
-    if attached && workload.needs_binary() {
-        return Err(RunError::Usage(format!("{} cannot use --attach", workload.name())));
-    }
-    if workload.etcd_layout().is_some() && !options.target.can_serve_etcd() {
-        let name = workload.name();
-        return Err(RunError::Usage(format!(
-            "{name} cannot use --attach, or an --older-binary before 0.3.0"
-        )));
-    }
-    availability::check_usage(options, &plan).map_err(RunError::Usage)?;
     let run_dir =
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;
     progress.set_phase("starting the cluster");
@@ -245,8 +231,7 @@ fn evidence(
         needs_refused_writes: options.overload,
         ok_during_faults: options.until_ok.unwrap_or(0),
         missing: cluster.missing().to_vec(),
-        resolved: workload
-            .crosses_groups()
+        resolved: (workload.crosses_groups() && !options.home)
             .then(|| logs::resolved_transactions(&cluster.log_files())),
         ..Evidence::default()
     }
@@ -297,7 +282,7 @@ async fn prepare(
 ) -> Result<Prepared, RunError> {
     let api = Api::new(cluster.urls(), options.request_timeout)?;
     let api = api.with_credentials(cluster.credentials()).with_topology(options.target.topology());
-    let api = api.with_command_line(cluster.command_line());
+    let api = api.with_command_line(cluster.command_line()).with_home(options.home.then_some(HOME));
     let api = Arc::new(api.named(run_name(options, run_dir)));
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();
@@ -322,7 +307,7 @@ async fn perform(
 ) -> Result<RunObservations, RunError> {
     let mut rng = fastrand::Rng::with_seed(options.seed);
     workload.prepare(&api).await?;
-    let counters = Counters::required(&options.target, &**workload, &plan.names(), cluster).await;
+    let counters = Counters::required(options, &**workload, &plan.names(), cluster).await;
 
     progress.set_phase("testing");
     record_link_delay(&options.target, &recorder);

@@ -334,6 +334,7 @@ impl SelfTest {
             steady: false,
             overload: false,
             http2: false,
+            home: false,
             availability: case.nemesis.starts_with(GRAY).then_some(SLACK),
             stops_early: true,
         }

@@ -6,6 +6,7 @@
 //! [`NodeReport`].
 
 mod drain;
+pub(crate) mod homes;
 mod join;
 mod name;
 pub(crate) mod tolerance;
@@ -27,6 +28,7 @@ use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState, weakest
 use tetrarch_runtime::{CollectBTree, boxed};
 
 pub use drain::Drain;
+pub use homes::HomeInfo;
 pub use join::READER_WOULD_VOTE;
 
 /// The report of a node about itself.
@@ -170,6 +172,8 @@ pub struct ClusterView {
     pub nodes: Vec<NodeInfo>,
     /// Every group of the catalog.
     pub groups: Vec<GroupInfo>,
+    /// Every home, also the deleted ones that still have their group.
+    pub homes: Vec<HomeInfo>,
     /// What moves; `None` if the leader of the system group does not answer.
     pub placement: Option<PlacementInfo>,
     /// The upgrade that is not finalized, if there is one.
@@ -187,6 +191,7 @@ impl ClusterView {
             answered_by,
             nodes: Vec::new(),
             groups: Vec::new(),
+            homes: Vec::new(),
             placement: None,
             upgrade: None,
             fault_tolerance: None,
@@ -309,6 +314,7 @@ pub(super) fn merge(
         epoch: catalog.epoch,
         answered_by: here,
         fault_tolerance: Some(tolerance::of_reports(catalog, &groups)),
+        homes: homes::of_reports(catalog, &groups),
         nodes,
         groups,
         placement: None,

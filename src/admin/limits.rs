@@ -24,6 +24,9 @@ pub const READY_AGE_MAX: Duration = Duration::from_secs(10);
 /// How often a starting node checks whether it is ready.
 pub const READY_CHECK_EVERY: Duration = Duration::from_millis(500);
 
+/// How long a starting node waits for connections to the other voters of its homes, before it takes those for down.
+pub const READY_CONNECT_MAX: Duration = Duration::from_secs(5);
+
 /// How long a slow node stays ready after its start, so that a rolling restart goes on.
 pub const READY_SLOW_GRACE: Duration = Duration::from_secs(15);
 

@@ -4,21 +4,26 @@
 //! such case: if it made all nodes unready, the keys that work would be down too. A rolling restart asks whether the
 //! node serves everything again, so a node that has not been ready yet needs all groups.
 //!
+//! A home, a namespace with a group of its own in one zone, is down whenever that zone is. So a starting node waits only
+//! for the homes in which it votes, and for the rest clients ask about one namespace.
+//!
 //! Promises: sends no requests, and never waits. Relies on the consensus module for leaders, the age of their
 //! confirmation and the fitness of this node, and on the transport for the connected nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::health;
 use crate::Admin;
-use crate::limits::{READY_AGE_MAX, READY_CHECK_EVERY, READY_SLOW_GRACE};
+use crate::limits::{READY_AGE_MAX, READY_CHECK_EVERY, READY_CONNECT_MAX, READY_SLOW_GRACE};
 use tetrarch_consensus::divergence::Finding;
 use tetrarch_consensus::fitness::Symptom;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspicion;
-use tetrarch_placement::weakest_voters;
-use tetrarch_runtime::{CollectBTree, Instant, boxed};
-use tetrarch_service::routing::route::RoutingTable;
+use tetrarch_placement::waits::listed;
+use tetrarch_placement::{Catalog, Home, Mode, NamespaceEntry, weakest_voters};
+use tetrarch_runtime::{Instant, boxed};
+
+const NO_CATALOG: &str = "no catalog is known yet";
 
 /// The kinds of requests that a node can serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,9 +31,9 @@ pub struct Readiness {
     /// Whether clients should use this node. Keys of eventual namespaces that delayed or broken links have not brought
     /// yet do not count: that may last without end.
     pub overall: bool,
-    /// Linearizable reads and writes of all keys.
+    /// Linearizable reads and writes of all keys outside homes.
     pub linearizable: bool,
-    /// Stale reads of all keys.
+    /// Stale reads of those keys.
     pub stale: bool,
     /// Eventual namespaces.
     pub eventual: bool,
@@ -49,65 +54,127 @@ impl Admin {
     /// Returns what this node can serve at this moment.
     pub fn readiness(&self) -> Readiness {
         let coordinator = &*self.coordinator;
-        let mut obstacles = Vec::new();
-        if coordinator.env.tasks.are_waits_ended() {
-            obstacles.push("the node is stopping".to_owned());
-        }
-        obstacles.extend((self.state.health)());
-        let mut is_healthy = obstacles.is_empty();
+        let catalog = self.service.catalog();
+        let mut obstacles = self.own_obstacles(catalog.as_deref());
+        let is_healthy = obstacles.is_empty();
         obstacles.extend(coordinator.env.tasks.progress().text());
-        let Some(routes) = coordinator.routing_table() else {
+        let Some(catalog) = catalog else {
             if obstacles.is_empty() {
-                obstacles.push("no catalog is known yet".to_owned());
+                obstacles.push(NO_CATALOG.to_owned());
             }
             return Readiness { obstacles, ..Readiness::default() };
         };
-        if self.state.access_changes.has_token_file() && !routes.catalog.access.is_required {
-            // Until then the node refuses every client.
-            obstacles.push("the cluster does not require tokens yet (admin-token-file)".to_owned());
-            is_healthy = false;
-        }
-        let (is_running, groups) = (obstacles.is_empty(), self.reachable(&routes));
-        let named = |groups: &[GroupId]| {
-            let names: Vec<String> = groups.iter().map(ToString::to_string).collect();
-            names.join(", ")
-        };
-        if !groups.without_majority.is_empty() {
-            let (without_majority, silent) =
-                (named(&groups.without_majority), groups.silent.iter().collect::<Vec<_>>());
-            let cause = coordinator.describe_unreachable(&silent);
-            obstacles.push(format!("groups without a majority: {without_majority}; {cause}"));
-        }
-        if !groups.leaderless.is_empty() {
-            obstacles
-                .push(format!("groups without a confirmed leader: {}", named(&groups.leaderless)));
-        }
-        if !groups.unreachable.is_empty() {
-            let unreachable = named(&groups.unreachable);
-            obstacles.push(format!("groups with too few reachable nodes: {unreachable}"));
-        }
+        let is_running = obstacles.is_empty();
+        let is_common = |group: &GroupId| catalog.home_of_group(*group).is_none();
+        let common: Vec<GroupId> = catalog.groups.keys().copied().filter(is_common).collect();
+        let groups = self.unserved(&catalog, &common);
+        obstacles.extend(groups.describe(|silent| coordinator.describe_unreachable(silent)));
         let linearizable = obstacles.is_empty();
         let of_shards = coordinator.shards.obstacle();
         let eventual = is_healthy && of_shards.is_none();
         obstacles.extend(of_shards);
+        let homes = self.unserved(&catalog, &home_groups(&catalog));
+        if homes.groups().next().is_some() {
+            obstacles
+                .push(format!("homes that are not served: {}", listed("group", homes.groups())));
+        }
         let stale = is_healthy && !groups.any_unreadable;
         let has_shards = eventual || coordinator.shards.waits_for_links();
-        let is_whole = linearizable && has_shards;
-        if is_whole {
+        if linearizable && has_shards && !self.awaits(&homes) {
             self.state.first_ready.get_or_init(|| coordinator.env.clock.now());
         }
         let was_ready = self.state.first_ready.get().is_some();
         let sickness = self.own_sickness();
         obstacles.extend(sickness.map(|it| format!("this node {}", health::sick::predicate(it))));
-        let is_worse = sickness.is_some() || groups.is_own_fault(routes.catalog.groups.len());
+        let is_worse = sickness.is_some() || groups.is_own_fault(common.len());
         let overall = was_ready && is_running && has_shards && !is_worse;
         Readiness { overall, linearizable, stale, eventual, obstacles }
     }
+
+    /// Returns why this node cannot serve the writes and the linearizable reads of a namespace; nothing if it can. The
+    /// texts have no names. A sickness does not count, since it is judged by nodes that the namespace may not need.
+    ///
+    /// An unknown name counts as that of a spread namespace, unless the client may learn that there is none.
+    pub fn namespace_obstacles(&self, name: &str, may_know: bool) -> Vec<String> {
+        let coordinator = &*self.coordinator;
+        let catalog = self.service.catalog();
+        let mut obstacles = self.own_obstacles(catalog.as_deref());
+        let Some(catalog) = catalog else {
+            obstacles
+                .push(coordinator.env.tasks.progress().text().unwrap_or(NO_CATALOG.to_owned()));
+            return obstacles;
+        };
+        let groups = match catalog.namespace(name) {
+            Some(entry) if entry.mode == Mode::Eventual => {
+                obstacles.extend(self.shard_obstacle(entry));
+                return obstacles;
+            }
+            Some(entry) => catalog.groups_of(entry),
+            None if may_know => {
+                obstacles
+                    .push("this node knows no such namespace, or it is being restored".to_owned());
+                return obstacles;
+            }
+            None => catalog.shared_groups(),
+        };
+        obstacles.extend(coordinator.env.tasks.progress().text());
+        let is_home = groups.iter().any(|group| catalog.home_of_group(*group).is_some());
+        obstacles.extend(self.unserved(&catalog, &groups).describe(|silent| match is_home {
+            true => coordinator.describe_unreachable_home(silent),
+            false => coordinator.describe_unreachable(silent),
+        }));
+        obstacles
+    }
+
+    /// Returns each home that is not deleted, and whether this node can serve it.
+    pub fn served_homes(&self) -> Vec<(Home, bool)> {
+        let Some(catalog) = self.service.catalog() else { return Vec::new() };
+        let is_running = self.own_obstacles(Some(&catalog)).is_empty()
+            && self.coordinator.env.tasks.progress().text().is_none();
+        let unserved = self.unserved(&catalog, &home_groups(&catalog));
+        let homes = catalog.live_homes();
+        homes.map(|home| (home.clone(), is_running && !unserved.contains(home.group))).collect()
+    }
+
+    /// Returns what keeps this node from serving anything.
+    fn own_obstacles(&self, catalog: Option<&Catalog>) -> Vec<String> {
+        let mut obstacles = Vec::new();
+        if self.coordinator.env.tasks.are_waits_ended() {
+            obstacles.push("the node is stopping".to_owned());
+        }
+        obstacles.extend((self.state.health)());
+        let is_open = catalog.is_some_and(|catalog| !catalog.access.is_required);
+        if is_open && self.state.access_changes.has_token_file() {
+            // Until then the node refuses every client.
+            obstacles.push("the cluster does not require tokens yet (admin-token-file)".to_owned());
+        }
+        obstacles
+    }
+
+    fn shard_obstacle(&self, entry: &NamespaceEntry) -> Option<String> {
+        let shards = &self.coordinator.shards;
+        if shards.shard(entry.id).is_some_and(|shard| shard.replica_state().check_write().is_ok()) {
+            return None;
+        }
+        Some(shards.obstacle().unwrap_or("this node has not received the namespace".to_owned()))
+    }
+
+    /// Returns whether a starting node has to wait for these homes: it votes in one that can be served.
+    fn awaits(&self, homes: &Unserved) -> bool {
+        let uptime = self.coordinator.env.clock.now().since(self.coordinator.started);
+        let may_connect = uptime < READY_CONNECT_MAX && !homes.without_majority.is_empty();
+        may_connect || !homes.leaderless.is_empty()
+    }
+}
+
+/// Returns the groups of the homes that are not deleted.
+pub(crate) fn home_groups(catalog: &Catalog) -> Vec<GroupId> {
+    catalog.live_homes().map(|home| home.group).collect()
 }
 
 /// The groups that this node cannot serve.
 #[derive(Default)]
-struct Unserved {
+pub(crate) struct Unserved {
     /// Groups with a replica on this node that reach too few of the others for a majority.
     without_majority: Vec<GroupId>,
     /// The unreachable nodes of those groups.
@@ -128,12 +195,44 @@ struct Unserved {
 }
 
 impl Unserved {
+    fn groups(&self) -> impl Iterator<Item = &GroupId> {
+        self.without_majority.iter().chain(&self.leaderless).chain(&self.unreachable)
+    }
+
+    pub(crate) fn contains(&self, group: GroupId) -> bool {
+        self.groups().any(|unserved| *unserved == group)
+    }
+
+    /// Returns a reason for each kind of group. `advise` says what to do about silent voters.
+    fn describe(&self, advise: impl Fn(&[&NodeId]) -> String) -> Vec<String> {
+        let mut reasons = Vec::new();
+        if !self.without_majority.is_empty() {
+            let advice = advise(&Vec::from_iter(&self.silent));
+            let groups = numbers(&self.without_majority);
+            reasons.push(format!("groups without a majority: {groups}; {advice}"));
+        }
+        if !self.leaderless.is_empty() {
+            let groups = numbers(&self.leaderless);
+            reasons.push(format!("groups without a confirmed leader: {groups}"));
+        }
+        if !self.unreachable.is_empty() {
+            let groups = numbers(&self.unreachable);
+            reasons.push(format!("groups with too few reachable nodes: {groups}"));
+        }
+        reasons
+    }
+
     /// Returns whether the node serves none of so many groups, or lags in most of its own.
     const fn is_own_fault(&self, groups: usize) -> bool {
         let leaderless = self.leaderless.len() - self.electing;
         self.without_majority.len() + leaderless + self.unreachable.len() >= groups
             || self.behind * 2 > self.held
     }
+}
+
+fn numbers(groups: &[GroupId]) -> String {
+    let numbers: Vec<String> = groups.iter().map(ToString::to_string).collect();
+    numbers.join(", ")
 }
 
 impl Admin {
@@ -162,42 +261,36 @@ impl Admin {
         own.map(|it| it.symptom).filter(counts)
     }
 
-    fn reachable(&self, routes: &RoutingTable) -> Unserved {
+    /// Returns those of these groups that this node cannot serve.
+    pub(crate) fn unserved(&self, catalog: &Catalog, groups: &[GroupId]) -> Unserved {
         let findings = self.coordinator.groups.findings();
         let is_quarantined = |group| findings.get(&group).is_some_and(Finding::is_quarantine);
-        let statuses = self.coordinator.groups.statuses();
-        let hosted: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect_btree();
-        // A leader that is only remembered from before a restart may lead no more: the local groups
-        // must have received a leader that a quorum has confirmed since.
-        let led: BTreeMap<GroupId, NodeId> = statuses
-            .iter()
-            .filter_map(|status| Some((status.group, status.leader?)))
-            .filter(|(group, _)| {
-                self.coordinator.groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX)
-            })
-            .collect_btree();
         let mut unserved = Unserved::default();
-        for (group, entry) in &routes.catalog.groups {
+        for group in groups {
+            let Some(entry) = catalog.groups.get(group) else { continue };
+            let status = self.coordinator.groups.status(*group);
             let is_reached = |node: &&NodeId| self.coordinator.transport.is_connected(**node);
             let others = entry.replicas.iter().filter(|node| **node != self.coordinator.node);
             let (here, silent): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(is_reached);
             let reached = here.len();
-            unserved.any_unreadable |= reached == 0 && !hosted.contains(group);
+            unserved.any_unreadable |= reached == 0 && status.is_none();
             if entry.replicas.contains(&self.coordinator.node) && !is_quarantined(*group) {
                 unserved.held += 1;
+                // A leader that is only remembered from before a restart may lead no more: the replica
+                // must have received a leader that a quorum has confirmed since.
+                let staleness = self.coordinator.groups.staleness(*group);
+                let is_stale = staleness.is_none_or(|age| age > READY_AGE_MAX);
+                let leader = status.and_then(|status| status.leader).filter(|_| !is_stale);
                 // A reachable leader may reach nodes that this node does not.
-                let leader = led.get(group);
                 let is_led_elsewhere = leader
-                    .is_some_and(|leader| *leader != self.coordinator.node && is_reached(&leader));
+                    .is_some_and(|leader| leader != self.coordinator.node && is_reached(&&leader));
                 if (reached + 1) * 2 <= entry.replicas.len() && !is_led_elsewhere {
                     unserved.without_majority.push(*group);
                     unserved.silent.extend(silent);
                 } else if leader.is_none() {
                     // A joint change needs a majority of voters that the catalog does not record yet.
-                    let sets = self
-                        .coordinator
-                        .known_voter_sets(&routes.catalog, *group)
-                        .unwrap_or_default();
+                    let sets =
+                        self.coordinator.known_voter_sets(catalog, *group).unwrap_or_default();
                     let runs = |node| {
                         node == self.coordinator.node
                             || self.coordinator.transport.is_connected(node)
@@ -210,11 +303,6 @@ impl Admin {
                         unserved.leaderless.push(*group);
                         let age = self.coordinator.groups.confirmation_age(*group);
                         let is_confirmed = age.is_some_and(|age| age <= READY_AGE_MAX / 2);
-                        let is_stale = self
-                            .coordinator
-                            .groups
-                            .staleness(*group)
-                            .is_none_or(|it| it > READY_AGE_MAX);
                         unserved.behind += usize::from(is_confirmed && is_stale);
                         unserved.electing += usize::from(is_confirmed && !is_stale);
                     }

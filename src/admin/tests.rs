@@ -11,6 +11,7 @@ use tetrarch_service::{ErrorKind, Outcome, ServiceError};
 
 mod changes;
 mod membership;
+mod readiness;
 mod upgrade;
 
 impl Deref for Admin {

@@ -55,8 +55,7 @@ impl Admin {
                     std::iter::once(namespaces).chain(early_order(catalog, node)).collect()
                 }
                 Wait::Groups { ref groups, ref obstacle, are_retired: true, .. } => {
-                    let kept = of_retired(catalog, groups);
-                    std::iter::once(kept).chain(of_lost(catalog, groups, obstacle)).collect()
+                    of_unused(catalog, groups, obstacle)
                 }
                 Wait::Groups { .. } | Wait::Silence(_) => Vec::new(),
             };
@@ -78,6 +77,33 @@ impl Admin {
         let report = reply.and_then(|report| report.decode().ok());
         report.unwrap_or_default().not_handed_over
     }
+}
+
+/// Says when groups are dropped that serve no keys any more: retired parents and deleted homes.
+fn of_unused(catalog: &Catalog, groups: &[GroupId], obstacle: &Obstacle) -> Vec<String> {
+    let (homes, parents): (Vec<GroupId>, Vec<GroupId>) =
+        groups.iter().partition(|group| catalog.home_of_group(**group).is_some());
+    let mut details = Vec::new();
+    if !parents.is_empty() {
+        details.push(of_retired(catalog, &parents));
+        details.extend(of_lost(catalog, &parents, obstacle));
+    }
+    if !homes.is_empty() {
+        details.push(of_deleted_homes(&homes, obstacle));
+    }
+    details
+}
+
+fn of_deleted_homes(groups: &[GroupId], obstacle: &Obstacle) -> String {
+    let dropped = format!(
+        "the group of a deleted home is dropped as soon as it confirms the deletion, which holds for {}",
+        listed("group", groups)
+    );
+    let Obstacle::HomeDown(silent) = obstacle else { return dropped };
+    format!(
+        "{dropped}. If no majority will return, run `tetrarch cluster remove NODE --drop-writes` for {}",
+        listed("node", silent)
+    )
 }
 
 /// Says how long retired parents are kept, and which namespace is the reason.
@@ -213,6 +239,17 @@ mod tests {
         catalog.finalized_format = 2;
         assert!(early_order(&catalog, NodeId(3)).unwrap().contains("give it again"));
         assert_eq!(early_order(&catalog, NodeId(4)), None, "a node without replicas is removed");
+    }
+
+    #[test]
+    fn deleted_home_is_no_retired_parent() {
+        let mut catalog = crate::health::tests::homes::catalog();
+        let home = catalog.homes.values().next().unwrap().group;
+        crate::health::tests::homes::delete(&mut catalog);
+        let obstacle = Obstacle::HomeDown([NodeId(4), NodeId(5)].into());
+        let [text] = &of_unused(&catalog, &[home], &obstacle)[..] else { panic!("not one") };
+        assert!(text.ends_with("--drop-writes` for nodes 4 and 5"), "{text}");
+        assert!(!text.contains("split"), "{text}");
     }
 
     #[test]

@@ -42,7 +42,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::app::limits::{STOP_ANSWERS_MAX, STOP_LEADER_TRANSFER_MAX, STOP_MAX, STOP_REQUESTS_MAX};
-use tetrarch_config::Config;
+use tetrarch_config::{Config, FaultInjectionSettings};
 use tetrarch_consensus::background::{self, BackgroundOptions};
 use tetrarch_consensus::membership::identity::IdentityError;
 use tetrarch_consensus::membership::local_replicas;
@@ -71,7 +71,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     // receives only the signals that it handles.
     let mut stop_signal = pin!(shutdown_signal()?);
     Descriptors::raise();
-    let lab = config.fault_injection.map(|set| Arc::new(NetworkFaults::new(set.delay, set.seed)));
+    let lab = config.fault_injection.as_ref().map(network_faults);
     let env = match &lab {
         None => Env::system(),
         Some(lab) => Env { clock: lab.clock(), ..Env::system() },
@@ -130,6 +130,11 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     closed?;
     tracing::info!("stopped");
     Ok(())
+}
+
+fn network_faults(settings: &FaultInjectionSettings) -> Arc<NetworkFaults> {
+    let faults = NetworkFaults::new(settings.delay, settings.seed);
+    Arc::new(faults.with_delays_to(settings.delay_to.iter().copied().collect()))
 }
 
 /// The HTTP server; it starts before the node is built and ends after its last response.
@@ -266,6 +271,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("etcd deletions", node.etcd.clone().finish_deletions());
     tasks.spawn("history starts", node.jobs.clone().maintain_history_starts());
+    tasks.spawn("first confirmation", node.service.clone().confirm_access_for_homes());
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks
         .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));

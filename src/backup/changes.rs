@@ -2,7 +2,7 @@
 //!
 //! Promises: the changes of a group follow each other without a gap. A write is included exactly if it belongs
 //! to the moment, which the cluster determines (`POST /v1/cluster/cut`). A namespace whose changes were not all
-//! recorded keeps the keys that were read with the rows.
+//! recorded keeps the keys that were read with the rows. A home that cannot be brought to the moment is given up.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,11 @@ use tetrarch_model::rows::LEASE;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
-use tetrarch_wire::{CutView, NamespaceDetails};
+use tetrarch_wire::{CutDetails, NamespaceDetails};
 
-use super::create::BackupReader;
+use super::create::{BackupReader, Listing, has_majority};
 use super::error::BackupError;
+use super::homes::SavedHome;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
 use super::manifest::{GroupChanges, GroupRows, HighestRevision, is_recorded, settings};
 use super::retry::{RetryBudget, is_retryable_read, retry_read};
@@ -28,8 +29,8 @@ const GONE: &str = "view_gone";
 #[derive(Debug)]
 pub(super) struct ChangesToMoment {
     pub(super) wall_ms: u64,
-    /// The namespaces at that moment.
-    pub(super) namespaces: Vec<NamespaceDetails>,
+    /// The namespaces at that moment, also those of homes that were given up.
+    pub(super) listing: Listing,
     /// Only groups with changes.
     pub(super) changes: Vec<GroupChanges>,
 }
@@ -44,19 +45,22 @@ impl BackupReader<'_> {
         &mut self,
         from: &BTreeMap<u64, u64>,
     ) -> Result<ChangesToMoment, BackupError> {
-        let (cut, namespaces) = self.cut().await?;
-        self.skip_unrecorded(&namespaces);
-        self.changes_to(cut, namespaces, from).await
+        let (cut, listing) = self.cut().await?;
+        self.skip_unrecorded(&listing.namespaces);
+        self.changes_to(cut, listing, from).await
     }
 
     async fn changes_to(
         &mut self,
-        cut: CutView,
-        namespaces: Vec<NamespaceDetails>,
+        cut: CutDetails,
+        listing: Listing,
         from: &BTreeMap<u64, u64>,
     ) -> Result<ChangesToMoment, BackupError> {
         let (mut changes, mut gone) = (Vec::new(), Vec::new());
         for at in cut.groups {
+            if !self.may_read(at.group).await {
+                continue;
+            }
             // A lower index is that of another cluster.
             let known = from.get(&at.group).copied().filter(|known| *known <= at.index);
             let Some(after) = known else {
@@ -67,23 +71,52 @@ impl BackupReader<'_> {
                 Ok(found) if found.last == found.after => {}
                 Ok(found) => changes.push(found),
                 Err(BackupError::Group { source, .. }) if is_gone(&source) => gone.push(at.group),
-                Err(error) => return Err(error),
+                failed => drop(self.unless_home_fails(at.group, failed)?),
             }
         }
         if gone.is_empty() {
-            Ok(ChangesToMoment { wall_ms: cut.wall_ms, namespaces, changes })
+            Ok(ChangesToMoment { wall_ms: cut.wall_ms, listing, changes })
         } else {
             Err(BackupError::Gone(gone))
         }
     }
 
-    /// Returns one index of each group, and the namespaces of the same moment.
-    async fn cut(&self) -> Result<(CutView, Vec<NamespaceDetails>), BackupError> {
-        let mut before = self.namespaces().await?;
+    /// Returns one index of each group, and the namespaces of the same moment. Gives up the homes that have none.
+    async fn cut(&mut self) -> Result<(CutDetails, Listing), BackupError> {
+        let mut budget = RetryBudget::for_home(self.env);
+        loop {
+            let (cut, listing) = self.listed_cut().await?;
+            let has_index = |home: &SavedHome| cut.groups.iter().any(|at| at.group == home.group);
+            let mut absent = listing.homes.clone();
+            absent.retain(|home| !has_index(home) && !self.is_given_up(home.group));
+            if self.may_respond_soon(&absent).await && budget.pause().await {
+                continue;
+            }
+            for home in absent {
+                let missing = cut.missing_homes.iter().find(|one| one.namespace == home.name);
+                let reason = missing.map_or("the cluster gave no index", |one| one.reason.as_str());
+                self.give_up(home.group, reason);
+            }
+            return Ok((cut, listing));
+        }
+    }
+
+    /// Returns whether one of these homes has a majority: it may have been electing a leader.
+    async fn may_respond_soon(&mut self, homes: &[SavedHome]) -> bool {
+        if homes.is_empty() {
+            return false;
+        }
+        self.nodes.refresh().await;
+        homes.iter().any(|home| has_majority(&self.nodes.view, home.group))
+    }
+
+    /// Returns a cut before and after which the namespaces were the same.
+    async fn listed_cut(&mut self) -> Result<(CutDetails, Listing), BackupError> {
+        let mut before = self.listing().await?;
         for _ in 0..MOMENT_TRIES {
             let cut = self.dated_cut().await?;
-            let after = self.namespaces().await?;
-            if settings(&before) == settings(&after) {
+            let after = self.listing().await?;
+            if settings(&before.namespaces) == settings(&after.namespaces) {
                 return Ok((cut, after));
             }
             before = after;
@@ -92,14 +125,15 @@ impl BackupReader<'_> {
     }
 
     /// Asks an endpoint that knows the cluster time for a cut. A wrong time would make a restore choose another backup.
-    async fn dated_cut(&self) -> Result<CutView, BackupError> {
+    async fn dated_cut(&self) -> Result<CutDetails, BackupError> {
         let client = self.client();
         let what = "cannot read the indexes of all groups at one point in time";
+        // The same catalog format brings the lease log and homes.
         if self.has_lease_log {
-            retry_read(what, self.env, || client.cut_at_known_time()).await
-        } else {
-            retry_read(what, self.env, || client.cut()).await
+            return retry_read(what, self.env, || client.partial_cut()).await;
         }
+        let cut = retry_read(what, self.env, || client.cut()).await?;
+        Ok(CutDetails { wall_ms: cut.wall_ms, groups: cut.groups, missing_homes: Vec::new() })
     }
 
     /// Reads what has changed so far in the groups whose rows were read. The nodes keep changes for some time
@@ -113,39 +147,39 @@ impl BackupReader<'_> {
         for (group, after) in indexes(groups, followed) {
             let view = self.nodes.view.groups.iter().find(|view| view.id == group);
             let until = view.map_or(after, |view| view.committed);
-            if until <= after {
+            if until <= after || !self.may_read(group).await {
                 continue;
             }
             match self.changes(group, after, until).await {
                 Ok(found) => followed.push(found),
                 // Its rows are read again in the end.
                 Err(BackupError::Group { source, .. }) if is_gone(&source) => {}
-                Err(error) => return Err(error),
+                failed => drop(self.unless_home_fails(group, failed)?),
             }
         }
         Ok(())
     }
 
     /// Brings all groups to one moment after their rows were read. If the cluster no longer has the changes
-    /// of a group, its rows are read again.
+    /// of a group, its rows are read again. So are those of a new home.
     pub(super) async fn first_moment(
         &mut self,
         first: &[NamespaceDetails],
-        groups: &mut [GroupRows],
+        groups: &mut Vec<GroupRows>,
         mut followed: Vec<GroupChanges>,
     ) -> Result<ChangesToMoment, BackupError> {
         let mut tries = 1;
         let mut before = first.to_vec();
         loop {
-            let (cut, namespaces) = self.cut().await?;
-            let changes = if has_history_changed(&before, &namespaces) {
+            let (cut, listing) = self.cut().await?;
+            let changes = if has_history_changed(&before, &listing.namespaces) {
                 // Only a part of its changes was recorded or followed.
-                before = namespaces;
+                before = listing.namespaces;
                 self.follow_recorded(&before, &[]);
                 Err(BackupError::Gone(groups.iter().map(|rows| rows.group).collect()))
             } else {
-                self.follow_recorded(&before, &namespaces);
-                self.changes_to(cut, namespaces, &indexes(groups, &followed)).await
+                self.follow_recorded(&before, &listing.namespaces);
+                self.changes_to(cut, listing, &indexes(groups, &followed)).await
             };
             let gone = match changes {
                 Err(BackupError::Gone(gone)) if tries < MOMENT_TRIES => gone,
@@ -157,10 +191,26 @@ impl BackupReader<'_> {
             };
             tries += 1;
             followed.retain(|changes| !gone.contains(&changes.group));
-            for old in groups.iter_mut().filter(|group| gone.contains(&group.group)) {
-                *old = self.group(old.group).await?;
+            for group in gone {
+                self.read_again(group, groups).await?;
             }
         }
+    }
+
+    /// Replaces the rows of a group, or adds those of a home.
+    async fn read_again(
+        &mut self,
+        group: u64,
+        groups: &mut Vec<GroupRows>,
+    ) -> Result<(), BackupError> {
+        if let Some(old) = groups.iter_mut().find(|rows| rows.group == group) {
+            if let Some(rows) = self.rows_of(group).await? {
+                *old = rows;
+            }
+        } else if self.is_home(group) {
+            groups.extend(self.rows_of(group).await?);
+        }
+        Ok(())
     }
 
     /// Stores the changes of a group after an index, up to another one.

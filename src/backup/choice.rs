@@ -50,6 +50,8 @@ pub(super) struct Stored {
     pub points: Vec<u64>,
     /// The names of its namespaces by their ids, without those that only points have.
     pub namespaces: BTreeMap<u64, String>,
+    /// Those of them with a home. A point adds none.
+    pub homes: BTreeMap<u64, String>,
     /// The number of keys and leases in linearizable namespaces.
     pub rows: u64,
     /// The index up to which it has each group, without its points.
@@ -143,18 +145,19 @@ impl<'a> Candidates<'a> {
         lead.ok_or_else(|| self.why_none())
     }
 
-    /// Fails if a backup with an earlier date has later entries of a log than the lead, which has these indexes.
+    /// Fails if a backup with an earlier date has later entries of a log than the lead. `indexes_after` returns those
+    /// of the lead that nothing of a given earlier time can exceed.
     /// The date of the lead may once have been in the future. If the lead is later in another group, the two
     /// backups were made at the same time: release 0.2.0 does not say when a backup began.
     pub(super) fn check_date(
         &self,
         lead: State<'_>,
-        indexes: &BTreeMap<u64, u64>,
+        indexes_after: impl Fn(u64) -> BTreeMap<u64, u64>,
     ) -> Result<(), ChoiceError> {
-        let later = self.usable().filter(|one| {
-            one.end_ms() < lead.start_ms()
-                && is_ahead(&one.indexes, indexes)
-                && !is_ahead(indexes, &one.indexes)
+        let earlier = self.usable().filter(|one| one.end_ms() < lead.start_ms());
+        let later = earlier.filter(|one| {
+            let indexes = indexes_after(one.end_ms());
+            is_ahead(&one.indexes, &indexes) && !is_ahead(&indexes, &one.indexes)
         });
         match later.max_by_key(|one| one.indexes.values().copied().map(u128::from).sum::<u128>()) {
             Some(later) => {
@@ -180,10 +183,20 @@ impl<'a> Candidates<'a> {
     ) -> Result<&'a Stored, ChoiceError> {
         let having = self.usable().filter(|one| one.namespaces.contains_key(&namespace));
         let source = having.max_by_key(|one| order(one)).unwrap_or(lead);
+        self.check_no_damage_after(source.complete_ms, lead)?;
+        Ok(source)
+    }
+
+    /// Fails if a backup after a time cannot be read. The error advises to use `other`.
+    pub(super) fn check_no_damage_after(
+        &self,
+        time_ms: u64,
+        other: &Stored,
+    ) -> Result<(), ChoiceError> {
         let mut damaged = self.damaged.iter().filter(|one| self.is_usable(one, self.until_ms()));
-        match damaged.rfind(|one| one.complete_ms > source.complete_ms) {
-            Some(damaged) => Err(ChoiceError::damaged(damaged, Some(lead))),
-            None => Ok(source),
+        match damaged.rfind(|one| one.complete_ms > time_ms) {
+            Some(damaged) => Err(ChoiceError::damaged(damaged, Some(other))),
+            None => Ok(()),
         }
     }
 

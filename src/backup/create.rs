@@ -5,28 +5,35 @@
 //! (`changes`). Writes continue meanwhile. Memory holds a few chunks. What an
 //! earlier backup has stored is not stored again, and a backup that was cut off can be repeated quickly.
 //! One endpoint is enough, all data is of one cluster (`nodes`), and nodes may restart meanwhile.
+//! A home that cannot be read does not keep the rest from being stored (`homes`).
 
 mod chunker;
 mod download;
 mod exports;
+mod homes;
 mod namespaces;
 mod nodes;
 mod reader;
 mod rows;
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use super::access::SavedAccess;
+use super::changes::ChangesToMoment;
 use super::error::BackupError;
 use super::gaps::Gap;
+use super::homes::{HomePlacement, format_with};
 use super::id::new_id;
 use super::limits::{FOLLOW_EVERY, RESHARDED_RESTARTS_MAX};
-use super::manifest::{FORMAT, Manifest};
+use super::manifest::{GroupChanges, GroupRows, Manifest};
 use super::repository::Repository;
 use super::retry::retry_read;
 use tetrarch_client::Client;
 use tetrarch_runtime::Env;
+use tetrarch_wire::NamespaceDetails;
 
+pub(crate) use homes::{Listing, has_majority, is_shared};
 pub(crate) use reader::BackupReader;
 
 /// The group whose rows describe the cluster itself: a restored cluster is a new one.
@@ -65,7 +72,7 @@ impl fmt::Debug for Source<'_> {
     }
 }
 
-/// Makes a backup, and returns its manifest.
+/// Makes a backup, and returns its manifest. That may lack homes, which [`Manifest::check_homes`] tells.
 ///
 /// # Errors
 ///
@@ -105,36 +112,25 @@ async fn read_all(
     source: &Source<'_>,
     began_ms: u64,
 ) -> Result<Manifest, BackupError> {
-    let (policy, warn, env) = (source.cut_policy, source.warn, reader.env);
-    let cluster = reader.nodes.view.clone();
-    let first = reader.namespaces().await?;
+    let (policy, env) = (source.cut_policy, reader.env);
+    let cluster = reader.nodes.view.cluster.clone();
+    let Listing { namespaces: first, homes } = reader.listing().await?;
     if policy != CutPolicy::No {
         reader.has_transactions = reader.takes_transactions().await?;
     }
     reader.follow_recorded(&first, &[]);
-    let (mut groups, mut followed) = (Vec::new(), Vec::new());
-    let mut followed_at = env.clock.now();
-    for group in cluster.groups.iter().filter(|group| group.id != SYSTEM_GROUP) {
-        groups.push(reader.group(group.id).await?);
-        if policy != CutPolicy::No && env.clock.now().since(followed_at) >= FOLLOW_EVERY {
-            reader.follow(&groups, &mut followed).await?;
-            followed_at = env.clock.now();
+    // Homes come first: while the backup waits for one, the changes of the groups before it would expire.
+    let mut ids: Vec<u64> = homes.iter().map(|home| home.group).collect();
+    let shared = reader.nodes.view.groups.iter().filter(|group| is_shared(group));
+    ids.extend(shared.map(|group| group.id));
+    let (mut groups, followed) = read_rows(reader, &ids, policy).await?;
+    let moment = read_moment(reader, source, &first, &mut groups, followed).await?;
+    let (mut namespaces, homes) = match &moment {
+        Some(moment) => {
+            let listing = &moment.listing;
+            (namespaces::of_moment(&first, &listing.namespaces)?, listing.homes.clone())
         }
-    }
-    let moment = match policy {
-        CutPolicy::No => None,
-        _ => {
-            let moment = reader.first_moment(&first, &mut groups, followed).await;
-            if reader.takes_transactions().await? != reader.has_transactions {
-                return Err(BackupError::Finalized);
-            }
-            let is_required = policy == CutPolicy::Required || reader.has_transactions;
-            if_possible(moment, is_required, warn)?
-        }
-    };
-    let mut namespaces = match &moment {
-        Some(moment) => namespaces::of_moment(&first, &moment.namespaces)?,
-        None => first.clone(),
+        None => (first.clone(), homes),
     };
     let mut eventual = Vec::new();
     reader.nodes.refresh().await;
@@ -151,18 +147,19 @@ async fn read_all(
         "eventual" => eventual.iter().any(|export| export.namespace == old.name),
         _ => moment.is_some() || now.iter().any(|new| new.id == old.id),
     });
-    for name in namespaces::left_out(&first, &now, &namespaces) {
-        let gap = Gap::of_namespace(name, "which was replaced meanwhile");
-        reader.add_gap(gap, ": make another backup");
-    }
-    note_unfinished_restores(reader).await;
+    note_gaps(reader, &namespaces::left_out(&first, &now, &namespaces)).await;
+    let Listing { namespaces, homes } = reader.mark_missing(Listing { namespaces, homes });
+    let moment_ms = moment.as_ref().map(|moment| moment.wall_ms);
+    let mut changes = moment.map(|moment| moment.changes).unwrap_or_default();
+    changes.retain(|changes| reader.is_needed(changes.group, &homes));
+    groups.retain(|rows| reader.is_needed(rows.group, &homes));
     Ok(Manifest {
         changes_of_points: 0,
-        format: FORMAT,
+        format: format_with(&homes),
         id: new_id(env),
         release: env!("CARGO_PKG_VERSION").to_owned(),
         members: Some(reader.nodes.first.clone()),
-        cluster: cluster.cluster,
+        cluster,
         keys: Some(reader.keys_of(&namespaces)),
         namespaces,
         groups,
@@ -172,9 +169,50 @@ async fn read_all(
         lineage: reader.nodes.mark(env).await?,
         gaps: std::mem::take(&mut reader.gaps),
         began_ms: Some(began_ms),
-        moment_ms: moment.as_ref().map(|moment| moment.wall_ms),
-        changes: moment.map(|moment| moment.changes).unwrap_or_default(),
+        moment_ms,
+        changes,
+        homes,
+        earlier_home_copies: BTreeMap::new(),
+        placement: HomePlacement::AsSaved,
     })
+}
+
+/// Stores the rows of these groups, and the changes of those that were read long before the last one.
+async fn read_rows(
+    reader: &mut BackupReader<'_>,
+    ids: &[u64],
+    policy: CutPolicy,
+) -> Result<(Vec<GroupRows>, Vec<GroupChanges>), BackupError> {
+    let env = reader.env;
+    let (mut groups, mut followed) = (Vec::new(), Vec::new());
+    let mut followed_at = env.clock.now();
+    for group in ids {
+        groups.extend(reader.rows_of(*group).await?);
+        if policy != CutPolicy::No && env.clock.now().since(followed_at) >= FOLLOW_EVERY {
+            reader.follow(&groups, &mut followed).await?;
+            followed_at = env.clock.now();
+        }
+    }
+    Ok((groups, followed))
+}
+
+/// Brings the groups to one moment, if the policy wants that.
+async fn read_moment(
+    reader: &mut BackupReader<'_>,
+    source: &Source<'_>,
+    first: &[NamespaceDetails],
+    groups: &mut Vec<GroupRows>,
+    followed: Vec<GroupChanges>,
+) -> Result<Option<ChangesToMoment>, BackupError> {
+    if source.cut_policy == CutPolicy::No {
+        return Ok(None);
+    }
+    let moment = reader.first_moment(first, groups, followed).await;
+    if reader.takes_transactions().await? != reader.has_transactions {
+        return Err(BackupError::Finalized);
+    }
+    let is_required = source.cut_policy == CutPolicy::Required || reader.has_transactions;
+    if_possible(moment, is_required, source.warn)
 }
 
 /// Returns a moment, or `None` with a warning if the cluster cannot give one and none is required.
@@ -192,8 +230,12 @@ fn if_possible<T>(
     }
 }
 
-/// Notes the namespaces that the backup lacks because a restore has closed them.
-async fn note_unfinished_restores(reader: &mut BackupReader<'_>) {
+/// Notes the namespaces that the backup lacks because they were replaced, or a restore has closed them.
+async fn note_gaps(reader: &mut BackupReader<'_>, replaced: &[&str]) {
+    for name in replaced {
+        let gap = Gap::of_namespace(name, "which was replaced meanwhile");
+        reader.add_gap(gap, ": make another backup");
+    }
     let what = "cannot list the unfinished restores";
     let restores = retry_read(what, reader.env, || reader.client().restores()).await;
     for gap in Gap::of_restores(restores) {

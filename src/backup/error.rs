@@ -1,6 +1,7 @@
 //! Why a backup was not made, read or restored.
 
 pub(super) mod choice;
+pub(super) mod homes;
 
 use tetrarch_client::ClientError;
 use tetrarch_model::codec::CodecError;
@@ -9,6 +10,7 @@ use tetrarch_storage::checkpoint::RowStreamError;
 use super::limits::LOCK_EXPIRES;
 use super::store_errors::{is_certificate_refused, is_full, is_kept_by_bulk_delete};
 use choice::ChoiceError;
+use homes::HomeError;
 
 /// Why a backup was not made, read or restored.
 #[derive(Debug, thiserror::Error)]
@@ -155,6 +157,9 @@ pub enum BackupError {
     /// The location has no clear source for a restore.
     #[error(transparent)]
     Choice(#[from] ChoiceError),
+    /// A home is missing, or cannot be restored as wanted.
+    #[error(transparent)]
+    Home(#[from] HomeError),
     /// The cluster is no longer the one that was read.
     #[error(
         "the cluster went back to a snapshot meanwhile, or the endpoints lead to different copies of it: check them, and run the command again"
@@ -431,6 +436,17 @@ pub enum PruneError {
          delete the whole backup location"
     )]
     LastOfLocation,
+    /// The order would remove the only copy of a home.
+    #[error(
+        "nothing was removed, since only backup {id} has the home {name}, which the later ones lack: make a backup \
+         when that home is back, or after `tetrarch ns delete {name}`"
+    )]
+    LastOfHome {
+        /// The id of the backup.
+        id: String,
+        /// The name of the namespace.
+        name: String,
+    },
     /// The store lists a manifest whose removal it has confirmed.
     #[error(
         "the store has kept backup {0}, so its chunks stay too: run the command again when the store's retention \

@@ -104,6 +104,12 @@ pub const TOPOLOGY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a backup repeats a read that no node answers: enough for the restart of a node.
 pub const NODE_WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// How long a backup waits for homes that have no majority, before it goes on without them.
+pub const HOME_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long the last copy of a deleted home stays: the home of a lost region is deleted before it is restored.
+pub const DELETED_HOME_KEPT_FOR: Duration = Duration::from_secs(30 * 86_400);
+
 /// Pause between two tries of a read, a write or an import.
 pub const NODE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 

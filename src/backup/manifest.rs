@@ -12,12 +12,16 @@ use tetrarch_wire::{Lineage, NamespaceDetails};
 use super::access::SavedAccess;
 use super::error::BackupError;
 use super::gaps::Gap;
+use super::homes::{HomeCopy, HomePlacement, SavedHome};
 use super::members::Members;
 
 pub(crate) use highest_revision::HighestRevision;
 
 /// The format of manifests and chunks that this release writes.
 pub(super) const FORMAT: u32 = 1;
+
+/// The format of a manifest or a point that lacks a home, and the newest one that this release reads.
+pub(super) const FORMAT_WITH_MISSING_HOMES: u32 = 2;
 
 /// What a backup has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +71,15 @@ pub struct Manifest {
     /// The nodes at the start of the backup; `None` if the client is of a release up to 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<Members>,
+    /// The homes, also those that `namespaces` lacks; none if the client is of a release up to 0.5.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub homes: Vec<SavedHome>,
+    /// The last copy of each home before the present restore point.
+    #[serde(skip)]
+    pub(crate) earlier_home_copies: BTreeMap<u64, HomeCopy>,
+    /// Where a restore puts the namespaces.
+    #[serde(skip)]
+    pub(crate) placement: HomePlacement,
 }
 
 /// The changes of one group between two indexes.
@@ -113,6 +126,9 @@ pub(super) struct Point {
     /// As [`Manifest::members`], but only without a lineage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<Members>,
+    /// As [`Manifest::homes`]; `None` if the client is of a release up to 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub homes: Option<Vec<SavedHome>>,
 }
 
 impl Point {
@@ -122,6 +138,7 @@ impl Point {
             && self.follows_ms.is_some_and(|follows| Some(follows) == backup.moment_ms)
             && self.changes.is_empty()
             && self.access.is_none()
+            && self.homes.as_ref().is_none_or(|homes| *homes == backup.homes)
             && settings(&self.namespaces) == settings(&backup.namespaces)
     }
 }
@@ -227,6 +244,10 @@ impl Manifest {
             return Err("it does not continue the restore point before it");
         }
         indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
+        self.earlier_home_copies = self.home_copies();
+        if let Some(homes) = point.homes {
+            self.homes = homes;
+        }
         self.namespaces = point.namespaces;
         self.access = point.access.or(self.access.take());
         self.changes_of_points += point.changes.len();
@@ -236,9 +257,10 @@ impl Manifest {
         Ok(())
     }
 
-    /// Returns a warning for each gap.
+    /// Returns a warning for each gap, and one for the missing homes.
     pub fn warnings(&self) -> Vec<String> {
-        self.gaps.iter().map(|gap| gap.warning(&self.id)).collect()
+        let gaps = self.gaps.iter().map(|gap| gap.warning(&self.id));
+        gaps.chain(self.missing_homes_warning()).collect()
     }
 
     /// Returns the length of all content in bytes, before compression.

@@ -9,7 +9,8 @@
 //! is missing or damaged, the restore fails. Relies on: the histories of the nodes. If the cluster no longer has
 //! a change that is needed, or the backup was removed or has lost a part (`parts`), the next restore point is a new
 //! backup. An archive continues only a backup of its own history. While nothing changes it keeps one idle point
-//! (`restore_points`) up to date.
+//! (`restore_points`) up to date. A point may lack homes (`homes`). A home that the backup itself lacks, because it is
+//! new or was missing, leads to a new backup as soon as it can be read.
 
 mod parts;
 
@@ -18,12 +19,13 @@ use std::time::Duration;
 
 use super::access::SavedAccess;
 use super::choice::{Candidates, Wanted, present_end_ms};
-use super::create::{BackupReader, CutPolicy, Source, create};
+use super::create::{BackupReader, CutPolicy, Listing, Source, create};
 use super::error::{BackupError, failed};
+use super::homes::{SavedHome, check_none_missing, format_with, missing_names};
 use super::id::{is_of_future, time_of};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
-use super::manifest::{FORMAT, Manifest, Point, is_recorded, settings};
+use super::manifest::{Manifest, Point, is_recorded, settings};
 use super::members::Members;
 use super::position::Position;
 use super::repository::{Repository, damaged};
@@ -48,6 +50,7 @@ pub struct Archive {
     /// The index up to which it has each group.
     indexes: BTreeMap<u64, u64>,
     namespaces: Vec<NamespaceDetails>,
+    homes: Vec<SavedHome>,
     access: Option<SavedAccess>,
     /// Whether its changes include those of leases.
     has_lease_log: bool,
@@ -72,7 +75,7 @@ impl Archive {
         let mut parts = Parts::default();
         parts.add_chunks(backup.chunks());
         let has_lease_log = backup.has_lease_log();
-        let Manifest { cluster, lineage, members, id, namespaces, access, .. } = backup;
+        let Manifest { cluster, lineage, members, id, namespaces, homes, access, .. } = backup;
         Some(Self {
             cluster,
             lineage,
@@ -82,6 +85,7 @@ impl Archive {
             idle,
             indexes,
             namespaces,
+            homes,
             access,
             has_lease_log,
             parts,
@@ -96,6 +100,20 @@ impl Archive {
     /// Returns whether the last point has a lineage.
     pub const fn has_lineage(&self) -> bool {
         self.lineage.is_some()
+    }
+
+    /// Returns the names of the homes that the last point lacks.
+    pub fn missing_homes(&self) -> Vec<&str> {
+        missing_names(&self.homes)
+    }
+
+    /// Checks that the last point has all homes.
+    ///
+    /// # Errors
+    ///
+    /// When one could not be read.
+    pub fn check_homes(&self) -> Result<(), BackupError> {
+        check_none_missing(&self.homes, "the restore point")
     }
 
     /// Returns the age of the backup that the archive continues.
@@ -234,7 +252,7 @@ impl Archive {
         if self.idle.len() > 1 && wall_ms.saturating_sub(self.last_ms()) < AT_GAP_QUIET_MAX_MS {
             return Ok(());
         }
-        let point = self.point(wall_ms, self.namespaces.clone());
+        let point = self.point(wall_ms);
         repository.put_point(&point).await?;
         self.idle.push(point.moment_ms);
         self.remove_replaced(repository).await;
@@ -259,20 +277,35 @@ impl Archive {
     }
 
     /// Returns the next point, without changes.
-    fn point(&self, wall_ms: u64, namespaces: Vec<NamespaceDetails>) -> Point {
+    fn point(&self, wall_ms: u64) -> Point {
         Point {
-            format: FORMAT,
+            format: format_with(&self.homes),
             backup: self.backup.clone(),
             // Points are in the order of their times, whatever the clocks of the nodes say.
             moment_ms: wall_ms.max(self.last_ms() + 1),
             follows_ms: Some(self.moment_ms),
-            namespaces,
+            namespaces: self.namespaces.clone(),
+            homes: Some(self.homes.clone()),
             changes: Vec::new(),
             late_leases: Vec::new(),
             access: None,
             lineage: self.lineage.clone(),
             members: self.members.clone().filter(|_| self.lineage.is_none()),
         }
+    }
+
+    /// Returns whether the history of the cluster continues that of the last point.
+    fn is_continued(&self, reader: &BackupReader<'_>) -> Result<bool, BackupError> {
+        Ok(match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
+            _ if planted::active(Bug::ArchiveIgnoresLineage) => true,
+            (Some(now), Some(last)) => last.is_current && now.continues(last),
+            (None, None) => {
+                let position = |members| Position::default().with_members(members);
+                position(reader.nodes.first.clone())
+                    .continues(&position(self.members.clone().unwrap_or_default()))
+            }
+            _ => false,
+        })
     }
 
     async fn add_point(
@@ -282,24 +315,14 @@ impl Archive {
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
         let members = reader.nodes.first.clone();
-        let is_continued = match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
-            _ if planted::active(Bug::ArchiveIgnoresLineage) => true,
-            (Some(now), Some(last)) => last.is_current && now.continues(last),
-            (None, None) => {
-                let position = |members| Position::default().with_members(members);
-                position(members.clone())
-                    .continues(&position(self.members.take().unwrap_or_default()))
-            }
-            _ => false,
-        };
         let is_upgraded = reader.has_lease_log && !self.has_lease_log;
-        if reader.nodes.view.cluster != self.cluster || !is_continued || is_upgraded {
+        if !self.is_continued(reader)? || reader.nodes.view.cluster != self.cluster || is_upgraded {
             return Err(BackupError::Gone(Vec::new()));
         }
         // The endpoint may not know yet that the upgrade is finalized.
         reader.has_lease_log = self.has_lease_log;
         let moment = reader.moment(&self.indexes).await?;
-        let namespaces = moment.namespaces;
+        let Listing { namespaces, homes } = reader.mark_missing(moment.listing);
         // After a point from a clock that was ahead, all further points would be dated in the future.
         let is_of_future = self.last_ms() > present_end_ms(moment.wall_ms);
         // Without a lineage, only a node that has run since the last point shows that the disks did not go back.
@@ -315,6 +338,7 @@ impl Archive {
         (self.lineage, self.members) = (marked(reader.nodes.mark(env).await?)?, Some(members));
         if moment.changes.is_empty()
             && access.is_none()
+            && homes == self.homes
             && settings(&namespaces) == settings(&self.namespaces)
         {
             self.add_idle(repository, moment.wall_ms).await?;
@@ -322,12 +346,10 @@ impl Archive {
         }
         let late_leases = reader.late_leases(true).await?;
         reader.finish_uploads().await?;
-        let point = Point {
-            changes: moment.changes,
-            late_leases,
-            access,
-            ..self.point(moment.wall_ms, namespaces)
-        };
+        self.namespaces = namespaces;
+        self.homes = homes;
+        let point =
+            Point { changes: moment.changes, late_leases, access, ..self.point(moment.wall_ms) };
         repository.put_point(&point).await?;
         let chunks = point.changes.iter().flat_map(|changes| &changes.chunks);
         let bytes = chunks.clone().map(|chunk| chunk.bytes).sum();
@@ -336,7 +358,6 @@ impl Archive {
         self.moment_ms = point.moment_ms;
         self.idle.clear();
         self.indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
-        self.namespaces = point.namespaces;
         self.access = point.access.or(self.access);
         Ok((self, Archived::Changes(bytes)))
     }

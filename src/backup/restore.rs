@@ -40,7 +40,7 @@ use tetrarch_client::Client;
 use tetrarch_model::rows;
 use tetrarch_runtime::{CollectBTree, Env, boxed};
 use tetrarch_storage::checkpoint::RowTotals;
-use tetrarch_wire::{RestoreFinish, RestoreRequest};
+use tetrarch_wire::{RestoreFinish, RestoreRequestDetails};
 use writer::{Stop, Writer};
 
 /// What was read or written.
@@ -177,6 +177,7 @@ pub async fn restore(
     }
     for part in parts {
         restored.warnings.extend(unrecorded_writes(repository, part.manifest).await?);
+        restored.warnings.extend(part.missing_homes_warning());
     }
     let mut run = if known.supported {
         let (run, floor) = begin(parts, &mut targets, client).await?;
@@ -242,12 +243,17 @@ async fn begin(
         .iter()
         .flatten()
         .filter_map(|it| Some((it.progress.name.clone(), it.namespace.revision_floor?)));
-    let begin = RestoreRequest {
+    let begin = RestoreRequestDetails {
         etcd_revisions_above: own.collect_btree(),
         namespaces: targets.iter().flatten().map(Target::request).collect(),
         revisions_above: revisions.max().unwrap_or(0),
     };
-    let begun = client.request_restore(&begin).await.map_err(failed("cannot begin the restore"))?;
+    let what = if targets.iter().flatten().any(|target| target.home.is_some()) {
+        "cannot begin the restore (if the cluster cannot take its homes, give --home ZONE or --no-home)"
+    } else {
+        "cannot begin the restore"
+    };
+    let begun = client.request_restore_with_homes(&begin).await.map_err(failed(what))?;
     let mut known: BTreeMap<_, _> =
         begun.namespaces.into_iter().map(|one| (one.name.clone(), one)).collect_btree();
     for target in targets.iter_mut().flatten() {

@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 
 use super::error::BackupError;
+use super::homes::missing_names;
 use super::limits::{MOMENT_TRIES, READ_PARALLEL_MAX};
 use super::listing::is_lost;
 use super::manifest::{Manifest, Point};
@@ -138,6 +139,23 @@ impl Repository {
     pub async fn last_restore_point(&self, backup: &Manifest) -> Result<Option<u64>, BackupError> {
         let Some(own) = backup.moment_ms else { return Ok(None) };
         Ok(Some(self.last_point(&backup.id).await?.unwrap_or(own)))
+    }
+
+    /// Returns the names of the homes that the last readable point of a backup lacks; none without a point.
+    ///
+    /// # Errors
+    ///
+    /// When the location cannot be read.
+    #[boxed]
+    pub async fn missing_at_last_point(&self, id: &str) -> Result<Vec<String>, BackupError> {
+        for name in self.points(id).await?.values().rev() {
+            let homes = match self.record::<Point>(name).await {
+                Err(error) if is_lost(&error) => continue,
+                point => point?.homes.unwrap_or_default(),
+            };
+            return Ok(missing_names(&homes).into_iter().map(str::to_owned).collect());
+        }
+        Ok(Vec::new())
     }
 
     /// Returns the time of the last point of a backup.

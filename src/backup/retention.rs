@@ -2,7 +2,9 @@
 //!
 //! Promises: unless the order names it, a backup goes only if each history that continues it keeps one that has all
 //! groups as late, and that was read back. For each gap of the newest backup, the last one without it stays.
-//! No order removes the last backup of a location that can be restored.
+//! No order removes the last backup of a location that can be restored. The last copy of a home stays (`homes`).
+
+mod homes;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -54,6 +56,8 @@ pub enum KeptFor {
     NotSelected,
     /// It is the last one with data that the newest backup is known to lack.
     FillsGap,
+    /// It has the last copy of a home that the later ones lack, or tells since when that home is deleted.
+    LastOfHome,
     /// An unfinished restore reads it.
     Restore,
     /// It is of a copy of the cluster, or has writes that a rollback of all disks has undone.
@@ -74,6 +78,9 @@ impl fmt::Display for KeptFor {
             Self::UnknownCluster => "its cluster is not known",
             Self::NotSelected => "it is not selected",
             Self::FillsGap => "it is the last one with data that the newest backup may lack",
+            Self::LastOfHome => {
+                "it has the last copy of a home, or is the first one after the deletion of a home"
+            }
             Self::OtherHistory => "another history of this cluster has it",
             Self::PossibleOriginal => "this cluster may be a copy, and its original may need it",
             Self::Restore => "an unfinished restore reads it",
@@ -120,6 +127,7 @@ impl Repository {
                     {
                         return Err(PruneError::LastOfCluster(id.clone()).into());
                     }
+                    homes::check_none_is_last(&own)?;
                     decisions.extend(own);
                 }
             }
@@ -173,15 +181,33 @@ impl Repository {
     ) -> Result<Vec<Decision<'a>>, BackupError> {
         let mut unreadable = BTreeSet::new();
         loop {
-            let decisions = by_date(backups, keep, &unreadable, now_ms);
-            let newest = decisions.iter().find(|(_, kept)| *kept == Some(KeptFor::Newest));
-            match newest {
-                Some((newest, _)) if !self.can_replace(newest, &going(&decisions)).await? => {
-                    unreadable.insert(newest.id.as_str());
-                }
-                _ => return Ok(decisions),
+            let mut decisions = by_date(backups, keep, &unreadable, now_ms);
+            let sources = homes::keep_last_copies(&mut decisions, &unreadable, now_ms);
+            match self.first_unreadable(&decisions, &sources).await? {
+                Some(backup) => unreadable.insert(backup.id.as_str()),
+                None => return Ok(decisions),
+            };
+        }
+    }
+
+    /// Reads back the backups that replace others: the newest one, and the sources of homes. Returns one that is damaged.
+    async fn first_unreadable<'a>(
+        &self,
+        decisions: &[Decision<'a>],
+        sources: &homes::Sources<'a>,
+    ) -> Result<Option<&'a Stored>, BackupError> {
+        let newest = decisions.iter().position(|(_, kept)| *kept == Some(KeptFor::Newest));
+        for (position, (backup, _)) in decisions.iter().enumerate() {
+            let mut replaced = going(decisions);
+            if Some(position) != newest {
+                let Some(homes) = sources.get(backup.id.as_str()) else { continue };
+                replaced.retain(|other| homes.iter().any(|id| other.home_copies.contains_key(id)));
+            }
+            if !self.can_replace(backup, &replaced).await? {
+                return Ok(Some(*backup));
             }
         }
+        Ok(None)
     }
 
     /// Returns whether a backup that can be restored stays, if one goes.

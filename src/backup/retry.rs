@@ -2,13 +2,14 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tetrarch_client::ClientError;
 use tetrarch_runtime::{Clock, Env, Instant};
 
 use crate::error::{BackupError, failed};
 use crate::limits::{
-    IMPORT_TRIES, NODE_RETRY_PAUSE, NODE_WAIT_MAX, STREAM_BREAKS_MAX, WRITE_TRIES,
+    HOME_WAIT_MAX, IMPORT_TRIES, NODE_RETRY_PAUSE, NODE_WAIT_MAX, STREAM_BREAKS_MAX, WRITE_TRIES,
 };
 
 /// The retries that one request has left. The default has none.
@@ -17,8 +18,9 @@ pub(crate) struct RetryBudget {
     /// The number of tries, however long they take.
     tries: u32,
     failures: u32,
-    /// With a clock, more tries follow for [`NODE_WAIT_MAX`] from `failing_since`.
+    /// With a clock, more tries follow for `wait_max` from `failing_since`.
     clock: Option<Arc<dyn Clock>>,
+    wait_max: Duration,
     failing_since: Option<Instant>,
     /// The most bytes that a stream has given before it broke.
     farthest: u64,
@@ -28,7 +30,12 @@ pub(crate) struct RetryBudget {
 
 impl RetryBudget {
     pub(crate) fn for_read(env: &Env) -> Self {
-        Self { clock: Some(Arc::clone(&env.clock)), ..Self::default() }
+        Self { clock: Some(Arc::clone(&env.clock)), wait_max: NODE_WAIT_MAX, ..Self::default() }
+    }
+
+    /// A home that is down must not hold up the backup of the rest for long.
+    pub(crate) fn for_home(env: &Env) -> Self {
+        Self { wait_max: HOME_WAIT_MAX, ..Self::for_read(env) }
     }
 
     pub(crate) fn for_write() -> Self {
@@ -49,7 +56,7 @@ impl RetryBudget {
         self.failures += 1;
         if self.failures >= self.tries {
             let Some(now) = self.clock.as_ref().map(|clock| clock.now()) else { return false };
-            if now.since(*self.failing_since.get_or_insert(now)) >= NODE_WAIT_MAX {
+            if now.since(*self.failing_since.get_or_insert(now)) >= self.wait_max {
                 return false;
             }
         }

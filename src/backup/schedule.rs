@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Unit;
 
-use super::create::{CutPolicy, Source, create};
+use super::create::{CutPolicy, Source, create, has_majority};
 use super::error::{BackupError, failed};
+use super::homes::{SavedHome, check_none_missing};
 use super::id::time_of;
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
 use super::location::{Change, Location};
@@ -34,7 +35,7 @@ use super::record::{NotRecorded, Recorder};
 use super::repository::Repository;
 use super::restore::unfinished;
 use super::retention::{KeptFor, Removal};
-use newest::Known;
+use newest::{Known, Newest};
 use sharing::{Recorded, is_on_disk_of};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_model::LastBackup;
@@ -126,6 +127,10 @@ struct LastCheck {
     failure: Option<String>,
     /// Why the last clean-up failed, unless another node has made a backup since.
     prune_failure: Option<String>,
+    /// Which homes the newest backup lacks.
+    missing_homes: Option<String>,
+    /// When this node last made a backup early, because a missing home was back.
+    repeated_at: Option<Instant>,
     /// When this node last ran a clean-up, or else when it was first its turn.
     pruned_at: Option<Instant>,
     has_pruned: bool,
@@ -176,7 +181,8 @@ impl ScheduleStatus {
     pub fn failure(&self) -> Option<String> {
         let last = self.last_check.lock();
         let hangs = last.hangs.then(|| BackupError::Hangs(self.place.to_string()).to_string());
-        hangs.or_else(|| last.failure.clone()).or_else(|| last.prune_failure.clone())
+        let failures = [&hangs, &last.failure, &last.missing_homes, &last.prune_failure];
+        failures.into_iter().flatten().next().cloned()
     }
 
     /// Returns whether the node does not find the backup that the cluster has recorded for the location.
@@ -195,6 +201,11 @@ impl ScheduleStatus {
         if self.last_success.set(newest) != newest {
             last.prune_failure = None;
         }
+    }
+
+    fn found_homes(&self, homes: &[SavedHome]) {
+        let lack = check_none_missing(homes, "the newest backup").err();
+        self.last_check.lock().missing_homes = lack.map(|error| error.to_string());
     }
 
     fn set_hangs(&self, hangs: bool) {
@@ -296,8 +307,9 @@ impl Schedule {
         env: &Env,
     ) -> Result<(), BackupError> {
         let newest = self.newest(cluster, known, host, env).await?;
-        status.found(newest);
-        status.lacks_backup.set(recorded.is_missing(newest).into());
+        status.found(newest.complete_time);
+        status.found_homes(&newest.missing_homes);
+        status.lacks_backup.set(recorded.is_missing(newest.time).into());
         let is_on_data_disk = is_on_disk_of(&self.place, &host.data_dir);
         status.last_check.lock().is_on_data_disk = is_on_data_disk;
         let now = i64::try_from(env.clock.wall_ms() / 1_000).unwrap_or(i64::MAX);
@@ -306,7 +318,8 @@ impl Schedule {
             return Ok(());
         }
         // Until this cluster makes a backup, that of a copy looks like its continuation.
-        if now.saturating_sub(newest) < every && !known.is_continued_by_copy {
+        let is_due = now.saturating_sub(newest.time) >= every || known.is_continued_by_copy;
+        if !is_due && !self.is_home_back(&newest, host, status, env).await? {
             // The backups of `archive` or `create` may postpone the schedule's own for ever.
             let pruned_at = *status.last_check.lock().pruned_at.get_or_insert(env.clock.now());
             if env.clock.now().since(pruned_at) < self.every {
@@ -321,9 +334,35 @@ impl Schedule {
         }
         let Some(made) = made? else { return Ok(()) };
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
-        status.found(time_of(&made.id).unwrap_or(now));
-        self.record(&made, host, env).await;
+        status.found_homes(&made.homes);
+        if let Err(error) = made.check_homes() {
+            tracing::error!(%error, "a scheduled backup is not complete");
+        } else {
+            status.found(time_of(&made.id).unwrap_or(now));
+            self.record(&made, host, env).await;
+        }
         self.apply_retention(cluster, host, status, env).await
+    }
+
+    /// Returns whether to make a backup early, for a home that the newest one lacks. That happens once an interval:
+    /// more backups that lack it would only displace older ones.
+    async fn is_home_back(
+        &self,
+        newest: &Newest,
+        host: &Host,
+        status: &ScheduleStatus,
+        env: &Env,
+    ) -> Result<bool, BackupError> {
+        let repeated_at = status.last_check.lock().repeated_at;
+        let has_repeated = repeated_at.is_some_and(|at| env.clock.now().since(at) < self.every);
+        if newest.missing_homes.is_empty() || has_repeated {
+            return Ok(false);
+        }
+        let (client, _) = host.own_client().await?;
+        let view = client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
+        let is_back = newest.missing_homes.iter().any(|home| has_majority(&view, home.group));
+        status.last_check.lock().repeated_at = is_back.then(|| env.clock.now());
+        Ok(is_back)
     }
 
     /// Removes the backups beyond the number to keep, and reports a failure.
@@ -379,7 +418,10 @@ impl Schedule {
             plan.keep_foreign(&position, &(host.founders)(), is_first, env.clock.wall_ms());
             for Planned { id, reason, .. } in plan.backups() {
                 if let Some(
-                    reason @ (KeptFor::FillsGap | KeptFor::Restore | KeptFor::PossibleOriginal),
+                    reason @ (KeptFor::FillsGap
+                    | KeptFor::LastOfHome
+                    | KeptFor::Restore
+                    | KeptFor::PossibleOriginal),
                 ) = reason
                 {
                     tracing::info!(id, %reason, "an old backup stays");
@@ -394,17 +436,17 @@ impl Schedule {
         Ok(())
     }
 
-    /// Returns the time of the newest backup of a cluster in seconds since 1970, or 0.
+    /// Returns the newest backups of a cluster.
     async fn newest(
         &self,
         cluster: &str,
         known: &mut Known,
         host: &Host,
         env: &Env,
-    ) -> Result<i64, BackupError> {
+    ) -> Result<Newest, BackupError> {
         let is_missing = |directory: &std::path::Path| matches!(directory.try_exists(), Ok(false));
         if matches!(&self.place, Location::Directory(directory) if is_missing(directory)) {
-            return Ok(0);
+            return Ok(Newest::default());
         }
         known.newest(&Repository::open(&self.place)?, cluster, host, env.clock.wall_ms()).await
     }

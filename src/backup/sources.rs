@@ -3,19 +3,23 @@
 //! Promises: see `choice`. An unfinished restore goes on with the sources with which it began, also if the location
 //! has newer ones. Memory holds the manifests of the sources only.
 
+mod homes;
 #[cfg(test)]
 mod tests;
 
 use super::choice::{Candidates, State, Stored, Wanted, is_ahead};
 use super::error::BackupError;
 use super::error::choice::ChoiceError;
+use super::error::homes::HomeError;
 use super::gaps::Gap;
+use super::homes::is_home;
 use super::id::{time_of, time_text};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
 use super::manifest::{Manifest, Selection, is_recorded};
 use super::position::Position;
 use super::repository::Repository;
+use tetrarch_placement::limits::CUT_HOME_AGE_MAX_MS;
 use tetrarch_runtime::{CollectBTree, boxed, causes};
 use tetrarch_wire::NamespaceDetails;
 
@@ -54,6 +58,10 @@ pub struct Choice {
     pub namespaces: Vec<NamespaceSource>,
     /// What the user must know: data that is older than the user may expect, and backups that were left out.
     pub warnings: Vec<String>,
+    /// The homes that existed at the time of the lead, and that no source has.
+    pub left_out: Vec<String>,
+    /// Why the first of them has no source.
+    refusal: Option<HomeError>,
 }
 
 /// From where a restore takes one namespace.
@@ -65,6 +73,8 @@ pub struct NamespaceSource {
     pub target: String,
     /// Whether its mode is eventual.
     pub is_eventual: bool,
+    /// Whether it had a home. That has a moment of its own, between `from_ms` and `until_ms`.
+    pub is_home: bool,
     /// The id of the backup.
     pub backup: String,
     /// It has every write that was acknowledged before this time, in milliseconds since 1970. `None` if the
@@ -121,9 +131,19 @@ impl Choice {
 
     /// Returns whether all linearizable namespaces have their keys of the same moment.
     pub fn is_one_moment(&self) -> bool {
-        let mut linearizable = self.namespaces.iter().filter(|source| !source.is_eventual);
-        let first = linearizable.clone().next().map(|first| first.manifest);
-        linearizable.all(|source| source.is_one_moment && Some(source.manifest) == first)
+        !self.namespaces.iter().any(|source| source.is_home) && self.is_one_moment_without_homes()
+    }
+
+    /// Returns whether that holds for those without a home.
+    pub fn is_one_moment_without_homes(&self) -> bool {
+        let mut shared =
+            self.namespaces.iter().filter(|source| !source.is_eventual && !source.is_home);
+        let first = shared.clone().next().map(|first| first.manifest);
+        shared.all(|source| source.is_one_moment && Some(source.manifest) == first)
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.namespaces.iter().any(|source| source.name == name)
     }
 
     /// Adds a namespace that comes from a manifest.
@@ -141,8 +161,12 @@ impl Choice {
         };
         let moment_ms = moment_ms.filter(|_| is_in_points(namespace));
         let is_eventual = namespace.mode == "eventual";
+        let is_home = is_home(namespace);
         // A backup reads the rows of the groups before its moment, and eventual namespaces after it.
         let (from_ms, until_ms) = match moment_ms {
+            Some(moment_ms) if is_home => {
+                (Some(moment_ms.saturating_sub(CUT_HOME_AGE_MAX_MS)), moment_ms)
+            }
             Some(moment_ms) => (Some(moment_ms), moment_ms),
             None if is_eventual => (backup.moment_ms.or(backup.began_ms), backup.complete_ms),
             None => (backup.began_ms, backup.end_ms()),
@@ -151,10 +175,11 @@ impl Choice {
             name: namespace.name.clone(),
             target: target.to_owned(),
             is_eventual,
+            is_home,
             backup: backup.id.clone(),
             from_ms: from_ms.map(|from_ms| from_ms.min(until_ms)),
             until_ms,
-            is_one_moment: moment_ms.is_some(),
+            is_one_moment: moment_ms.is_some() && !is_home,
             manifest,
         });
     }
@@ -204,13 +229,13 @@ impl Repository {
                 candidates.other_point(lead)
                 && is_ahead(
                     &self.last_changed(&backup.id, point_ms).await?,
-                    &choice.lead().indexes(),
+                    &choice.lead().indexes_after(point_ms),
                 )
             {
                 lead = other;
                 choice = self.choice_of(lead, &wanted).await?;
             }
-            candidates.check_date(lead, &choice.lead().indexes())?;
+            candidates.check_date(lead, |time_ms| choice.lead().indexes_after(time_ms))?;
         }
         let mut namespaces = choice.lead().namespaces.clone();
         namespaces.retain(|one| begun.iter().all(|begun| begun.namespace.name != one.name));
@@ -231,16 +256,11 @@ impl Repository {
             };
             choice.add(namespace, target, manifest, backup);
         }
+        self.add_earlier_homes(&mut choice, (&all, &candidates), &wanted, selection).await?;
         choice.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
-        let is_found = |name: &String| choice.namespaces.iter().any(|found| found.name == *name);
-        if let Some(name) = selection.keys().find(|name| !is_found(name)) {
-            let last =
-                candidates.newest_backup(|one| one.namespaces.values().any(|own| own == name));
-            let last = last.filter(|last| last.start_ms() < lead.start_ms());
-            let last = last.filter(|_| wanted.id.is_none()).map(|last| last.id.clone());
-            return Err(ChoiceError::NoNamespace { name: name.clone(), last }.into());
-        }
-        choice.warnings = warnings(&choice, &candidates, &wanted);
+        check_selection(&choice, selection, &candidates, lead, &wanted)?;
+        let of_sources = warnings(&choice, &candidates, &wanted);
+        choice.warnings.extend(of_sources);
         choice.warnings.extend(abandoned.iter().map(|id| {
             format!("the backup {id} is left out: the cluster has not continued its history")
         }));
@@ -257,6 +277,8 @@ impl Repository {
                     stored.rows = backup.groups.iter().map(|group| group.rows).sum();
                     (stored.indexes, stored.position) =
                         (backup.indexes(), Position::of_backup(&backup));
+                    let homes = backup.home_copies().into_iter();
+                    stored.homes = homes.map(|(id, copy)| (id, copy.name)).collect_btree();
                     let namespaces = backup.namespaces.into_iter();
                     stored.namespaces = namespaces.map(|one| (one.id, one.name)).collect_btree();
                     (stored.began_ms, stored.moment_ms) = (backup.began_ms, backup.moment_ms);
@@ -326,6 +348,8 @@ impl Repository {
             moment_ms,
             namespaces: Vec::new(),
             warnings: Vec::new(),
+            left_out: Vec::new(),
+            refusal: None,
         })
     }
 
@@ -349,6 +373,12 @@ impl Repository {
                 }
             }
         }
+        for old in &mut manifest.homes {
+            if let Some(new) = choice.lead().home_of(old.namespace) {
+                old.zone.clone_from(&new.zone);
+                old.read_zones.clone_from(&new.read_zones);
+            }
+        }
         choice.manifests.push(manifest);
         Ok(choice.manifests.len() - 1)
     }
@@ -359,6 +389,21 @@ impl<'a> Begun<'a> {
         let point_ms = self.moment_ms.filter(|_| self.moment_ms != self.backup.moment_ms);
         State { backup: self.backup, point_ms }
     }
+}
+
+/// Fails if a choice lacks a selected namespace.
+fn check_selection(
+    choice: &Choice,
+    selection: &Selection,
+    candidates: &Candidates<'_>,
+    lead: State<'_>,
+    wanted: &Wanted,
+) -> Result<(), ChoiceError> {
+    let Some(name) = selection.keys().find(|name| !choice.has(name)) else { return Ok(()) };
+    let last = candidates.newest_backup(|one| one.namespaces.values().any(|own| own == name));
+    let last = last.filter(|last| last.start_ms() < lead.start_ms());
+    let last = last.filter(|_| wanted.id.is_none()).map(|last| last.id.clone());
+    Err(ChoiceError::NoNamespace { name: name.clone(), last })
 }
 
 /// Returns whether points have the changes of a namespace.
@@ -376,7 +421,7 @@ fn target<'a>(selection: &'a Selection, name: &'a str) -> Option<&'a str> {
 }
 
 /// Returns the time in the id of a backup, in milliseconds since 1970.
-fn complete_ms(id: &str) -> u64 {
+pub(super) fn complete_ms(id: &str) -> u64 {
     let seconds = time_of(id).and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(0);
     let fraction = id.split_once('.').and_then(|(_, rest)| rest.get(..3)?.parse::<u64>().ok());
     seconds * 1_000 + fraction.unwrap_or(0)

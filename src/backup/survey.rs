@@ -8,12 +8,14 @@ use object_store::{GetOptions, ObjectStore};
 
 use super::error::BackupError;
 use super::gaps::Gap;
+use super::homes::is_home;
 use super::limits::{OBJECT_BYTES_MAX, READ_PARALLEL_MAX};
 use super::listing::{Object, is_absent, is_lost};
 use super::manifest::{Chunk, Manifest, Point};
 use super::names::{BACKUPS, CHUNKS, POINTS, backup_id, point_time_ms};
 use super::position::Position;
 use super::repository::{Repository, chunk_name};
+use super::sources::complete_ms;
 use tetrarch_runtime::CollectBTree;
 
 /// All objects of a location but its locks.
@@ -45,6 +47,10 @@ pub(super) struct Stored {
     /// The names of the namespaces in the manifest.
     pub namespaces: BTreeSet<String>,
     pub gaps: Vec<Gap>,
+    /// The time of its last copy of each home, by the id of the namespace.
+    pub home_copies: BTreeMap<u64, u64>,
+    /// The names of the homes that existed at its last point, by their ids. They may be missing.
+    pub last_homes: BTreeMap<u64, String>,
 }
 
 /// Whether a backup can be restored.
@@ -73,6 +79,25 @@ impl Stored {
         let is_same = |own: &Gap| own.namespace == gap.namespace && own.node == gap.node;
         gap.namespace.as_ref().is_none_or(|name| self.namespaces.contains(name))
             && !self.gaps.iter().any(is_same)
+    }
+
+    /// Returns the time of its last point, or at which it was complete.
+    pub(super) fn end_ms(&self) -> u64 {
+        complete_ms(&self.id).max(self.last_point_ms.unwrap_or(0))
+    }
+
+    /// Notes the homes of its manifest, which was brought to the last point.
+    fn add_homes(&mut self, manifest: &Manifest) {
+        let own_ms = manifest.began_ms.unwrap_or_else(|| complete_ms(&self.id));
+        for (id, copy) in manifest.home_copies() {
+            self.home_copies.insert(id, copy.moment_ms.unwrap_or(own_ms));
+        }
+        for namespace in manifest.namespaces.iter().filter(|namespace| is_home(namespace)) {
+            self.last_homes.insert(namespace.id, namespace.name.clone());
+        }
+        for home in manifest.homes.iter().filter(|home| home.is_missing) {
+            self.last_homes.insert(home.namespace, home.name.clone());
+        }
     }
 
     fn add_chunks<'a>(&mut self, chunks: impl Iterator<Item = &'a Chunk>) {
@@ -106,6 +131,8 @@ impl Repository {
                 last: BTreeMap::new(),
                 namespaces: BTreeSet::new(),
                 gaps: Vec::new(),
+                home_copies: BTreeMap::new(),
+                last_homes: BTreeMap::new(),
                 last_point_ms: own.last().and_then(|point| point_time_ms(&point.name)),
             };
             match self.manifest(&backup.manifest.name).await {
@@ -163,6 +190,7 @@ impl Repository {
             }
         }
         backup.add_chunks(manifest.chunks());
+        backup.add_homes(&manifest);
         Ok(())
     }
 

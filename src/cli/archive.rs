@@ -156,8 +156,13 @@ async fn step(
     Ok(archived)
 }
 
-/// Tells the cluster that the archive is up to date, also if nothing has changed.
+/// Tells the cluster that the archive is up to date, also if nothing has changed. A point that lacks a home does not
+/// count, so that the cluster warns if that lasts.
 async fn record(args: &ArchiveArgs, place: &Location, progress: &mut Progress, env: &Env) {
+    if let Some(Err(error)) = progress.last.as_ref().map(Archive::check_homes) {
+        print::note(format!("error: {}", causes(&error)));
+        return;
+    }
     let of = progress.last.as_ref().map(|it| (it.cluster(), it.has_lineage())).unwrap_or_default();
     let every = args.every.max(ARCHIVE_EXPECTED_EVERY_MIN);
     let recorded = progress.recorder.record(&progress.client, of, place, Some(every), env).await;

@@ -31,7 +31,8 @@ use tetrarch_runtime::{Env, causes};
 pub(super) enum BackupCommand {
     /// Creates a backup of all namespaces of a running cluster.
     ///
-    /// Backups are deduplicated: data that is already in the backup location is not stored again.
+    /// Backups are deduplicated: data that is already in the backup location is not stored again. If a home cannot be
+    /// read, the other namespaces are stored, and the command then fails.
     Create {
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -153,8 +154,10 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             close(repository).await;
             let manifest = manifest.map_err(failed)?;
             let of = (manifest.cluster.as_deref(), manifest.lineage.is_some());
-            if let Err(error) =
-                Recorder::default().record(&client, of, &place, expect_every, env).await
+            let has_homes = manifest.check_homes().map_err(failed);
+            if has_homes.is_ok()
+                && let Err(error) =
+                    Recorder::default().record(&client, of, &place, expect_every, env).await
             {
                 print::note(format!("warning: {}", causes(&error)));
             }
@@ -169,6 +172,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
                     place
                 ));
             }
+            has_homes?;
         }
         BackupCommand::Archive(args) => super::archive::run(args, env).await?,
         BackupCommand::List(args) => list::run(args, env).await?,
@@ -256,7 +260,7 @@ fn summary(backup: &Manifest, last: Option<u64>) -> serde_json::Value {
         "contents": Contents::of_backup(backup),
         "moment": backup.moment_ms.map(tetrarch_backup::time_text),
         "last_moment": last.map(tetrarch_backup::time_text),
-        "warnings": backup.warnings(),
+        "warnings": backup.warnings(), "missing_homes": backup.missing_homes(),
     })
 }
 

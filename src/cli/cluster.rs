@@ -5,6 +5,7 @@ mod departures;
 mod disks;
 mod drain;
 mod health;
+mod homes;
 mod last_backup;
 mod problems;
 mod resharding;
@@ -285,8 +286,10 @@ async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), 
         print::json(&json!(explained));
     } else {
         print::lines(explanation(&explained));
-        let view = client.overview_document().await.ok().flatten().and_then(|all| all.resharding);
-        if let Some(view) = view {
+        let Ok(Some(document)) = client.overview_document().await else { return Ok(()) };
+        if let Some(home) = document.homes.iter().find(|home| home.group == group) {
+            print::line(format!("  home: of namespace {}, in zone {}", home.namespace, home.zone));
+        } else if let Some(view) = document.resharding {
             let advice = resharding::advice(&view, is_upgrading(client).await);
             print::line(format!("  groups: {advice}"));
         }
@@ -346,6 +349,8 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
         return as_json(&document);
     }
     let tolerance = document.fault_tolerance.as_ref().map(tolerance::draw).unwrap_or_default();
+    let tolerance = tolerance + &homes::draw_critical_zones(&document.homes);
+    let homes = homes::draw(&document.overview.status.view, &document.regions, &document.homes);
     let resharding = document.resharding.as_ref();
     let resharding = resharding
         .map(|view| resharding::draw(view, document.resharding_percent))
@@ -364,9 +369,9 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
     );
     let problems = problems::draw(&overview, width());
     let backup = backup.unwrap_or_default();
-    Ok(format!("{name}{}\n{resharding}{tolerance}{backup}{disks}{problems}", grid.trim_end())
-        .trim_end()
-        .to_owned())
+    let grid = grid.trim_end();
+    let text = format!("{name}{grid}\n{homes}{resharding}{tolerance}{backup}{disks}{problems}");
+    Ok(text.trim_end().to_owned())
 }
 
 fn as_json(view: &impl Serialize) -> Result<String, CommandError> {

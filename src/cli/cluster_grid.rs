@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use anstyle::{AnsiColor, Style};
 
 use super::print::styled;
+use tetrarch_model::Slot;
 use tetrarch_wire::{
     ClusterStatus, ClusterView, DrainView, GroupView, NodeView, ToleranceView, UpgradeView,
 };
@@ -47,6 +48,18 @@ pub(super) fn groups_led(view: &ClusterView, node: u64) -> usize {
 /// Returns "1 group" or "3 groups".
 pub(super) fn count_of_groups(count: u64) -> String {
     format!("{count} group{}", if count == 1 { "" } else { "s" })
+}
+
+/// Counts the groups that `--groups` sets, and the homes apart.
+fn shared_groups_and_homes(view: &ClusterView) -> String {
+    let is_home = |group: &&GroupView| group.slots.iter().any(|[first, _]| *first >= Slot::COUNT);
+    let homes = data_groups(view).filter(is_home).count();
+    let groups = count_of_groups((data_groups(view).count() - homes) as u64);
+    match homes {
+        0 => groups,
+        1 => format!("{groups} and 1 home"),
+        _ => format!("{groups} and {homes} homes"),
+    }
 }
 
 fn style(mark: char) -> Style {
@@ -119,8 +132,7 @@ pub(super) fn draw(
         out.push_str("\n● leader  · follower  ○ learner  ▿ lagging  × down\n");
     }
     if !view.groups.is_empty() {
-        let groups = count_of_groups(data_groups(view).count() as u64);
-        line(&mut out, format!("{groups}, plus the system group (0)"));
+        line(&mut out, format!("{}, plus the system group (0)", shared_groups_and_homes(view)));
     }
     let headless: Vec<_> =
         view.groups.iter().filter(|g| g.leader.is_none()).map(|g| g.id.to_string()).collect();

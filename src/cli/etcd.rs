@@ -18,6 +18,7 @@ use tetrarch_backup::{
     EtcdChecked, EtcdCopyError, EtcdExport, EtcdExportError, check_etcd_copy, copy_etcd,
 };
 use tetrarch_client::Client;
+use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{NamespaceCreate, NamespaceDetails};
 
@@ -72,12 +73,9 @@ pub(super) async fn run(
     let has_tls = client.endpoints().iter().all(|url| url.starts_with("https:"));
     let protection = ClusterProtection { has_tls, auth: client.auth().await.map_err(read)? };
     let found = client.namespaces().await.map_err(read)?.into_iter().find(|it| it.name == name);
-    if let Some(found) = found.as_ref().filter(|it| !["etcd", "kubernetes"].contains(&&*it.layout))
-    {
-        return Err(CommandError::failed(format!(
-            "the namespace {name} has the layout {}, which etcd's API cannot use; give another name",
-            found.layout
-        )));
+    let target = target.remote();
+    if let Some(found) = &found {
+        check_layout(name, &found.layout, target.is_none())?;
     }
     let migration = Migration {
         client,
@@ -87,7 +85,7 @@ pub(super) async fn run(
         warnings: Vec::new(),
         env,
     };
-    if let Some(target) = target.remote() {
+    if let Some(target) = target {
         let namespace = migration.client.namespace_with_details(name).await.map_err(read)?;
         return Box::pin(migration.export(&target, &namespace)).await;
     }
@@ -101,6 +99,20 @@ pub(super) async fn run(
     }
     namespace.layout.get_or_insert_with(|| "etcd".to_owned());
     Box::pin(migration.import(&source, &namespace, !skip_disk_check)).await
+}
+
+/// Refuses an existing namespace that the copy cannot use.
+fn check_layout(name: &str, layout: &str, is_import: bool) -> Result<(), CommandError> {
+    match Layout::named(layout) {
+        Some(Layout::HomeEtcd) if is_import => Err(CommandError::failed(format!(
+            "the namespace {name} has a home, which a copy cannot fill: copy into another name, back that up, and \
+             after `tetrarch ns delete {name}` restore it with `tetrarch backup restore --ns OTHER={name} --home ZONE`"
+        ))),
+        Some(known) if known.is_etcd() => Ok(()),
+        _ => Err(CommandError::failed(format!(
+            "the namespace {name} has the layout {layout}, which etcd's API cannot use; give another name"
+        ))),
+    }
 }
 
 async fn with_progress<T>(work: impl AsyncFnOnce(&dyn Fn(u64, &str)) -> T) -> T {

@@ -46,6 +46,12 @@ tetrarch serve --check --config /etc/tetrarch/tetrarch.toml
 tetrarch dev
 # Also serve the etcd API
 tetrarch dev --etcd 2379
+# Start nine nodes in three regions that are 80 ms apart
+tetrarch dev --regions eu,us,ap --rtt-ms 80
+# In another terminal, cut one of them off
+tetrarch dev --cut-off eu
+# Connect it again
+tetrarch dev --heal
 # Prepare three nodes with TLS, tokens and scheduled backups
 tetrarch init --backup-to s3://backups/tetrarch 10.0.0.1 10.0.0.2 10.0.0.3
 # Prepare a fourth node later
@@ -128,6 +134,12 @@ tetrarch ns get orders
 tetrarch ns create --quota 1GiB orders
 # Create a multi-master namespace of CRDT counters
 tetrarch ns create --mode eventual --type counter visits
+# Create a namespace that is fast in the zone eu, and works while that is cut off
+tetrarch ns create --home eu orders
+# Do the same for the etcd API, with copies on the read replicas in two other zones
+tetrarch ns create --home eu --layout etcd --read-zones us,ap patroni
+# Move a home while it serves
+tetrarch ns set --home us orders
 # Keep an hour of history for watches
 tetrarch ns set --history 1h orders
 # List lost writes
@@ -154,6 +166,8 @@ tetrarch ns abort-restore orders
 tetrarch ns delete --yes orders
 # Create a lease with a TTL of 60 seconds
 tetrarch lease grant 60
+# Create a lease for a namespace with a home
+tetrarch lease grant --ns orders 60
 # List the leases
 tetrarch lease list
 # See what is attached to a lease

@@ -15,7 +15,8 @@ use super::namespace_export::partial_path;
 use super::records::{Record, record_json};
 use super::{CommandError, print, quote};
 use tetrarch_recovery::{
-    EntryReport, InspectReport, KeySelection, NodeDirectory, RecoveryError, StoredKey, VoteReport,
+    EntryReport, GroupReport, InspectReport, KeySelection, NodeDirectory, RecoveryError, StoredKey,
+    VoteReport,
 };
 use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_runtime::{Env, causes};
@@ -158,6 +159,15 @@ fn key_json(stored: StoredKey, with_namespace: bool) -> Value {
     object
 }
 
+fn group_text(report: &GroupReport) -> String {
+    let GroupReport { group, .. } = report;
+    match &report.home {
+        Some(name) => format!("{group} (home of {name})"),
+        None if report.retired => format!("{group} (retired)"),
+        None => group.to_string(),
+    }
+}
+
 fn show(report: &InspectReport) {
     let InspectReport { node, incarnation, cluster, refused, epoch, .. } = report;
     let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".to_owned());
@@ -189,7 +199,7 @@ fn show(report: &InspectReport) {
         let term = group.last.map_or_else(|| "-".to_owned(), |last| last.term.to_string());
         let voters: Vec<String> = group.voters.iter().map(ToString::to_string).collect();
         groups.add_row([
-            format!("{}{}", group.group, if group.retired { " (retired)" } else { "" }),
+            group_text(group),
             group.keys.to_string(),
             index(group.last),
             term,

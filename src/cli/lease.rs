@@ -26,9 +26,9 @@ pub(super) enum LeaseCommand {
         /// A key that must expire at exactly the same time as the lease.
         #[arg(long, value_name = "KEY")]
         near: Option<String>,
-        /// The namespace of --near.
-        #[arg(long, default_value = "default", requires = "near")]
-        ns: String,
+        /// The namespace of the lease's keys, which one with a home requires [default for --near: default].
+        #[arg(long)]
+        ns: Option<String>,
     },
     /// Lists the leases, except the TTLs of single keys.
     ///
@@ -85,8 +85,14 @@ pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandE
     match command {
         LeaseCommand::Grant { cluster, ttl, time, near, ns } => {
             let ttl = time.unwrap_or(ttl);
-            let near = near.as_deref().map(|key| (ns.as_str(), key));
-            let lease = cluster.connection.client(env)?.grant_lease(ttl, near).await;
+            let client = cluster.connection.client(env)?;
+            let lease = match (ns.as_deref(), near.as_deref()) {
+                (Some(ns), None) => client.grant_lease_in(ns, ttl).await,
+                (ns, key) => {
+                    let near = key.map(|key| (ns.unwrap_or("default"), key));
+                    client.grant_lease(ttl, near).await
+                }
+            };
             let lease = lease.map_err(|error| failure(&error))?;
             if cluster.json {
                 print::json(&json!(lease));

@@ -31,6 +31,7 @@ mod expire;
 mod export;
 mod habits;
 mod history;
+mod homes;
 mod import;
 mod import_target;
 mod init;

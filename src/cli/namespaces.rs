@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::homes::{self, HomeChangeArgs, NewHomeArgs};
 use super::key::NameArgs;
 use super::{CommandError, ConnectionArgs, print};
 use tetrarch_client::Client;
@@ -13,9 +14,12 @@ use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_units::parse_size;
 use tetrarch_wire::{
-    NamespaceChange, NamespaceCreate, NamespaceDetails, NamespaceLimits, Topology,
-    UnfinishedRestore,
+    HomeSettings, NamespaceChange, NamespaceCreate, NamespaceDetailsDocument, NamespaceLimits,
+    Topology, UnfinishedRestore,
 };
+
+/// The values of `--layout`. Those of a home follow from `--home`.
+const LAYOUTS: [Layout; 4] = [Layout::Spread, Layout::Ordered, Layout::Etcd, Layout::Kubernetes];
 
 /// The connection and the output format of a command.
 #[derive(Debug, Args)]
@@ -77,8 +81,9 @@ pub(super) enum NsCommand {
         /// Uses one order for all keys, in one group, instead of many groups.
         #[arg(long)]
         ordered: bool,
-        /// How keys are assigned to groups; etcd and kubernetes are for etcd's API [default: spread].
-        #[arg(long, conflicts_with = "ordered", value_parser = Layout::ALL.map(Layout::name))]
+        /// How keys are assigned to groups; etcd and kubernetes are for etcd's API [default: spread, or ordered
+        /// with --home].
+        #[arg(long, conflicts_with = "ordered", value_parser = LAYOUTS.map(Layout::name))]
         layout: Option<String>,
         /// The consistency mode: linearizable (the default), or eventual for multi-master replication.
         #[arg(long)]
@@ -88,9 +93,11 @@ pub(super) enum NsCommand {
         #[arg(long = "type", value_name = "TYPE")]
         data_type: Option<String>,
         #[command(flatten)]
+        home: NewHomeArgs,
+        #[command(flatten)]
         name: NameArgs,
     },
-    /// Changes the settings of a namespace.
+    /// Changes the settings of a namespace, or moves its home.
     Set {
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -99,6 +106,8 @@ pub(super) enum NsCommand {
         /// Removes the quota.
         #[arg(long, conflicts_with = "quota")]
         no_quota: bool,
+        #[command(flatten)]
+        home: HomeChangeArgs,
         #[command(flatten)]
         name: NameArgs,
     },
@@ -138,11 +147,10 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
     match command {
         NsCommand::List { cluster } => list(&cluster, env).await?,
         NsCommand::Get { cluster, name } => {
-            let namespace =
-                cluster.connection.client(env)?.namespace_with_details(name.get()).await;
-            show(&[namespace.map_err(|error| CommandError::read(&error))?], cluster.json);
+            let namespace = cluster.connection.client(env)?.namespace_document(name.get()).await;
+            show_one(&namespace.map_err(|error| CommandError::read(&error))?, cluster.json);
         }
-        NsCommand::Create { cluster, settings, ordered, layout, mode, data_type, name } => {
+        NsCommand::Create { cluster, settings, ordered, layout, mode, data_type, home, name } => {
             let limits = settings.limits();
             let request = NamespaceCreate {
                 name: name.get().to_owned(),
@@ -154,20 +162,14 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
                 quota: settings.quota,
                 history: settings.history.as_deref().map(duration_for_node),
             };
-            let namespace = cluster.connection.client(env)?.create_namespace(&request).await;
-            show(&[namespace.map_err(|error| CommandError::write(&error))?.into()], cluster.json);
+            create(&cluster, &request, &home.settings(), env).await?;
         }
-        NsCommand::Set { cluster, settings, no_quota, name } => {
+        NsCommand::Set { cluster, settings, no_quota, home, name } => {
             let quota = if no_quota { Some(None) } else { settings.quota.map(Some) };
             let limits = settings.limits();
             let history = settings.history.as_deref().map(duration_for_node);
             let change = NamespaceChange { limits, quota, history, topology: settings.topology };
-            if change == NamespaceChange::default() {
-                return Err(CommandError::usage("give a setting to change: --quota, --history, …"));
-            }
-            let namespace =
-                cluster.connection.client(env)?.change_namespace(name.get(), &change).await;
-            show(&[namespace.map_err(|error| CommandError::write(&error))?.into()], cluster.json);
+            set(&cluster, name.get(), &change, &home.settings(), env).await?;
         }
         NsCommand::Loss(command) => super::eventual::losses(command, env).await?,
         NsCommand::Copy(command) => super::namespace_export::run(command, env).await?,
@@ -194,6 +196,38 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
     Ok(())
 }
 
+async fn create(
+    cluster: &ClusterArgs,
+    request: &NamespaceCreate,
+    home: &HomeSettings,
+    env: &Env,
+) -> Result<(), CommandError> {
+    let client = cluster.connection.client(env)?;
+    let namespace = client.create_home(request, home).await;
+    show_one(&namespace.map_err(|error| CommandError::write(&error))?, cluster.json);
+    homes::warn_of_zones_without_reader(&client, home).await;
+    Ok(())
+}
+
+async fn set(
+    cluster: &ClusterArgs,
+    name: &str,
+    change: &NamespaceChange,
+    home: &HomeSettings,
+    env: &Env,
+) -> Result<(), CommandError> {
+    if *change == NamespaceChange::default() && *home == HomeSettings::default() {
+        return Err(CommandError::usage("give a setting to change: --quota, --history, …"));
+    }
+    let client = cluster.connection.client(env)?;
+    let namespace = client.change_namespace_and_home(name, change, home).await;
+    let namespace = namespace.map_err(|error| CommandError::write(&error))?;
+    show_one(&namespace, cluster.json);
+    homes::note_move(&namespace, home);
+    homes::warn_of_zones_without_reader(&client, home).await;
+    Ok(())
+}
+
 /// Names the nodes that may have writes of an eventual namespace which no other node and no backup has.
 async fn warn_of_silent_nodes(client: &Client, name: &str) {
     // A linearizable namespace has no such writes, and the deletion reports all other errors.
@@ -213,11 +247,11 @@ async fn list(cluster: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
     // In this order, a restore that ends meanwhile is in both lists, and not in none.
     let restores = client.restores().await.map_err(|error| CommandError::read(&error))?;
     let namespaces =
-        client.namespaces_with_details().await.map_err(|error| CommandError::read(&error))?;
-    show(&namespaces, cluster.json);
+        client.namespace_documents().await.map_err(|error| CommandError::read(&error))?;
+    show_all(&namespaces, cluster.json);
     for UnfinishedRestore { source, progress, .. } in &restores.unfinished {
         let name = &progress.name;
-        if namespaces.iter().any(|namespace| namespace.name == *name) {
+        if namespaces.iter().any(|namespace| namespace.view.name == *name) {
             continue;
         }
         if cluster.json {
@@ -263,18 +297,41 @@ fn confirm(name: &str) -> Result<(), CommandError> {
     Err(CommandError::failed("not confirmed; nothing was deleted"))
 }
 
-fn show(namespaces: &[NamespaceDetails], as_json: bool) {
+/// Prints a namespace, and below it its home.
+fn show_one(namespace: &NamespaceDetailsDocument, as_json: bool) {
+    if as_json {
+        return print::json(&json!(namespace));
+    }
+    print::lines(table(std::slice::from_ref(namespace), false));
+    let Some(home) = &namespace.home else { return };
+    print::line(format!("home: {}", homes::zone_text(home)));
+    print::line(format!("group: {}", home.group));
+    if !home.read_zones.is_empty() {
+        print::line(format!("read zones: {}", homes::read_zones_text(home)));
+    }
+}
+
+fn show_all(namespaces: &[NamespaceDetailsDocument], as_json: bool) {
     if as_json {
         return namespaces.iter().for_each(|namespace| print::json(&json!(namespace)));
     }
+    let has_homes = namespaces.iter().any(|namespace| namespace.home.is_some());
+    print::lines(table(namespaces, has_homes));
+}
+
+fn table(namespaces: &[NamespaceDetailsDocument], shows_homes: bool) -> comfy_table::Table {
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header([
+    let mut header = vec![
         "name", "id", "kind", "keys", "bytes", "quota", "history", "groups", "mode", "topology",
-    ]);
-    for namespace in namespaces {
+    ];
+    if shows_homes {
+        header.extend(["read-zones", "home"]);
+    }
+    table.set_header(header);
+    for NamespaceDetailsDocument { view: namespace, home, .. } in namespaces {
         let quota = namespace.quota.map_or_else(|| "-".to_owned(), |quota| quota.to_string());
-        table.add_row([
+        let mut row = vec![
             namespace.name.clone(),
             namespace.id.to_string(),
             namespace.data_type.clone().unwrap_or_else(|| namespace.layout.clone()),
@@ -285,9 +342,16 @@ fn show(namespaces: &[NamespaceDetails], as_json: bool) {
             namespace.groups.to_string(),
             namespace.mode.clone(),
             topology_text(namespace.topology.as_ref()),
-        ]);
+        ];
+        if shows_homes {
+            row.extend(match home {
+                Some(home) => [homes::read_zones_text(home), homes::zone_text(home)],
+                None => ["-".to_owned(), "-".to_owned()],
+            });
+        }
+        table.add_row(row);
     }
-    print::lines(table);
+    table
 }
 
 /// Formats a topology as one word for the table.

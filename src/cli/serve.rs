@@ -21,6 +21,7 @@ use tetrarch_config::{
     resolve, sample,
 };
 use tetrarch_local_cluster::limits;
+use tetrarch_model::NodeId;
 use tetrarch_recovery::{DirectoryOwner, Origin};
 use tetrarch_runtime::{Tasks, causes, planted};
 
@@ -59,6 +60,20 @@ pub(super) struct ServeArgs {
     #[arg(long, hide = true, requires = "lab_seed", default_value = "0")]
     #[arg(value_parser = duration_in(MS, 0..=u64::MAX))]
     lab_delay_ms: Duration,
+    /// The nodes whose links have another initial delay than that, in milliseconds.
+    #[arg(long, hide = true, requires = "lab_seed", value_name = "NODE=MS,..")]
+    #[arg(value_delimiter = ',', value_parser = link_delay)]
+    lab_delay_to: Vec<(NodeId, Duration)>,
+}
+
+/// Parses `4=12.5`: a node, and the delay of the link to it.
+fn link_delay(text: &str) -> Result<(NodeId, Duration), String> {
+    let wrong = || "give a node and milliseconds, such as 4=12.5".to_owned();
+    let (node, ms) = text.split_once('=').ok_or_else(wrong)?;
+    let node = node.parse().ok().map(NodeId).ok_or_else(wrong)?;
+    let ms: f64 = ms.parse().ok().ok_or_else(wrong)?;
+    let delay = Duration::try_from_secs_f64(ms / 1_000.0).ok().ok_or_else(wrong)?;
+    Ok((node, delay))
 }
 
 /// Reads and checks the settings; returns `None` if they are only printed. It needs no async runtime,
@@ -84,8 +99,11 @@ pub(super) fn settings(args: &ServeArgs) -> Result<Option<Config>, CommandError>
     let mut config = resolve(&args.settings.0, file.as_ref(), Machine::read())
         .map_err(|error| CommandError::usage(error.to_string()))?;
     file.iter().flat_map(SettingsFile::warnings).for_each(|warning| print_warning(&warning));
-    let delay = args.lab_delay_ms;
-    config.fault_injection = args.lab_seed.map(|seed| FaultInjectionSettings { delay, seed });
+    config.fault_injection = args.lab_seed.map(|seed| FaultInjectionSettings {
+        delay: args.lab_delay_ms,
+        delay_to: args.lab_delay_to.clone(),
+        seed,
+    });
     Ok(Some(config))
 }
 

@@ -1,14 +1,25 @@
-//! The report of a complete backup to its cluster, and the lineage of that cluster.
+//! The report of a complete backup to its cluster, the lineage of that cluster, and a cut that may lack homes.
 
 use reqwest::Method;
 
 use super::call::{Call, Repeat};
 use super::{Client, ClientError};
 use tetrarch_wire::{
-    BackupMade, BackupRecorded, BackupReport, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage,
+    BackupMade, BackupRecorded, BackupReport, CUT_PATH, CutDetails, LAST_BACKUP_PATH, LINEAGE_PATH,
+    Lineage,
 };
 
 impl Client {
+    /// Does what [`Self::cut_at_known_time`] does, but names the homes that do not respond instead of failing.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::cut_at_known_time`].
+    pub async fn partial_cut(&self) -> Result<CutDetails, ClientError> {
+        let path = format!("{CUT_PATH}?known_time=1&missing_homes=1");
+        self.call(Call::new(Method::POST, path, Repeat::Free)).await?.json()
+    }
+
     /// Tells the cluster that a backup of it is complete.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use reqwest::Method;
 
 use super::ClientError;
+use super::endpoints::HomeNumber;
 use tetrarch_runtime::Env;
 use tetrarch_types::limits;
 use tetrarch_wire::Outcome;
@@ -65,13 +66,17 @@ impl Repeat {
     }
 }
 
-/// The target of a call: any node, or the leader of a key's group.
+/// The target of a call: any node, or the leader of a key's group or of a home.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target<'a> {
     AnyNode,
     Key(&'a str, &'a [u8]),
     /// The same for a request that another group may answer.
     OneOfKeys(&'a str, &'a [u8]),
+    /// The leader of a namespace's group if it has a home, else any node.
+    Namespace(&'a str),
+    /// The leader of the home that owns a lease.
+    HomeLease(HomeNumber),
 }
 
 impl<'a> Target<'a> {
@@ -79,7 +84,7 @@ impl<'a> Target<'a> {
     pub(super) const fn key(self) -> Option<(&'a str, &'a [u8])> {
         match self {
             Self::Key(ns, key) | Self::OneOfKeys(ns, key) => Some((ns, key)),
-            Self::AnyNode => None,
+            Self::AnyNode | Self::Namespace(_) | Self::HomeLease(_) => None,
         }
     }
 }
@@ -209,6 +214,27 @@ impl<'a> Call<'a> {
     /// Returns the part of the path that follows the namespace, such as `keys`.
     fn route(&self) -> Option<&str> {
         self.path.strip_prefix("/v1/ns/")?.split(['/', '?']).nth(1)
+    }
+
+    /// Returns the target to whose leader the call should go. Any replica serves a watch.
+    pub(super) fn routed_target(&self) -> Target<'_> {
+        if self.route() == Some("watch") { self.target } else { self.named_target() }
+    }
+
+    /// Returns the target, or else the namespace or the lease that the path names.
+    pub(super) fn named_target(&self) -> Target<'_> {
+        if !matches!(self.target, Target::AnyNode) {
+            return self.target;
+        }
+        if let Some(ns) = self.segment_after("/v1/ns/") {
+            return Target::Namespace(ns);
+        }
+        let home = self.segment_after("/v1/leases/").and_then(HomeNumber::of_lease);
+        home.map_or(Target::AnyNode, Target::HomeLease)
+    }
+
+    fn segment_after(&self, prefix: &str) -> Option<&str> {
+        self.path.strip_prefix(prefix)?.split(['/', '?']).next()
     }
 
     /// Whether a retry gets the result of a try that took effect without one.

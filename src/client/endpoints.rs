@@ -9,6 +9,7 @@
 //! a moment, unless there is no other. An address that only the nodes have named is used only after
 //! a check: behind a tunnel or a container it can lead nowhere, or to another cluster.
 
+mod homes;
 mod members;
 mod namespaces;
 
@@ -23,6 +24,9 @@ use crate::limits;
 use tetrarch_runtime::Instant;
 use tetrarch_types::NamespaceId;
 use tetrarch_wire::ClusterView;
+
+pub(super) use homes::HomeNumber;
+pub(super) use namespaces::NamespaceSlots;
 
 /// The id of the namespace `default`, the only one whose slots a client can compute by itself.
 pub(super) const DEFAULT_NAMESPACE: NamespaceId = NamespaceId(1);
@@ -39,6 +43,8 @@ struct Known {
     ranges: Vec<(u16, u16, u64)>,
     leaders: HashMap<u64, String>,
     namespaces: HashMap<String, namespaces::Namespace>,
+    /// The groups of the homes whose leases the client has used.
+    lease_groups: HashMap<HomeNumber, u64>,
     /// Whether the cluster moves leaders to the zone of the nodes that receive the writes.
     follows_writers: bool,
     /// For each unreachable address, the time before which it gets no request.
@@ -60,6 +66,8 @@ struct Known {
     members_epoch: u64,
     /// The addresses that could not serve their last request.
     failed: HashSet<String>,
+    /// For such addresses, the groups of the homes that they could not serve.
+    failed_homes: HashMap<String, HashSet<u64>>,
 }
 
 /// The result of checking that an address leads to a node of the same cluster.
@@ -90,6 +98,14 @@ impl Known {
         (slot <= *last).then_some(*group)
     }
 
+    fn group_of(&self, target: Target<'_>) -> Option<u64> {
+        if let Some(group) = self.home_group(target) {
+            return Some(group);
+        }
+        let (ns, key) = target.key()?;
+        self.group(ns, key)
+    }
+
     fn is_unavailable(&self, endpoint: &str, now: Instant) -> bool {
         self.available_at(endpoint).is_some_and(|until| until > now)
     }
@@ -111,11 +127,11 @@ impl EndpointSelector {
         format!("{}{address}", if uses_tls { TLS } else { PLAIN })
     }
 
-    /// The leader of the key's group, if it is known and available. While leaders follow the
+    /// The leader of the target's group, if it is known and available. While leaders follow the
     /// writers it must be an endpoint: the cluster takes the zone of the asked node for the client's.
-    pub(super) fn leader_for(&self, ns: &str, key: &[u8], now: Instant) -> Option<String> {
+    pub(super) fn leader_for(&self, target: Target<'_>, now: Instant) -> Option<String> {
         let known = self.known.lock();
-        let leader = known.leaders.get(&known.group(ns, key)?)?;
+        let leader = known.leaders.get(&known.group_of(target)?)?;
         let is_near = !known.follows_writers || self.endpoints.contains(leader);
         (is_near && !known.is_unavailable(leader, now)).then(|| leader.clone())
     }
@@ -224,9 +240,11 @@ impl EndpointSelector {
         follows_writers: bool,
     ) {
         let mut known = self.known.lock();
-        let is_wrong = matches!(target, Target::Key(ns, key) if known.group(ns, key).is_some_and(|it| it != group));
-        known.outdated |= is_wrong;
-        if let Some((ns, _)) = target.key() {
+        let is_home = known.note_home_answer(target, group);
+        if !is_home && let Some((ns, key)) = target.key() {
+            let is_wrong = matches!(target, Target::Key(..))
+                && known.group(ns, key).is_some_and(|expected| expected != group);
+            known.outdated |= is_wrong;
             known.note_namespace(ns, is_wrong);
         }
         if let Some(leader) = leader {

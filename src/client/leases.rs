@@ -30,14 +30,14 @@ use reqwest::Method;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::call::{Call, Idempotency, Repeat};
+use super::call::{Call, Idempotency, Repeat, Target};
 use super::encoding::{duration_text, segment};
 use super::failure_log::FailureLog;
 use super::locks::HeldLock;
 use super::{Client, ClientError};
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::clock::sleep_until;
-use tetrarch_wire::{LEASES_PATH, LeaseEnded, LeaseGrant, LeaseNear, LeaseView};
+use tetrarch_wire::{KV_GROUP, LEASES_PATH, LeaseEnded, LeaseGrant, LeaseNear, LeaseView};
 
 /// The state of a lease, as its keeper knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,8 @@ pub struct LeaseKeeper {
 }
 
 impl Client {
-    /// Creates a lease. `near` names a key that will expire at the same time as the lease.
+    /// Creates a lease. `near` names a key that will expire at the same time as the lease. A namespace with a home
+    /// takes only leases that are near it.
     ///
     /// # Errors
     ///
@@ -80,11 +81,34 @@ impl Client {
         ttl: Duration,
         near: Option<(&str, &str)>,
     ) -> Result<LeaseView, ClientError> {
+        let namespace = near.map(|(ns, _)| ns);
         let near = near.map(|(ns, key)| LeaseNear { ns: ns.to_owned(), key: key.to_owned() });
         let body = LeaseGrant { ttl: duration_text(ttl), near };
         let repeat = Idempotency::Generated.repeat(&self.inner.env);
-        let call = Call::new(Method::POST, LEASES_PATH.to_owned(), repeat).json(&body);
-        self.call(call).await?.json()
+        let mut call = Call::new(Method::POST, LEASES_PATH.to_owned(), repeat).json(&body);
+        call.target = namespace.map_or(Target::AnyNode, Target::Namespace);
+        let answer = self.call(call).await?;
+        let lease: LeaseView = answer.json()?;
+        if let Some((ns, group)) = namespace.zip(answer.number(KV_GROUP)) {
+            self.inner.selector.note_lease(ns, &lease.id, group);
+        }
+        Ok(lease)
+    }
+
+    /// Creates a lease for the keys and locks of a linearizable namespace, in its home if it has one.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn grant_lease_in(&self, ns: &str, ttl: Duration) -> Result<LeaseView, ClientError> {
+        self.grant_lease(ttl, Some((ns, &self.any_key()))).await
+    }
+
+    /// Returns a key for `near`, which older nodes require. It has one byte, which every namespace allows, and is
+    /// random, so that the leases of a spread namespace are not all in one group.
+    fn any_key(&self) -> String {
+        let [byte, ..] = self.inner.env.rng.next().to_le_bytes();
+        char::from(b'a' + byte % 26).to_string()
     }
 
     /// The state of a lease on the server.
@@ -137,6 +161,15 @@ impl Client {
         let asked = self.inner.env.clock.now();
         let lease = self.grant_lease(ttl, near).await?;
         Ok(self.keeper(lease.id, Duration::from_millis(lease.ttl_ms), asked))
+    }
+
+    /// Creates a lease as [`Client::grant_lease_in`] does, and renews it in the background.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn keep_lease_in(&self, ns: &str, ttl: Duration) -> Result<LeaseKeeper, ClientError> {
+        self.keep_lease(ttl, Some((ns, &self.any_key()))).await
     }
 
     /// Renews an existing lease in the background. It renews once at once, to learn the remaining

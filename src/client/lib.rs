@@ -59,6 +59,7 @@
 //! | send requests to leaders on connections of your own | [`Leaders`] |
 //! | authenticate | [`Client::with_token`], [`Client::with_token_file`] |
 //! | create and delete namespaces | [`Client::create_namespace`] |
+//! | keep a namespace in one region | [`Client::create_home`], [`Client::set_home`], [`Client::keep_lease_in`] |
 //!
 //! Every error says whether the request took effect: [`ClientError::outcome`].
 

@@ -22,8 +22,9 @@ use super::call::{Call, Idempotency};
 use super::encoding::segment;
 use super::{Client, ClientError};
 use tetrarch_wire::{
-    NAMESPACES_PATH, NamespaceChange, NamespaceCreate, NamespaceDetails, NamespaceDetailsList,
-    NamespaceView, NamespacesView,
+    HomeSettings, NAMESPACES_PATH, NamespaceChange, NamespaceChangeOrder, NamespaceCreate,
+    NamespaceCreateOrder, NamespaceDetails, NamespaceDetailsDocument, NamespaceDetailsList,
+    NamespaceDocumentList, NamespaceView, NamespacesView,
 };
 
 impl Client {
@@ -47,6 +48,16 @@ impl Client {
         Ok(answer.json::<NamespaceDetailsList>()?.namespaces)
     }
 
+    /// Returns what [`Client::namespaces_with_details`] returns, and the homes.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::namespaces`].
+    pub async fn namespace_documents(&self) -> Result<Vec<NamespaceDetailsDocument>, ClientError> {
+        let answer = self.call(Call::read(NAMESPACES_PATH.to_owned())).await?;
+        Ok(answer.json::<NamespaceDocumentList>()?.namespaces)
+    }
+
     /// One namespace.
     ///
     /// # Errors
@@ -68,6 +79,18 @@ impl Client {
         self.call(Call::read(path(name))).await?.json()
     }
 
+    /// Returns the whole description of a namespace, with its home.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::namespace`].
+    pub async fn namespace_document(
+        &self,
+        name: &str,
+    ) -> Result<NamespaceDetailsDocument, ClientError> {
+        self.call(Call::read(path(name))).await?.json()
+    }
+
     /// Creates a namespace.
     ///
     /// # Errors
@@ -79,6 +102,53 @@ impl Client {
     ) -> Result<NamespaceView, ClientError> {
         let call = self.space_call(Method::POST, NAMESPACES_PATH.to_owned());
         self.call(call.json(wanted)).await?.json()
+    }
+
+    /// Creates a namespace with a home: a group of its own, whose voters are all in one zone.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::create_namespace`]; 403 `forbidden` unless the user administers the cluster; 409 `refused` when
+    /// the zone has too few nodes.
+    pub async fn create_home(
+        &self,
+        wanted: &NamespaceCreate,
+        home: &HomeSettings,
+    ) -> Result<NamespaceDetailsDocument, ClientError> {
+        let order = NamespaceCreateOrder::new(wanted.clone(), home.clone());
+        let call = self.space_call(Method::POST, NAMESPACES_PATH.to_owned());
+        self.call(call.json(&order)).await?.json()
+    }
+
+    /// Changes the zone or the read zones of a home. A move goes on in the background, for as long as
+    /// [`Client::namespace_document`] shows `moving`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::create_home`]; 400 when the namespace has no home.
+    pub async fn set_home(
+        &self,
+        name: &str,
+        home: &HomeSettings,
+    ) -> Result<NamespaceDetailsDocument, ClientError> {
+        self.change_namespace_and_home(name, &NamespaceChange::default(), home).await
+    }
+
+    /// Does what [`Client::change_namespace`] and [`Client::set_home`] do, in one change.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::set_home`].
+    pub async fn change_namespace_and_home(
+        &self,
+        name: &str,
+        change: &NamespaceChange,
+        home: &HomeSettings,
+    ) -> Result<NamespaceDetailsDocument, ClientError> {
+        let order = NamespaceChangeOrder::new(change.clone(), home.clone());
+        let mut call = self.space_call(Method::PATCH, path(name)).json(&order);
+        call.needs_body = true;
+        self.call(call).await?.json()
     }
 
     /// Changes a namespace's settings.

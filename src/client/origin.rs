@@ -37,7 +37,7 @@ fn may_be_of_node(target: Target<'_>, headers: &HeaderMap) -> bool {
     match target {
         // Any body may be a value, and a write needs none.
         Target::Key(..) => is_node_etag(header_text(headers, &ETAG)),
-        Target::OneOfKeys(..) | Target::AnyNode => {
+        Target::OneOfKeys(..) | Target::Namespace(_) | Target::HomeLease(_) | Target::AnyNode => {
             !header_text(headers, &CONTENT_TYPE).starts_with("text/html")
         }
     }

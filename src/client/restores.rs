@@ -10,7 +10,7 @@ use crate::limits::{CLIENT_RESTORE_KEYS_BYTES, CLIENT_RESTORE_KEYS_MAX, CLIENT_R
 use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_wire::{
     NAMESPACES_PATH, Outcome, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish,
-    RestoreKeys, RestoreRequest, RestoreRun, RestoresView,
+    RestoreKeys, RestoreRequest, RestoreRequestDetails, RestoreRun, RestoresView,
 };
 
 impl Client {
@@ -42,12 +42,31 @@ impl Client {
         .await
     }
 
-    /// Does what [`Self::begin_restore`] does, with all fields of the request.
+    /// Does what [`Self::begin_restore`] does, with a revision for each namespace.
     ///
     /// # Errors
     ///
     /// Those of [`Self::begin_restore`].
     pub async fn request_restore(&self, begin: &RestoreRequest) -> Result<RestoreRun, ClientError> {
+        self.post_restore(begin).await
+    }
+
+    /// Does what [`Self::request_restore`] does, also for namespaces with a home.
+    ///
+    /// # Errors
+    ///
+    /// Also when the zone of a home has too few nodes, or its name exists.
+    pub async fn request_restore_with_homes(
+        &self,
+        begin: &RestoreRequestDetails,
+    ) -> Result<RestoreRun, ClientError> {
+        self.post_restore(begin).await
+    }
+
+    async fn post_restore(
+        &self,
+        begin: &(impl serde::Serialize + Sync),
+    ) -> Result<RestoreRun, ClientError> {
         // A second execution takes over from the first.
         let call = self.restore_call(Method::POST, RESTORES_PATH.to_owned(), Repeat::Free);
         self.call(Call { needs_probe: true, ..call.json(begin) }).await?.json()

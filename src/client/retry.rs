@@ -143,6 +143,7 @@ impl Client {
             };
             if error.is_transient() {
                 self.note_failure(&endpoint);
+                inner.selector.note_home_failure(call.named_target(), &endpoint);
             }
             let is_final =
                 !state.awaits_result(&call, &error) && self.is_final(&call, &endpoint, &error);
@@ -233,7 +234,7 @@ impl Client {
 
     /// Whether a request may go to an address that a node has named. An unknown address is checked
     /// in the background; meanwhile calls go to the endpoints.
-    fn may_go_to(&self, address: &str, now: Instant) -> bool {
+    pub(super) fn may_go_to(&self, address: &str, now: Instant) -> bool {
         match self.inner.selector.advertised(address, now) {
             Advertised::Usable => true,
             Advertised::Unusable => false,
@@ -313,17 +314,6 @@ impl Client {
         let call = Call::read(path.to_owned());
         let answer = self.attempt(endpoint, &call, self.inner.options.timeout).await?;
         if is_success(answer.status) { Ok(answer) } else { Err(ClientError::of(&answer, false)) }
-    }
-
-    fn choose(&self, call: &Call<'_>, now: Instant, avoid: Option<&str>) -> String {
-        let selector = &self.inner.selector;
-        let key = call.target.key().filter(|_| !self.inner.options.pinned);
-        // Programs rely on their nearby endpoints to serve weak reads in their own namespaces.
-        let key = key.filter(|(ns, _)| *ns == "default" || !call.is_weak_read);
-        let leader = key.and_then(|(ns, key)| selector.leader_for(ns, key, now));
-        leader
-            .filter(|leader| avoid != Some(leader.as_str()) && self.may_go_to(leader, now))
-            .unwrap_or_else(|| selector.next_endpoint(now, avoid, call.is_urgent()))
     }
 
     pub(super) async fn attempt(
@@ -420,7 +410,7 @@ impl Client {
         if let Some(group) = answer.number(KV_GROUP) {
             let follows_writers = answer.header(KV_LEADER_ZONE).is_some();
             let leader = self.leader_of(answer);
-            self.inner.selector.update_leader(call.target, group, leader, follows_writers);
+            self.inner.selector.update_leader(call.routed_target(), group, leader, follows_writers);
         } else if is_success(answer.status)
             && let Some((ns, _)) = call.target.key()
         {

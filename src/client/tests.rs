@@ -18,6 +18,7 @@ use tetrarch_wire::{
 
 mod administration;
 mod expected_cluster;
+mod homes;
 mod http2;
 mod leases;
 mod members;
@@ -41,6 +42,8 @@ enum Step {
     Hint(String),
     /// A success that names the leader, and says that leaders follow the writers.
     FollowsWriters(String),
+    /// A success of group 1 that names its leader.
+    LedBy(String, &'static str),
     /// A response with one header.
     WithHeader(u16, (&'static str, &'static str), &'static str),
     /// A proxy's own 200.
@@ -115,6 +118,9 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
     if path == "/v1/namespaces/routed" {
         return r#"{"id":9,"layout":"ordered"}"#.into_response();
     }
+    if path == "/v1/namespaces/home" {
+        return r#"{"id":9,"layout":"home","home":"eu","read_zones":[],"group":1}"#.into_response();
+    }
     script.seen.lock().push(format!("{} {path}", request.method()));
     script.queries.lock().push(request.uri().query().unwrap_or_default().to_owned());
     let key = request.headers().get(IDEMPOTENCY_KEY).map(|key| key.to_str().unwrap().to_owned());
@@ -149,6 +155,9 @@ async fn respond(step: Step) -> Response {
             .header(KV_GROUP, "1")
             .body("v".into())
             .unwrap(),
+        Step::LedBy(leader, body) => {
+            response.header(KV_LEADER, leader).header(KV_GROUP, "1").body(body.into()).unwrap()
+        }
         Step::WithHeader(status, (name, value), body) => {
             response.status(status).header(name, value).body(body.into()).unwrap()
         }

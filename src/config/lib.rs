@@ -238,10 +238,12 @@ pub struct LogSettings {
 }
 
 /// The initial settings of fault injection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FaultInjectionSettings {
     /// The delay of every message to another node.
     pub delay: Duration,
+    /// The nodes whose links have another delay than that.
+    pub delay_to: Vec<(NodeId, Duration)>,
     /// The seed of the random choices.
     pub seed: u64,
 }

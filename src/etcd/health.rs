@@ -119,11 +119,8 @@ impl Test {
             )),
             Self::Process | Self::Storage => Ok(()),
             Self::Readiness => {
-                let readiness = listener.store.admin.readiness();
-                if readiness.overall {
-                    return Ok(());
-                }
-                Err(Failure::new(Code::UNAVAILABLE, readiness.obstacles.join("; ")))
+                let obstacles = node_obstacles(listener);
+                obstacles.map_or(Ok(()), |all| Err(Failure::new(Code::UNAVAILABLE, all.join("; "))))
             }
             Self::SerializableRead | Self::LinearizableRead => {
                 let namespace =
@@ -132,6 +129,19 @@ impl Test {
             }
         }
     }
+}
+
+/// Returns why the node is not ready; `None` if it is. For a home only that counts, since its region may be cut off.
+fn node_obstacles(listener: &Listener) -> Option<Vec<String>> {
+    let (admin, name) = (&listener.store.admin, &listener.options.namespace);
+    let catalog = admin.service().catalog();
+    let layout = catalog.and_then(|catalog| Some(catalog.namespace(name)?.layout));
+    if layout.is_some_and(|layout| layout.is_home()) {
+        let obstacles = admin.namespace_obstacles(name, true);
+        return (!obstacles.is_empty()).then_some(obstacles);
+    }
+    let readiness = admin.readiness();
+    (!readiness.overall).then_some(readiness.obstacles)
 }
 
 /// Returns the status of a gRPC service. As in etcd, only the server as a whole has one, and it needs no quorum.

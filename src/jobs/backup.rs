@@ -172,7 +172,9 @@ impl Jobs {
             .catalog()
             .is_some_and(|it| it.retired(group).is_some() || it.is_dropped(group))
         {
-            let reason = format!("a resharding has replaced group {group}: run the command again");
+            let reason = format!(
+                "group {group} was resharded, or its home was deleted: run the command again"
+            );
             return Err(ErrorKind::Refused { code: RejectionCode::UnknownGroup, reason }.into());
         }
         if coordinator.groups.watch_leader(group).is_none() {

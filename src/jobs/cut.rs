@@ -1,9 +1,9 @@
-//! A cut over all groups: one index of each group, all of one moment.
+//! A cut: one index of each shared group, all of one moment, and one of each home from just before.
 //!
 //! ```text
-//!   hold the writes of all nodes -> read all indexes -> read them again -> equal? release
-//!                                        ^                    | no
-//!                                        '--------------------'
+//!   read the homes -> hold the shared groups -> read their indexes -> read them again -> equal? release
+//!                                                      ^                    | no
+//!                                                      '--------------------'
 //! ```
 //!
 //! Why it exists: each group has a total order, but there is none over all groups. A backup of one moment needs
@@ -14,52 +14,145 @@
 //! before the second ones begin, and what was not changed at both was not changed in between. No participant of a
 //! committed transaction still has its intent at that moment. Holding the writes only makes all that likely.
 //! No large deletion of etcd's API is half done in it.
+//! No transaction spans a home and another group, so any index of a home is consistent, and its writes are not held.
+//! That index has every write that was acknowledged before the call, and none that began after the moment.
 //! Relies on: linearizable read indexes (`replica_read`).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::Jobs;
+use crate::limits::CUT_HOME_WAIT_MAX;
 use tetrarch_consensus::raft::write_hold::HoldScope;
 use tetrarch_model::GroupId;
 use tetrarch_model::rows::{ETCD_PARTITION, kind_rows};
+use tetrarch_placement::limits::CUT_HOME_AGE_MAX_MS;
+use tetrarch_placement::{Catalog, Home};
 use tetrarch_runtime::boxed;
 use tetrarch_service::cut::WriteHold;
-use tetrarch_service::error::ServiceError;
+use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::etcd::deletions::EtcdDeletions;
 use tetrarch_service::limits::{CUT_READINGS_MAX, CUT_READS_MAX};
 use tetrarch_service::request::Context;
 use tetrarch_service::{across_resharding, no_catalog};
 
-/// One index of each group but the system group, all of one moment.
+/// One index of each shared group, all of one moment, and one of each home that clients can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
     /// The cluster time at that moment, in milliseconds since 1970.
     pub wall_ms: u64,
     /// The index of each group.
     pub groups: BTreeMap<GroupId, u64>,
+    /// The names of the homes that have no index in it, each with the reason.
+    pub missing_homes: BTreeMap<String, String>,
+}
+
+/// What a cut does about a home that does not respond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OnMissingHome {
+    Fail,
+    Report,
 }
 
 impl Jobs {
-    /// Returns a cut. All writes of the cluster wait meanwhile, for some milliseconds as a rule.
+    /// Returns a cut. The writes outside of homes wait meanwhile, for some milliseconds as a rule.
     ///
     /// # Errors
     ///
     /// `Unavailable` when a group has no majority, or leaders change all the time.
     #[boxed]
     pub async fn cut(&self, context: &Context) -> Result<Cut, ServiceError> {
+        self.cut_with_homes(OnMissingHome::Fail, context).await
+    }
+
+    /// Returns a cut that names the homes which do not respond.
+    ///
+    /// # Errors
+    ///
+    /// As [`Jobs::cut`], for the shared groups.
+    #[boxed]
+    pub async fn partial_cut(&self, context: &Context) -> Result<Cut, ServiceError> {
+        self.cut_with_homes(OnMissingHome::Report, context).await
+    }
+
+    async fn cut_with_homes(
+        &self,
+        on_missing: OnMissingHome,
+        context: &Context,
+    ) -> Result<Cut, ServiceError> {
         // A deletion cannot end while the writes are held.
         EtcdDeletions(&self.service)
             .wait_for_all_deletions(&kind_rows(ETCD_PARTITION), context)
             .await?;
-        across_resharding!(self.coordinator, context, self.cut_of_present_groups(context).await)
+        // An older catalog may lack a home that the caller has listed.
+        let routes = self.service.newest_routes(context).await?;
+        let began = self.service.env().clock.now();
+        let (mut of_homes, missing_homes) = self.home_indexes(&routes.catalog, context).await;
+        if let Some((name, reason)) = missing_homes.first_key_value()
+            && on_missing == OnMissingHome::Fail
+        {
+            let reason = format!(
+                "the home of namespace {name} cannot be read ({reason}): try again, or back up the other namespaces \
+                 with the `tetrarch` of the cluster's release"
+            );
+            return Err(ErrorKind::Unavailable { reason }.into());
+        }
+        let mut cut =
+            across_resharding!(self.coordinator, context, self.shared_cut(context).await)?;
+        let age = self.service.env().clock.now().since(began);
+        if !of_homes.is_empty() && age > Duration::from_millis(CUT_HOME_AGE_MAX_MS) {
+            let reason =
+                "the shared groups took too long to reach a common point in time: try again";
+            return Err(ErrorKind::Unavailable { reason: reason.to_owned() }.into());
+        }
+        cut.groups.append(&mut of_homes);
+        Ok(Cut { missing_homes, ..cut })
     }
 
-    async fn cut_of_present_groups(&self, context: &Context) -> Result<Cut, ServiceError> {
-        let catalog = self.service.catalog().ok_or_else(no_catalog)?;
-        let ids: Vec<GroupId> =
-            catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect();
+    /// Returns the indexes of the homes that respond in time, and the names of the others with the reasons.
+    async fn home_indexes(
+        &self,
+        catalog: &Catalog,
+        context: &Context,
+    ) -> (BTreeMap<GroupId, u64>, BTreeMap<String, String>) {
+        let now = self.service.env().clock.now();
+        let deadline = now + CUT_HOME_WAIT_MAX.min(context.deadline.since(now) / 2);
+        let context = Context { deadline, ..context.clone() };
+        // No backup has a namespace that is being restored.
+        let homes: Vec<&Home> =
+            catalog.live_homes().filter(|home| catalog.namespace(&home.name).is_some()).collect();
+        // All at once, so that those which are down do not use up the time of the others.
+        let reads: Vec<_> = homes.iter().map(|home| self.home_index(home, &context)).collect();
+        let mut indexes = BTreeMap::new();
+        let mut missing = BTreeMap::new();
+        for (home, read) in homes.iter().zip(join_all(reads).await) {
+            match read {
+                Ok(index) => indexes.extend(index),
+                Err(error) => {
+                    missing.insert(home.name.clone(), format!("zone {}: {error}", home.zone));
+                }
+            }
+        }
+        (indexes, missing)
+    }
+
+    /// Returns the group of a home with an index that is not inside a large deletion.
+    async fn home_index(
+        &self,
+        home: &Home,
+        context: &Context,
+    ) -> Result<BTreeMap<GroupId, u64>, ServiceError> {
+        let groups = [home.group];
+        let index = self.service.indexes(&groups, context);
+        let deletions = EtcdDeletions(&self.service);
+        deletions.between_deletions((home.namespace, &groups), index, context).await
+    }
+
+    async fn shared_cut(&self, context: &Context) -> Result<Cut, ServiceError> {
+        let ids = self.service.catalog().ok_or_else(no_catalog)?.shared_groups();
         let hold = WriteHold::begin(&self.service, HoldScope::All).await?;
         let cut = self.stable_indexes(&hold, &ids, context).await;
         hold.end(cut).await
@@ -80,7 +173,7 @@ impl Jobs {
             self.refuse_deletions(&before, context).await?;
             let groups = self.service.indexes(ids, context).await?;
             if groups == before && is_whole {
-                return Ok(Some(Cut { wall_ms, groups }));
+                return Ok(Some(Cut { wall_ms, groups, missing_homes: BTreeMap::new() }));
             }
             before = groups;
             hold.renew(HoldScope::All).await;

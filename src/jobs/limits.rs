@@ -40,3 +40,6 @@ pub const SWITCH_OP_BYTES_MAX: usize = 1536 * 1024;
 
 /// Bytes of changes in one response to a backup, as a rule: complete entries, and at least one.
 pub const GROUP_CHANGES_BYTES: usize = 4 * 1024 * 1024;
+
+/// How long a cut waits for the index of a home. No write is held meanwhile.
+pub const CUT_HOME_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -12,6 +12,7 @@
 mod credentials;
 pub mod limits;
 mod node_process;
+mod regions;
 mod secure_files;
 
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ pub use credentials::{Credentials, CredentialsError, plain_address};
 pub use node_process::{
     NodeCommand, NodeProcess, pause_process, processors_of_node, resume_process,
 };
+pub use regions::{Regions, RegionsError};
 pub use secure_files::{Protection, SecureFiles, SecureFilesError};
 
 /// An error of a local cluster.

@@ -13,3 +13,9 @@ pub const LOCAL_CERTIFICATE_VALID: Duration = Duration::from_secs(730 * 24 * 60 
 
 /// The time before the end of a certificate from which on a start of the cluster renews it.
 pub const LOCAL_CERTIFICATE_RENEW_BEFORE: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+
+/// The maximum number of regions of a local cluster.
+pub const LOCAL_REGIONS_MAX: usize = 5;
+
+/// The longest round trip between its regions. With more, the default timeouts of the nodes are too short.
+pub const LOCAL_RTT_MAX: Duration = Duration::from_millis(500);

@@ -74,6 +74,11 @@ pub struct SecureFiles {
 }
 
 impl SecureFiles {
+    /// Returns the files of a running cluster, and changes none of them.
+    pub fn existing(dir: PathBuf, protection: Protection) -> Self {
+        Self { dir, protection }
+    }
+
     /// Makes the files that are missing or end soon, for nodes with the ids from 1 to `nodes`.
     ///
     /// # Errors

@@ -14,13 +14,14 @@
 //! send, so a round trip takes twice the delay. The error is up to a millisecond, the resolution of
 //! the timers. A cut link holds back the data on it and makes no connection, like a network that
 //! drops all packets; so both ends of a link must be configured to cut it. Bulk transfers and
-//! handshakes are delayed too. A node that was started without fault injection has no task, copy or
-//! branch per frame for it.
+//! handshakes are delayed too. A link can have a delay of its own, which applies once the other end
+//! is known: on an accepted connection, after the handshake. A link without delay waits for no timer.
+//! A node that was started without fault injection has no task, copy or branch per frame for it.
 //!
 //! Relies on the test program to configure every node at [`LAB_PATH`], a route that other nodes do
 //! not have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub const LAB_PATH: &str = "/internal/lab";
 struct FaultCommand {
     /// The delay of all data to other nodes, in milliseconds.
     delay_ms: Option<f64>,
+    /// The nodes whose links have another delay than that, each with its own in milliseconds.
+    delay_to_ms: Option<BTreeMap<u64, f64>>,
     /// The largest random addition to the delay, in milliseconds.
     jitter_ms: Option<f64>,
     /// The nodes to which the link is cut; all other links work.
@@ -59,6 +62,7 @@ struct FaultCommand {
 #[derive(Clone, Debug, Default)]
 struct LinkFaults {
     delay: Duration,
+    delay_to: BTreeMap<NodeId, Duration>,
     jitter: Duration,
     cut: BTreeSet<NodeId>,
 }
@@ -79,6 +83,13 @@ impl NetworkFaults {
             rng: Rng::seeded(seed),
             clock: Arc::default(),
         }
+    }
+
+    /// Gives the links to these nodes their own delays.
+    #[must_use]
+    pub fn with_delays_to(self, delays: BTreeMap<NodeId, Duration>) -> Self {
+        self.lines.send_modify(|lines| lines.delay_to = delays);
+        self
     }
 
     /// Returns the clock that can be set wrong.
@@ -106,9 +117,17 @@ impl NetworkFaults {
         if matches!(delay, Some(None)) || matches!(jitter, Some(None)) {
             return false;
         }
+        let mut delay_to = BTreeMap::new();
+        for (node, ms) in command.delay_to_ms.iter().flatten() {
+            let Some(delay) = time(*ms) else { return false };
+            delay_to.insert(NodeId(*node), delay);
+        }
         self.lines.send_modify(|lines| {
             lines.delay = delay.flatten().unwrap_or(lines.delay);
             lines.jitter = jitter.flatten().unwrap_or(lines.jitter);
+            if command.delay_to_ms.is_some() {
+                lines.delay_to = delay_to;
+            }
             if let Some(cut) = &command.cut {
                 lines.cut = cut.iter().copied().map(NodeId).collect_btree();
             }
@@ -131,10 +150,11 @@ impl NetworkFaults {
     }
 
     /// Returns when data written now arrives at the other end.
-    fn due(&self) -> Instant {
+    fn due(&self, to: Option<&NodeId>) -> Instant {
         let (delay, jitter) = {
             let lines = self.lines.borrow();
-            (lines.delay, lines.jitter)
+            let own_delay = to.and_then(|to| lines.delay_to.get(to));
+            (own_delay.copied().unwrap_or(lines.delay), lines.jitter)
         };
         let micros = u64::try_from(jitter.as_micros()).unwrap_or(u64::MAX);
         let more = if micros == 0 { 0 } else { self.rng.below(micros) };
@@ -198,7 +218,7 @@ impl DelayedConnection {
                 return Ok(());
             }
             // Data never overtakes earlier data.
-            last = last.max(self.faults.due());
+            last = last.max(self.faults.due(self.end.get()));
             let wanted = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
             let Ok(permit) = capacity_left.acquire_many(wanted).await else { return Ok(()) };
             permit.forget();
@@ -215,7 +235,10 @@ impl DelayedConnection {
         capacity_left: &Semaphore,
     ) -> io::Result<()> {
         while let Some(piece) = take.recv().await {
-            sleep_until(piece.due).await;
+            // A timer is rounded up to a millisecond, which is more than a write within a region takes.
+            if piece.due > Instant::now() {
+                sleep_until(piece.due).await;
+            }
             if let Some(to) = self.end.get().filter(|to| self.faults.is_cut(**to)) {
                 let abandoned = async {
                     // Both ends close a silent connection; after that none of the data can arrive.
@@ -267,6 +290,34 @@ mod tests {
         // Ten bytes, 10 ms apart, each with a delay of 40 ms: 130 ms in total, not 400.
         let took = began.elapsed();
         assert!((130..140).contains(&took.as_millis()), "{took:?}");
+    }
+
+    /// Returns how long a byte takes to node 2.
+    async fn time_to_node_2(faults: &Arc<NetworkFaults>) -> Duration {
+        let (mut writer, mut other) = line(faults);
+        let began = Instant::now();
+        writer.write_all(b"x").await.unwrap();
+        other.read_exact(&mut [0]).await.unwrap();
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_can_have_a_delay_of_its_own() {
+        let own = BTreeMap::from([(NodeId(2), Duration::from_millis(40))]);
+        let faults = Arc::new(NetworkFaults::new(Duration::from_millis(5), 1).with_delays_to(own));
+        assert!(faults.apply_command(&order("cut = []")));
+        assert_eq!(time_to_node_2(&faults).await.as_millis(), 40);
+        let set = |node, ms| {
+            let delay_to_ms = Some(BTreeMap::from([(node, ms)]));
+            faults.apply_command(&FaultCommand { delay_to_ms, ..FaultCommand::default() })
+        };
+        assert!(set(3, 40.0));
+        assert!(!set(2, -1.0));
+        assert_eq!(time_to_node_2(&faults).await.as_millis(), 5);
+        assert!(set(2, 0.0));
+        // Between two ticks, a timer would add the rest of the millisecond.
+        tokio::time::advance(Duration::from_micros(300)).await;
+        assert_eq!(time_to_node_2(&faults).await, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]

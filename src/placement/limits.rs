@@ -175,3 +175,6 @@ pub(crate) const HOME_INDEX_BITS: u32 = 30;
 
 /// The number of those ranges. All of them fill half of the indexes between two recoveries.
 pub(crate) const HOME_INDEX_RANGES: u64 = 512;
+
+/// The longest time by which the index of a home may be older than the cut of a backup, in milliseconds.
+pub const CUT_HOME_AGE_MAX_MS: u64 = 10_000;

@@ -48,6 +48,8 @@ pub enum Obstacle {
     HomeDown(BTreeSet<NodeId>),
     /// The groups are of homes in this zone, which has no node without a copy.
     NoNodeInZone(String),
+    /// The groups are of homes in this zone, and need a copy on one of these nodes, which do not answer.
+    SilentInZone(String, BTreeSet<NodeId>),
     /// The leader of the group gives this reason.
     Reported(String),
 }
@@ -155,6 +157,9 @@ impl Forecast {
             let obstacle = match (obstacle, home) {
                 (Obstacle::NoMajority(nodes), Some(_)) => Obstacle::HomeDown(nodes),
                 (Obstacle::NoNode, Some(home)) => Obstacle::NoNodeInZone(home.zone.clone()),
+                (Obstacle::Silent(nodes), Some(home)) => {
+                    Obstacle::SilentInZone(home.zone.clone(), nodes)
+                }
                 (obstacle, _) => obstacle,
             };
             let is_retired = self.catalog.retired(group).is_some()

@@ -55,6 +55,9 @@ pub struct GroupReport {
     pub group: u64,
     /// Whether a split or merge has replaced it: other groups have its keys now.
     pub retired: bool,
+    /// The name of the namespace whose home it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
     /// The last entry of the log; `None` if nothing is readable.
     pub last: Option<EntryReport>,
     /// The last entry that is known to be committed.
@@ -204,6 +207,7 @@ impl NodeDirectory {
         let report = GroupReport {
             group: group.0,
             retired: catalog.is_some_and(|catalog| catalog.retired(group).is_some()),
+            home: catalog.and_then(|catalog| Some(catalog.home_of_group(group)?.name.clone())),
             last: replica.last.map(EntryReport::from),
             committed: replica.committed.map(EntryReport::from),
             checkpoint: replica.checkpoint.map(EntryReport::from),

@@ -13,6 +13,7 @@ mod access;
 mod directory;
 mod error;
 mod etcd;
+mod homes;
 mod inspect;
 mod keys;
 mod loss;

@@ -58,6 +58,9 @@ pub enum Missing {
 pub struct GroupLoss {
     /// The group.
     pub group: u64,
+    /// The name of the namespace whose home it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
     /// How much may be missing.
     pub missing: Missing,
     /// Every acknowledged write up to this log index is there; `None` if none is certain.
@@ -108,7 +111,11 @@ impl RecoveryReport {
 
 impl fmt::Display for GroupLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { group, reason, keys, .. } = self;
+        let Self { reason, keys, .. } = self;
+        let group = match &self.home {
+            Some(name) => format!("{} (the home of namespace {name})", self.group),
+            None => self.group.to_string(),
+        };
         let lost = self.lost.as_ref().filter(|lost| lost.has_keys());
         match (self.missing, self.complete_to) {
             _ if lost.is_some() => {

@@ -13,7 +13,7 @@ use super::resharding::{self, Refills, ReshardOutcome};
 use super::source::Source;
 use super::survivor::{Findings, Survivor, UnknownNamespaces, best, eventual_loss, group_loss};
 use super::transactions::OpenTransactions;
-use super::{AccessReport, Damage, RecoveryError, write};
+use super::{AccessReport, Damage, RecoveryError, homes, write};
 use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::rollback_detector::noted_lsns;
 use tetrarch_consensus::raft::offline::OfflineReplica;
@@ -78,9 +78,7 @@ impl RecoveryPlan {
         let open = from.iter().map(|root| NodeDirectory::open_locked(root, env));
         let directories = open.collect::<Result<Vec<_>, _>>()?;
         check_one_cluster(&directories)?;
-        let mut damage: Vec<Vec<Damage>> =
-            directories.iter().map(|directory| directory.damage.clone()).collect();
-        detect_old_copies(&directories, &mut damage);
+        let mut damage = damage_of(&directories);
         let mut survivors = Vec::new();
         for (directory, damage) in directories.iter().zip(&mut damage) {
             survivors.extend(Survivor::read(directory, damage)?);
@@ -113,6 +111,7 @@ impl RecoveryPlan {
         for (name, entry) in catalog.namespaces.iter().filter(|(_, e)| e.mode == Mode::Eventual) {
             namespaces.push(eventual_loss(&old, &survivors, name, entry, &mut damage)?);
         }
+        let of_homes = homes::notes(&old, &survivors, &groups);
         drop(survivors);
         let report = RecoveryReport {
             cluster: cluster.to_string(),
@@ -126,7 +125,7 @@ impl RecoveryPlan {
             transactions: transactions.losses(&old, &groups),
             groups,
             namespaces,
-            notes: [notes(&catalog, &unknown), resharded].concat(),
+            notes: [notes(&catalog, &unknown), resharded, of_homes].concat(),
         };
         let env = env.clone();
         Ok(Self {
@@ -155,7 +154,7 @@ pub(super) fn highest_floor(catalog: &Catalog) -> u64 {
     catalog.floors.values().map(|floor| floor.number).max().unwrap_or(0)
 }
 
-/// Returns the catalog of the lost cluster.
+/// Returns the catalog of the lost cluster, without deleted homes.
 fn old_catalog(survivors: &[Survivor<'_>]) -> Result<Catalog, RecoveryError> {
     let source = Source::choose(survivors, GroupId::SYSTEM).ok_or(RecoveryError::NoCatalog)?;
     let directories = survivors.iter().map(|survivor| survivor.directory);
@@ -164,7 +163,9 @@ fn old_catalog(survivors: &[Survivor<'_>]) -> Result<Catalog, RecoveryError> {
     let opened: Vec<_> = directories.zip(&states).collect();
     let context = opened.first().ok_or(RecoveryError::NoCatalog)?.0.context(None);
     let (state, _doubts) = source.build(&opened, GroupId::SYSTEM, context)?;
-    stored_catalog(state)?.ok_or(RecoveryError::NoCatalog)
+    let mut catalog = stored_catalog(state)?.ok_or(RecoveryError::NoCatalog)?;
+    homes::drop_deleted(&mut catalog);
+    Ok(catalog)
 }
 
 /// Returns whether the catalog has exactly the acknowledged changes.
@@ -225,9 +226,11 @@ fn check_one_cluster(directories: &[NodeDirectory]) -> Result<(), RecoveryError>
     Ok(())
 }
 
-/// Adds to the damage that a directory is an old copy, if another one has seen a newer state of it.
-fn detect_old_copies(directories: &[NodeDirectory], damage: &mut [Vec<Damage>]) {
-    for (directory, damage) in directories.iter().zip(damage) {
+/// Returns the damage of each directory. That includes being an old copy, of which another one has seen a newer state.
+fn damage_of(directories: &[NodeDirectory]) -> Vec<Vec<Damage>> {
+    let mut all: Vec<Vec<Damage>> =
+        directories.iter().map(|directory| directory.damage.clone()).collect();
+    for (directory, damage) in directories.iter().zip(&mut all) {
         let Some(identity) = &directory.identity else { continue };
         let found = directory.log.lsn();
         let seen = directories.iter().filter_map(|other| {
@@ -242,6 +245,7 @@ fn detect_old_copies(directories: &[NodeDirectory], damage: &mut [Vec<Damage>]) 
             damage.push(Damage { group: None, reason });
         }
     }
+    all
 }
 
 /// Returns the term and the number of recoveries with which the new logs begin: both are higher than any

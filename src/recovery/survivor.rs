@@ -121,6 +121,7 @@ pub(super) fn group_loss(
     source: Option<&Source>,
     findings: &mut Findings,
 ) -> Result<GroupLoss, RecoveryError> {
+    let home = catalog.home_of_group(group).map(|home| home.name.clone());
     let found = source.and_then(|source| {
         let newest = survivors.get(source.log)?;
         Some((source, newest, newest.replicas.get(&group)?))
@@ -134,6 +135,7 @@ pub(super) fn group_loss(
         };
         return Ok(GroupLoss {
             group: group.0,
+            home,
             missing: Missing::Everything,
             complete_to: None,
             kept_to: None,
@@ -162,8 +164,17 @@ pub(super) fn group_loss(
     findings.transactions.add(GroupRows { state, group })?;
     let keys = count_keys(catalog, state, group, findings)?;
     let (node, kept_to) = (Some(source.base.node.0), last);
-    let loss =
-        GroupLoss { group: group.0, missing, complete_to, kept_to, node, keys, reason, lost: None };
+    let loss = GroupLoss {
+        group: group.0,
+        home,
+        missing,
+        complete_to,
+        kept_to,
+        node,
+        keys,
+        reason,
+        lost: None,
+    };
     Ok(loss.with_lost(LostKeys::of_group(catalog, group, &doubts)))
 }
 

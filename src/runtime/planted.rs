@@ -135,11 +135,11 @@ pub enum Bug {
     /// The age of a commit report counts from the last answer of a quorum to the leader, and not
     /// from the start of a check of its leadership.
     AgeTrustsLeaderLease,
-    /// A participant removes an old intent without asking the home.
+    /// A participant removes an old intent without asking the primary.
     ParticipantAborts,
     /// A decision is forgotten before the participants have finished.
     ForgetTooEarly,
-    /// A home commits a transaction that it has aborted.
+    /// A primary commits a transaction that it has aborted.
     CommitAfterAbort,
     /// A participant applies an intent that the decision does not name.
     FinishTakesAnyIntent,

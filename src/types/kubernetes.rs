@@ -11,7 +11,7 @@ use crate::id::Slot;
 /// The busiest resource types. Their slots are a quarter of all slots apart, so that they are in different groups.
 const PINNED: [&[u8]; 4] = [b"pods", b"leases", b"minions", b"events"];
 
-/// Returns the beginning of a key that names its resource type; empty for the home partition.
+/// Returns the beginning of a key that names its resource type; empty for the main partition.
 pub fn kubernetes_partition(key: &[u8]) -> &[u8] {
     let mut segments = key.split(|byte| *byte == b'/');
     let (Some(b""), Some(root @ [_, ..]), Some(name @ [_, ..])) =

@@ -1,4 +1,4 @@
-//! The report of a complete backup, and the lineage by which a backup names its history.
+//! The report of a complete backup, the lineage by which a backup names its history, and a cut that may lack homes.
 //!
 //! Why it exists: clients make backups, so the cluster knows of one only by such a report.
 
@@ -7,11 +7,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use super::GroupIndex;
+
 /// The path to which a client reports a complete backup.
 pub const LAST_BACKUP_PATH: &str = "/v1/cluster/last-backup";
 
 /// The path of the lineage.
 pub const LINEAGE_PATH: &str = "/v1/cluster/lineage";
+
+/// One index of each group. Those of the shared groups are from one point in time, and those of homes from just before.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = CutView))]
+pub struct CutDetails {
+    /// The time by the wall clock of the node that answered, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// The groups, in the order of their ids.
+    pub groups: Vec<GroupIndex>,
+    /// Only with `missing_homes=1`: the homes that did not respond. `groups` lacks them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_homes: Vec<MissingHome>,
+}
+
+/// A home that a cut lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MissingHome {
+    /// The name of its namespace.
+    pub namespace: String,
+    /// Why its index is not known.
+    pub reason: String,
+}
 
 /// Tells the history of a cluster from that of a copy, and from what a rollback of all disks has undone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

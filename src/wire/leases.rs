@@ -12,7 +12,7 @@ pub struct LeaseGrant {
     #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub ttl: String,
     /// A key that will be attached to it. Keys of the same group are then deleted as soon as the
-    /// lease ends.
+    /// lease ends. A namespace with a home takes only leases that name it here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub near: Option<LeaseNear>,
@@ -26,8 +26,9 @@ pub struct LeaseNear {
     /// The key's namespace.
     #[cfg_attr(feature = "openapi", schema(max_length = 64))]
     pub ns: String,
-    /// The key.
-    #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 4096))]
+    /// The key. It may be left out, since it does not matter in a namespace with one group.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(max_length = 4096))]
     pub key: String,
 }
 

@@ -21,6 +21,7 @@ mod departures;
 mod drain;
 mod eventual;
 mod history;
+mod homes;
 mod join;
 mod keys;
 mod leases;
@@ -33,6 +34,7 @@ mod ops;
 mod overview;
 mod placement;
 mod readiness;
+mod regions;
 mod released;
 mod resharding;
 mod restores;
@@ -54,7 +56,8 @@ pub use auth::{
     TokenRequest, UserChange,
 };
 pub use backups::{
-    BackupMade, BackupRecorded, BackupReport, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage, public_place,
+    BackupMade, BackupRecorded, BackupReport, CutDetails, LAST_BACKUP_PATH,
+    LINEAGE_PATH, Lineage, MissingHome, public_place,
 };
 pub use batch::{BatchEnd, BatchLine, BatchResult};
 pub use ceilings::{CEILINGS_PATH, CeilingChange, CeilingList, CeilingView};
@@ -72,6 +75,7 @@ pub use eventual::{
     VectorView,
 };
 pub use history::{KeyHistory, KeyHistoryDetails, KeyVersion, KeyVersionDetails};
+pub use homes::{HomeDetails, HomeMove, HomeSettings, NamespaceChangeOrder, NamespaceCreateOrder};
 pub use join::NewNode;
 pub use keys::{Changed, Envelope};
 pub use leases::{
@@ -84,7 +88,8 @@ pub use members::{KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
     LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDetails,
-    NamespaceDetailsDocument, NamespaceDetailsList, NamespaceLimits, SiteLink, Topology,
+    NamespaceDetailsDocument, NamespaceDetailsList, NamespaceDocumentList, NamespaceLimits,
+    SiteLink, Topology,
 };
 pub use ops::{
     Amount, Condition, ConditionOf, FieldOp, FieldOps, KvOp, Op, OpResult, TxnReply, TxnRequest,
@@ -99,6 +104,7 @@ pub use placement::{
     PlacementView, RemoveRequest, ReplicaReason, SettingsChange, SettingsView, UpgradeView,
 };
 pub use readiness::{Readiness, Serves};
+pub use regions::{HomeStatus, RegionView};
 pub use released::{
     Conflict, ConflictPage, LeaseList, ListedLease, NamespaceDocument, NamespaceView,
     NamespacesView,
@@ -106,8 +112,9 @@ pub use released::{
 pub use resharding::{RESHARDING_PATH, ReshardOrder, ReshardingView};
 pub use restores::{
     RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreKeysDetails,
-    RestoreProgress, RestoreRequest, RestoreRun, RestoreSource, RestoreTarget, RestoredKey,
-    RestoredLease, RestoredLeaseDetails, RestoresView, UnfinishedRestore,
+    RestoreProgress, RestoreRequest, RestoreRequestDetails, RestoreRun, RestoreSource,
+    RestoreTarget, RestoreTargetDetails, RestoredKey, RestoredLease, RestoredLeaseDetails,
+    RestoresView, UnfinishedRestore,
 };
 pub use rollback::*;
 pub use scans::{

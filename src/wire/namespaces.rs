@@ -6,6 +6,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_with::skip_serializing_none;
 
+use super::homes::HomeDetails;
 use super::ops::present;
 
 /// The body of `POST /v1/namespaces`.
@@ -35,11 +36,12 @@ pub struct NamespaceCreate {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
-    /// `spread` over all groups (the default), `ordered` in one, or for etcd's API `etcd` or `kubernetes`.
+    /// `spread` over all groups (the default), `ordered` in one, or for etcd's API `etcd` or `kubernetes`. With a
+    /// home, the default and `ordered` become `home`, and `etcd` becomes `home-etcd`.
     #[serde(default)]
     #[cfg_attr(
         feature = "openapi",
-        schema(nullable = false, pattern = "^(spread|ordered|etcd|kubernetes)$")
+        schema(nullable = false, pattern = "^(spread|ordered|etcd|kubernetes|home|home-etcd)$")
     )]
     pub layout: Option<String>,
     /// The limits; the default for each one is the maximum.
@@ -262,7 +264,7 @@ pub struct NamespaceDetails {
     #[serde(flatten, serialize_with = "write_topology", deserialize_with = "read_topology")]
     #[cfg_attr(feature = "openapi", schema(value_type = TopologyFields, inline))]
     pub topology: Option<Topology>,
-    /// `spread`, `ordered`, `etcd` or `kubernetes`.
+    /// `spread`, `ordered`, `etcd` or `kubernetes`; with a home `home` or `home-etcd`.
     pub layout: String,
     /// Its limits.
     pub limits: NamespaceLimits,
@@ -277,7 +279,8 @@ pub struct NamespaceDetails {
     /// The number of groups that hold it; 0 for an eventual namespace, which nodes hold without
     /// groups.
     pub groups: u64,
-    /// In the layout `etcd`: the revision at which its last copy, restore or recovery began; 0 if it had none.
+    /// In the layouts `etcd` and `home-etcd`: the revision at which its last copy, restore or recovery began; 0 if it
+    /// had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub revision_floor: Option<u64>,
@@ -299,7 +302,7 @@ pub struct NamespaceDeleted {
     pub state: String,
 }
 
-/// A namespace with the part of its history that counts for its quota.
+/// A namespace with its home, and the part of its history that counts for its quota.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NamespaceDocument))]
 #[non_exhaustive]
@@ -316,11 +319,21 @@ pub struct NamespaceDetailsDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub overhead_bytes: Option<u64>,
+    /// Its home, if it has one.
+    #[serde(flatten)]
+    pub home: Option<HomeDetails>,
 }
 
 impl NamespaceDetailsDocument {
     /// Returns the document with these parts.
     pub const fn new(view: NamespaceDetails, history_bytes: Option<u64>) -> Self {
-        Self { view, history_bytes, overhead_bytes: None }
+        Self { view, history_bytes, overhead_bytes: None, home: None }
     }
+}
+
+/// The response to `GET /v1/namespaces`, with the homes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamespaceDocumentList {
+    /// All namespaces, by name, without the bytes of their history and overhead.
+    pub namespaces: Vec<NamespaceDetailsDocument>,
 }

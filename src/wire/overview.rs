@@ -118,7 +118,7 @@ pub struct NamespaceSummary {
     pub name: String,
     /// `linearizable` or `eventual`.
     pub mode: String,
-    /// `spread`, `ordered`, `etcd` or `kubernetes`.
+    /// `spread`, `ordered`, `etcd`, `kubernetes`, `home` or `home-etcd`.
     pub layout: String,
     /// The number of keys; `null` while it is not known, and for eventual namespaces.
     pub keys: Option<u64>,

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Serves {
-    /// Linearizable reads and writes of all keys, by this node or through it.
+    /// Linearizable reads and writes of all keys outside homes, by this node or through it.
     pub linearizable: bool,
-    /// Stale reads of all keys.
+    /// Stale reads of those keys.
     pub stale: bool,
     /// Eventual namespaces.
     pub eventual: bool,

@@ -31,7 +31,7 @@ pub struct NamespaceView {
     #[serde(flatten, serialize_with = "write_topology", deserialize_with = "read_topology")]
     #[cfg_attr(feature = "openapi", schema(value_type = TopologyFields, inline))]
     pub topology: Option<Topology>,
-    /// `spread`, `ordered`, `etcd` or `kubernetes`.
+    /// `spread`, `ordered`, `etcd` or `kubernetes`; with a home `home` or `home-etcd`.
     pub layout: String,
     /// Its limits.
     pub limits: NamespaceLimits,

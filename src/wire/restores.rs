@@ -39,9 +39,43 @@ pub struct RestoreTarget {
     pub source: RestoreSource,
 }
 
+/// A namespace to restore.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoreTarget))]
+pub struct RestoreTargetDetails {
+    /// Its name, and the settings that it has in the end; no topology.
+    pub namespace: NamespaceCreate,
+    /// Where its data comes from.
+    pub source: RestoreSource,
+    /// The zone of its home, which the layouts `home` and `home-etcd` need.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub home: Option<String>,
+    /// With `home`: the other zones whose read replicas hold a copy.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub read_zones: Option<Vec<String>>,
+}
+
 /// The body of `POST /v1/restores`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoreBegin))]
+pub struct RestoreRequestDetails {
+    /// The namespaces.
+    pub namespaces: Vec<RestoreTargetDetails>,
+    /// The highest revision of the backups: those of the namespaces will be above it.
+    #[serde(default)]
+    pub revisions_above: u64,
+    /// Replaces `revisions_above` for namespaces with the layout `etcd`, by name. Their revisions then stay within 14
+    /// digits if they can.
+    #[serde(default)]
+    pub etcd_revisions_above: BTreeMap<String, u64>,
+}
+
+/// A [`RestoreRequestDetails`] without homes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RestoreRequest {
     /// The namespaces.
     pub namespaces: Vec<RestoreTarget>,

@@ -48,7 +48,8 @@ pub struct ClusterEvent {
     /// `node_started`, `node_stopped`, `node_unreachable`, `node_reachable`, `membership_changed`,
     /// `leader_elected`, `leader_lost`, `resharding_started`, `resharding_finished`, `backup_finished`,
     /// `restore_started`, `restore_finished`, `restore_aborted`, `namespace_created`, `namespace_changed`,
-    /// `namespace_deleted` or `access_changed`. More may be added.
+    /// `namespace_deleted`, `home_created`, `home_move_started`, `home_move_finished` or `access_changed`. More may be
+    /// added.
     pub kind: String,
     /// The node that it is about.
     pub node: Option<u64>,

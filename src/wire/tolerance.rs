@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::resharding::ReshardingView;
-use super::{ClusterOverview, ClusterStatus, DrainView};
+use super::{ClusterOverview, ClusterStatus, DrainView, HomeStatus, RegionView};
 
 /// What the cluster can lose, in addition to the nodes that do not answer, so that every group keeps a
 /// majority.
@@ -11,15 +11,16 @@ use super::{ClusterOverview, ClusterStatus, DrainView};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct ToleranceView {
-    /// How many nodes can fail, whichever they are; `null` if a group has no majority.
+    /// How many nodes can fail, whichever they are; `null` if a group other than a home has no majority.
     pub nodes: Option<u64>,
     /// The groups that have no majority. During a move a group needs a majority of each set of voters.
     pub groups_without_majority: Vec<u64>,
     /// The nodes whose failure alone costs a group its majority.
     pub critical_nodes: Vec<u64>,
-    /// The zones of which any one can be lost. A wider zone such as `north` is listed beside `north/a`.
+    /// The zones of which any one can be lost, apart from their homes. A wider zone such as `north` is listed beside
+    /// `north/a`.
     pub zones: Vec<String>,
-    /// The zones whose loss costs a group its majority.
+    /// The zones whose loss costs a group other than a home its majority.
     pub critical_zones: Vec<String>,
 }
 
@@ -52,6 +53,12 @@ pub struct StatusDocument {
     /// When the cluster last recorded a backup, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_ms: Option<u64>,
+    /// The regions of the nodes; left out if no node has a zone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionView>,
+    /// The homes of the namespaces in which the user has a permission; left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub homes: Vec<HomeStatus>,
 }
 
 /// The process of a node, by which backups tell a cluster from its copies.
@@ -79,6 +86,8 @@ impl StatusDocument {
             drained: Vec::new(),
             processes: Vec::new(),
             last_backup_ms: None,
+            regions: Vec::new(),
+            homes: Vec::new(),
         }
     }
 }
@@ -112,6 +121,12 @@ pub struct OverviewDocument {
     /// The drained nodes.
     #[serde(default)]
     pub drained: Vec<DrainView>,
+    /// The regions of the nodes; left out if no node has a zone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionView>,
+    /// The homes of the namespaces in which the user has a permission; left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub homes: Vec<HomeStatus>,
 }
 
 /// What uses the disk of a node.
@@ -162,6 +177,8 @@ impl OverviewDocument {
             transactions: Vec::new(),
             disks: Vec::new(),
             drained: Vec::new(),
+            regions: Vec::new(),
+            homes: Vec::new(),
         }
     }
 }

@@ -5,13 +5,13 @@
 #   typescript/  a copy of the TypeScript package, with its compiled tests in build/test
 #   node/        a project with the tarball installed, and the conformance driver as driver.mjs
 #
-#   tests/clients/install.sh [python|typescript]    needs Python with venv, and npm; repeats only what has changed
+#   tests/clients/install.sh [python|typescript [COMMIT]]    needs Python with venv, and npm; repeats only changes
 set -euo pipefail
-[[ $* =~ ^(python|typescript|)$ ]] || { sed -n '2,8s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+[[ $* =~ ^((python|typescript)( [0-9a-f]+)?)?$ ]] || { sed -n '2,8s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 sources=$(realpath "$(dirname "$0")/../../src/clients")
 script=$(realpath "$0")
 # Each checkout has its own directory, so that it does not replace the packages that another one is testing.
-directory=${XDG_CACHE_HOME:-$HOME/.cache}/tetrarch/clients-$(cksum <<<"$sources" | tr ' ' -)
+directory=${XDG_CACHE_HOME:-$HOME/.cache}/tetrarch/clients-${2:-$(cksum <<<"$sources" | tr ' ' -)}
 export PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 export npm_config_{audit,fund,update_notifier}=false npm_config_{ignore_scripts,prefer_offline}=true
 
@@ -64,6 +64,10 @@ mkdir -p "$directory"
 cd "$directory"
 exec 9>lock
 flock 9
+if [ $# = 2 ]; then
+  git -C "$sources/../.." archive --prefix=sources/ "$2:src/clients" | tar --extract
+  sources=$directory/sources
+fi
 for language in ${1:-python typescript}; do
   if_changed "$language" "${language}_package" >&2
 done

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use super::support::cluster::{Cluster, Shape};
 use super::support::command::{require_tool, tool};
 use super::support::wait::wait_until;
-use super::tls;
+use super::{homes, tls};
 use expressions::Use;
 use files::{Rule, expressions_of_dashboard, rules};
 use scrape::Scrape;
@@ -31,6 +31,9 @@ type Metrics = BTreeMap<String, BTreeSet<String>>;
 
 const RULES: &str = "src/packaging/chart/files/prometheus-rules.yaml";
 const DASHBOARD: &str = "src/packaging/chart/files/grafana-dashboard.json";
+
+/// The zones of the nodes, which can hold a home.
+const ZONES: [&str; 3] = ["eu/a", "eu/b", "eu/c"];
 
 /// What Prometheus adds to every metric.
 const TARGET: [&str; 2] = ["job", "instance"];
@@ -59,6 +62,7 @@ async fn fill_namespace(cluster: &Cluster, settings: Value) {
 async fn fill_namespaces(cluster: &Cluster) {
     fill_namespace(cluster, json!({"name": "ev", "mode": "eventual", "type": "lww"})).await;
     fill_namespace(cluster, json!({"name": "small", "quota": 100_000})).await;
+    fill_namespace(cluster, json!({"name": "near", "home": "eu"})).await;
     let ceiling =
         cluster.api.request(Method::POST, &format!("{}/v1/cluster/ceilings", cluster.url(1)));
     let body = json!({"pattern": "sm*", "bytes": 1_000_000}).to_string();
@@ -81,11 +85,12 @@ async fn scrape_everything(dir: &Path) -> (Cluster, Vec<Scrape>) {
     let place: &'static str = dir.join("backups").display().to_string().leak();
     let files = tls::certificate(&tls::authority(&dir.join("tls")), 1);
     let flags = vec!["--backup-to", place, "--backup-every", "10s"];
-    let mut cluster = Cluster::start(&Shape { flags, has_zones: true, ..Shape::default() }).await;
+    let mut cluster = homes::start_with(&ZONES, Shape { flags, ..Shape::default() }).await;
     fill_namespaces(&cluster).await;
     let mut scrapes = vec![Scrape::of(&cluster, 1).await.unwrap()];
     cluster.kill(1);
     let mut flags = tls::flags(&files, "optional");
+    flags.extend(["--zone".to_owned(), ZONES[0].to_owned()]);
     flags.extend(["--audit-log".to_owned(), dir.join("audit").display().to_string()]);
     cluster.node_mut(1).set_flags(flags);
     wait_until("node 2 suspects node 1", async || {

@@ -10,6 +10,7 @@
 mod access;
 mod driver;
 mod eventual;
+mod homes;
 pub(crate) mod ingress;
 mod keys;
 mod leases;
@@ -18,6 +19,7 @@ mod network;
 mod node_faults;
 mod outages;
 mod overload;
+mod regions;
 mod routing;
 mod rust_driver;
 mod setup;
@@ -33,6 +35,9 @@ use driver::{Driver, each};
 use setup::Setup;
 
 const DRIVERS: [&str; 4] = ["python", "python-asyncio", "typescript", "rust"];
+
+/// The drivers of the packages of release 0.5.0, which knows no homes.
+const RELEASED_DRIVERS: [&str; 2] = ["released-python", "released-typescript"];
 
 struct Scenario {
     setup: Setup,
@@ -96,6 +101,19 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(ThreeNodes, each eventual::session_covers_concurrent_writes),
     scenario!(ThreeNodes, each eventual::session_covers_a_batch),
     scenario!(ThreeNodes, each leases::lease_outlives_its_ttl),
+    scenario!(Home, each homes::calls_go_to_the_home),
+    scenario!(Home, each homes::weak_reads_stay_at_the_endpoint),
+    scenario!(Home, each homes::lease_is_kept_in_the_home),
+    scenario!(Home, each keys::conditions_guard_writes),
+    scenario!(Home, each keys::scan_follows_its_pages),
+    scenario!(Home, each keys::rollback_restores_a_version),
+    scenario!(Home, each keys::batch_has_a_result_for_each_operation),
+    scenario!(Home, each transactions::conditions_choose_the_branch),
+    scenario!(Home, each watches::mirror_shows_whole_transactions),
+    scenario!(Home, each leases::waiter_gets_a_higher_token),
+    scenario!(Home, each leases::revoked_lock_is_lost_and_fenced),
+    scenario!(Regions, all regions::home_serves_while_cut_off),
+    scenario!(Regions, each regions::home_moves),
     scenario!(FailingNodes, all node_faults::frozen_node),
     scenario!(FailingNodes, all node_faults::killed_node),
     scenario!(FailingNodes, all node_faults::resharding),
@@ -132,6 +150,13 @@ async fn run(setup: Setup, names: &[&'static str]) {
     }
 }
 
+/// Runs the scenarios of a home with the released Python and TypeScript packages.
+pub(crate) async fn run_released_at_home() {
+    for setup in [Setup::Home, Setup::Regions] {
+        run(setup, &RELEASED_DRIVERS).await;
+    }
+}
+
 fn selected_drivers() -> Vec<&'static str> {
     let Ok(names) = std::env::var("TETRARCH_DRIVERS") else { return DRIVERS.to_vec() };
     let find = |name: &str| {
@@ -156,6 +181,18 @@ async fn all_clients_use_the_api() {
 #[ignore = "needs Python and Node.js, and their registries"]
 async fn all_clients_route_and_retry() {
     run(Setup::ThreeNodes, &selected_drivers()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python and Node.js, and their registries"]
+async fn all_clients_use_a_home() {
+    run(Setup::Home, &selected_drivers()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python and Node.js, and their registries"]
+async fn all_clients_keep_a_home_that_is_cut_off_or_moves() {
+    run(Setup::Regions, &selected_drivers()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,4 @@
-//! `tetrarch dev` starts a cluster that works as its output says, with and without `--secure`.
+//! `tetrarch dev` starts a cluster that works as its output says, with and without `--secure`, and with regions.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -125,4 +125,38 @@ async fn plain_dev_cluster_ignores_security_variables() {
         "{}",
         refused.stderr
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_region_serves_its_home_while_cut_off() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = ports::consecutive(6);
+    let base = port.to_string();
+    let flags = ["--regions", "eu,us", "--rtt-ms", "20", "--groups", "1", "--base-port", &base];
+    let mut dev = Dev::start(dir.path(), &flags);
+    let output = dev.until("Ctrl-C");
+    let url = |offset: u16| format!("http://127.0.0.1:{}", port + offset);
+    assert!(output.contains(&format!("\nus: {},{},{}\n", url(1), url(3), url(5))), "{output}");
+    let run_printed = |words: &str| {
+        let command = output.lines().find(|line| line.contains(words)).unwrap();
+        tool("sh", &["-c", &format!("PATH='{}'\n{command}", search_path())]).unwrap()
+    };
+    let near = url(0);
+    let write = ["kv", "put", "--ns", "orders", "--endpoint", &near, "--timeout", "30s", "a", "b"];
+    run_printed("ns create orders --home eu");
+    assert!(tetrarch(&write).await.success);
+    assert!(run_printed("--cut-off eu").starts_with("eu is cut off"));
+    let at_home = tetrarch(&write).await;
+    assert!(at_home.success, "{}", at_home.stderr);
+    let far = format!("{}/v1/ns/orders/keys/a", url(1));
+    let read_from_far = async |timeout: &str| {
+        let request = reqwest::Client::new().get(&far).header("request-timeout", timeout);
+        request.send().await.unwrap().status()
+    };
+    assert!(read_from_far("500ms").await.is_server_error());
+    run_printed("--heal");
+    assert!(read_from_far("30s").await.is_success());
+    dev.stop();
+    let stopped = tetrarch(&["dev", "--heal", "--data-dir", dir.path().to_str().unwrap()]).await;
+    assert!(stopped.stderr.contains("does not run"), "{}", stopped.stderr);
 }

@@ -54,6 +54,7 @@ mod full_disk;
 mod full_output;
 mod grow;
 mod health;
+mod homes;
 mod hostile;
 mod increments;
 mod join;

@@ -150,6 +150,8 @@ pages! {
     membership_runs_as_printed: "guides/membership.md", Nothing;
     #[ignore = "long: runs two clusters, one after the other"]
     recovery_runs_as_printed: "guides/recovery.md", StoppedDev;
+    #[ignore = "long: starts nine nodes"]
+    regions_run_as_printed: "guides/regions.md", Nothing;
     copies_guide_works: "guides/copies.md", StoppedDev;
     #[ignore = "long: starts three nodes"]
     etcd_runs_as_printed: "guides/etcd.md", Nothing;

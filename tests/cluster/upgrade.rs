@@ -7,6 +7,7 @@ mod clients;
 mod keyed_additions;
 mod losses;
 mod merged;
+mod released_at_home;
 mod ttls;
 
 use std::path::{Path, PathBuf};
@@ -34,8 +35,8 @@ const RELEASE_0_3_0: &str = "393ef2cd";
 /// The commit of release 0.4.0.
 pub(crate) const RELEASE_0_4_0: &str = "f70c6de2";
 
-/// The commit of release 0.5.0, whose formats are the present ones.
-const RELEASE_0_5_0: &str = "44d17c26";
+/// The commit of release 0.5.0.
+pub(crate) const RELEASE_0_5_0: &str = "44d17c26";
 
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;

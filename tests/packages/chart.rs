@@ -143,6 +143,25 @@ fn values_reach_the_pods() {
 
 #[test]
 #[ignore = "needs helm"]
+fn regions_give_zones_an_even_spread_and_services() {
+    let release = Release::of(json!({"nodes": 6, "zones": {"regions": ["eu", "us"]}})).unwrap();
+    assert_eq!(release.names("Service"), ["app", "app-etcd", "app-eu", "app-nodes", "app-us"]);
+    let service = release.0.iter().find(|object| object["metadata"]["name"] == "app-eu").unwrap();
+    assert_eq!(service["spec"]["selector"]["topology.kubernetes.io/region"], "eu");
+    assert_eq!(service["spec"]["publishNotReadyAddresses"], true);
+    let pod = &release.pod("StatefulSet")["spec"];
+    assert_eq!(pod["topologySpreadConstraints"][0]["topologyKey"], "topology.kubernetes.io/region");
+    // A variable can use only those before it.
+    let variables = pod["containers"][0]["env"].as_array().unwrap();
+    let names: Vec<&Value> = variables.iter().map(|variable| &variable["name"]).collect();
+    assert_eq!(names[1..5], ["CONFIGURED_ZONE", "POD_ZONE", "POD_REGION", "TETRARCH_ZONE"]);
+    assert_eq!(variables[4]["value"], "$(POD_REGION)/$(POD_ZONE)");
+    let both = Release::of(json!({"zones": {"regions": ["eu"], "name": "north"}}));
+    assert!(both.err().unwrap().contains("zones.name puts all pods"));
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn network_policy_admits_nodes_hook_and_clients() {
     assert!(Release::of(json!({})).unwrap().names("NetworkPolicy").is_empty());
     let release = Release::of(json!({"networkPolicy": {"enabled": true}})).unwrap();

@@ -86,6 +86,7 @@ async fn inject(world: &Arc<World>, fault: &Fault) -> Option<()> {
     let lasts = fault.lasts;
     match &fault.kind {
         FaultKind::Partition(side) => cut(world, &links_across(world, side), sleep(lasts)).await,
+        FaultKind::CutOffZone(zone) => cut_off_zone(world, zone, sleep(lasts)).await,
         FaultKind::Isolate(target) => isolate(world, world.resolve(*target)?, sleep(lasts)).await,
         FaultKind::OneWay(from, to) => cut(world, &[(*from, *to)], sleep(lasts)).await,
         FaultKind::Mute(target) => {
@@ -254,6 +255,13 @@ pub async fn stop_cleanly(world: &World, id: u64) {
 pub async fn isolate<T>(world: &World, id: u64, work: impl Future<Output = T>) -> T {
     let pairs = others(world, id).flat_map(|other| [(id, other), (other, id)]);
     cut(world, &pairs.collect::<Vec<_>>(), work).await
+}
+
+/// Disconnects the nodes of a zone from all others while some work runs.
+pub async fn cut_off_zone<T>(world: &World, zone: &str, work: impl Future<Output = T>) -> T {
+    let side: Vec<u64> =
+        world.plan.ids().into_iter().filter(|id| world.plan.zone(*id) == zone).collect();
+    cut(world, &links_across(world, &side), Box::pin(work)).await
 }
 
 async fn cut<T>(world: &World, pairs: &[(u64, u64)], work: impl Future<Output = T>) -> T {

@@ -95,7 +95,8 @@ fn one_seed_with_all_features_keeps_all_guarantees() {
     let is_small_and_complete = |seed: &u64| {
         let plan = swarm::draw::plan(*seed);
         let mut all = swarm::features::ALL.iter().map(|(name, _)| *name);
-        all.all(|name| name == swarm::features::ETCD_LARGE || plan.features.contains(&name))
+        let large = [swarm::features::ETCD_LARGE, swarm::features::HOMES];
+        all.all(|name| large.contains(&name) || plan.features.contains(&name))
             && plan.ids().len() == 3
             && plan.lasts.as_secs() < 10
     };

@@ -58,7 +58,7 @@ pub struct Members {
     removed: BTreeSet<u64>,
     /// By node: groups that it had to give up at some time.
     given_up: BTreeMap<u64, BTreeSet<u64>>,
-    /// Groups that a resharding has ended.
+    /// Groups that a resharding or the deletion of a home has ended.
     dropped: BTreeSet<u64>,
     changes: BTreeMap<GroupId, ReplicaChange>,
     /// The changes of replicas that were planned.
@@ -111,7 +111,7 @@ impl Members {
         self.given_up.get(&node).into_iter().flatten().chain(&self.dropped).copied().collect()
     }
 
-    /// Returns whether a resharding has ended a group.
+    /// Returns whether a resharding or the deletion of a home has ended a group.
     pub fn is_dropped(&self, group: u64) -> bool {
         self.dropped.contains(&group)
     }

@@ -19,6 +19,7 @@ use tetrarch::storage::log::Log;
 use tetrarch::storage::state::State;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::invariants::homes::Homes;
 use super::invariants::{self, Invariant};
 use super::mirror::{Fingerprint, Mirror, entries_from};
 use super::swarm::lost_disks;
@@ -94,6 +95,7 @@ impl Replica {
 pub struct Observer {
     world: Arc<World>,
     invariants: Vec<Box<dyn Invariant>>,
+    homes: Homes,
     checks: u64,
     /// By run and group: the replica and its number.
     known: BTreeMap<(u64, u64), (Weak<Group>, u64)>,
@@ -108,6 +110,7 @@ impl Observer {
         Self {
             world,
             invariants: invariants::all(),
+            homes: Homes::default(),
             checks: 0,
             known: BTreeMap::new(),
             seen: BTreeMap::new(),
@@ -140,6 +143,7 @@ impl Observer {
                 Some(format!("{}: {what}", invariant.name()))
             })
         });
+        let violation = violation.or_else(|| self.homes.check(&world).err());
         if let Some(what) = violation.or_else(|| alarm(&world)) {
             self.world.fail(what);
         }
@@ -150,7 +154,7 @@ impl Observer {
         for node_run in self.world.node_runs() {
             let Some(node) = node_run.up() else { continue };
             let groups = node.groups();
-            // Other nodes have deleted their replicas of a group that a resharding has ended.
+            // Other nodes have deleted their replicas of a group that the catalog has dropped.
             let is_kept =
                 |group: &Arc<Group>| !self.world.member_history().is_dropped(group.id().0);
             for group in groups.all().into_iter().filter(is_kept).collect::<Vec<_>>() {

@@ -7,7 +7,7 @@
 //!
 //! Promises: the same seed gives the same plan.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -156,6 +156,8 @@ pub enum FileKind {
 pub enum FaultKind {
     /// These nodes and the others are disconnected.
     Partition(Vec<u64>),
+    /// The nodes of this zone and the others are disconnected.
+    CutOffZone(String),
     /// The node is disconnected from all others.
     Isolate(Target),
     /// Nothing is delivered from the first node to the second.
@@ -234,8 +236,13 @@ impl Plan {
     /// Returns the plan of a seed.
     pub fn of(seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let ms = Duration::from_millis;
         let nodes = if rng.u8(0..10) < 6 { 3 } else { 5 };
+        Self::draw(seed, nodes, rng)
+    }
+
+    /// Returns a plan with so many founders.
+    pub fn draw(seed: u64, nodes: u64, mut rng: fastrand::Rng) -> Self {
+        let ms = Duration::from_millis;
         let groups = rng.u64(2..=6);
         let replicas = if nodes == 5 && rng.bool() { 5 } else { 3 };
         let slowest = *pick(&mut rng, &[2, 5, 10, 25]);
@@ -293,6 +300,16 @@ impl Plan {
     pub fn zone(&self, node: u64) -> String {
         let zone = self.zones.iter().cycle().nth(usize::try_from(node).unwrap());
         zone.map(|zone| format!("zone-{zone}")).unwrap_or_default()
+    }
+
+    /// Returns the zones that have enough founders for a home.
+    pub fn home_zones(&self) -> Vec<String> {
+        let mut founders: BTreeMap<String, u64> = BTreeMap::new();
+        for node in 1..=self.nodes {
+            *founders.entry(self.zone(node)).or_default() += 1;
+        }
+        founders.retain(|zone, count| !zone.is_empty() && *count >= self.replicas);
+        founders.into_keys().collect()
     }
 
     /// Returns whether a node holds learners only.

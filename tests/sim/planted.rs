@@ -7,7 +7,7 @@
 use crate::scenarios::run_in_child;
 use crate::simulation::child::RunSpec;
 use crate::simulation::plan::{FaultKind, Mix, Plan};
-use crate::simulation::swarm::features::{COPY_ORACLE, ETCD_LARGE, HOT_KEYS, SITES};
+use crate::simulation::swarm::features::{COPY_ORACLE, ETCD_LARGE, HOMES, HOT_KEYS, SITES};
 use crate::simulation::sweep::Sweep;
 
 /// The number of seeds that may detect a bug.
@@ -243,6 +243,39 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
     },
 ];
 
+const FOUND_BY_SCENARIO_OF_HOMES: &[Detection] = &[
+    Detection {
+        bug: "repair-leaves-home",
+        scenario: "homes::moves::repair_waits_for_a_node_in_the_zone",
+        message: "no voter is added outside the zone",
+    },
+    Detection {
+        bug: "home-dropped-unfenced",
+        scenario: "homes::partitions::name_of_a_cut_off_home_is_free_only_after_the_partition",
+        message: "a cut-off home still serves its name",
+    },
+    Detection {
+        bug: "home-seeded-at-zero",
+        scenario: "homes::lifecycle::no_lease_id_recurs_in_the_slot_of_a_deleted_home",
+        message: "a lease id recurs",
+    },
+    Detection {
+        bug: "home-seeded-at-zero",
+        scenario: "homes::lifecycle::recovered_cluster_keeps_its_home_and_gives_new_ones_sessions",
+        message: "a new session is refused",
+    },
+    Detection {
+        bug: "scan-includes-homes",
+        scenario: "homes::partitions::other_regions_work_without_a_cut_off_home",
+        message: "a request waits for a home that it does not need",
+    },
+    Detection {
+        bug: "backup-omits-home",
+        scenario: "homes::partitions::other_regions_work_without_a_cut_off_home",
+        message: "a backup omits a home in silence",
+    },
+];
+
 #[test]
 fn random_seeds_find_planted_bugs() {
     let sweep = Sweep::new(crate::command);
@@ -285,6 +318,7 @@ fn plans_find(feature: &str, bug: &'static str, suits: impl Fn(&Plan) -> bool, m
         let is_slow = feature != "full_disks" && plan.features.contains(&"full_disks");
         !is_slow
             && !plan.features.contains(&ETCD_LARGE)
+            && !plan.features.contains(&HOMES)
             && plan.features.contains(&feature)
             && suits(&plan)
     });
@@ -412,8 +446,17 @@ fn swarm_finds_a_deadline_by_one_wrong_clock() {
 
 #[test]
 fn scenarios_find_planted_bugs() {
+    scenarios_find(FOUND_BY_SCENARIO);
+}
+
+#[test]
+fn scenarios_of_homes_find_planted_bugs() {
+    scenarios_find(FOUND_BY_SCENARIO_OF_HOMES);
+}
+
+fn scenarios_find(detections: &[Detection]) {
     let mut missed = Vec::new();
-    for Detection { bug, scenario, message } in FOUND_BY_SCENARIO {
+    for Detection { bug, scenario, message } in detections {
         let found = (1..=SEEDS_OF_A_BUG).any(|seed| {
             let failure = run_in_child(&format!("scenarios::{scenario}"), seed, Some(bug)).err();
             let failure = failure.unwrap_or_else(|| "not found".to_owned());

@@ -57,6 +57,7 @@ pub fn work_left(world: &World) -> Option<String> {
             .or_else(|| group_work_left(world, &catalog, &running, group))
     };
     node_work_left(&catalog, &running)
+        .or_else(|| home_work_left(world, &catalog))
         .or_else(|| replica_work_left(world, &catalog, &running))
         .or_else(|| catalog.placed().find_map(of_group))
 }
@@ -101,6 +102,17 @@ fn node_work_left(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> O
         }
     }
     None
+}
+
+/// Returns a home that is deleted and still has its group, or that has a voter outside its zone.
+fn home_work_left(world: &World, catalog: &Catalog) -> Option<String> {
+    catalog.homes.values().find_map(|home| {
+        let voters = replicas_of(catalog, home.group);
+        let has_arrived = voters.iter().all(|node| world.plan.zone(node.0) == home.zone);
+        let is_deleted = catalog.is_deleted_home(home);
+        (is_deleted || !has_arrived)
+            .then(|| format!("{home:?} has the voters {voters:?}; deleted: {is_deleted}"))
+    })
 }
 
 /// Returns a running node that has other replicas than the catalog gives it, or a part of one.

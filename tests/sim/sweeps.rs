@@ -14,8 +14,8 @@ use crate::simulation::plan::Mix;
 use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
 use crate::simulation::swarm::features::{
-    CHUNKS_OF_FAILED_BACKUPS, COPY_ORACLE, HISTORY, HOT_KEYS, REFUSED_CONTEXTS,
-    REFUSED_FOR_OVERLOAD, SITES, copy_oracle,
+    CHUNKS_OF_FAILED_BACKUPS, COPY_ORACLE, HISTORY, HOMES, HOT_KEYS, REFUSED_CONTEXTS,
+    REFUSED_FOR_OVERLOAD, SITES, copy_oracle, homes,
 };
 use crate::simulation::sweep::{Sweep, Total, processors};
 use crate::{command, seeds};
@@ -117,7 +117,9 @@ fn random_runs() {
 fn swarm_runs_with_etcd_reads_at_a_near_follower() {
     let is_suitable = |seed: &u64| {
         let plan = crate::simulation::swarm::draw::plan(*seed);
-        plan.nodes > 3 && ["etcd", SITES].iter().all(|feature| plan.features.contains(feature))
+        plan.nodes > 3
+            && !plan.features.contains(&HOMES)
+            && ["etcd", SITES].iter().all(|feature| plan.features.contains(feature))
     };
     let total = check_seeds(Mix::Swarm, seeds(u64::MAX).filter(is_suitable).take(6));
     check_counted(&total, &[counters::NEAR_READS]);
@@ -149,18 +151,30 @@ fn swarm_runs() {
         let usual = counters::NAMES.iter().copied().filter(|name| *name != counters::NEAR_READS);
         check_counted(&total, &usual.collect::<Vec<_>>());
         check_counted(&total, &copy_oracle::CHECKED);
+        check_counted(&total, &[copy_oracle::CHECKED_HOMES]);
+        check_counted(&total, &homes::COUNTED);
         check_counted(&total, &[REFUSED_FOR_OVERLOAD, CHUNKS_OF_FAILED_BACKUPS]);
         assert!(
             total.counters.contains_key(REFUSED_CONTEXTS),
             "no write was refused for its context"
         );
-        for feature in [SITES, HOT_KEYS] {
+        for feature in [SITES, HOT_KEYS, HOMES] {
             assert!(
                 total.coverage.0.keys().any(|pair| pair.1 == feature),
                 "{feature} has met no fault"
             );
         }
     }
+}
+
+#[test]
+#[ignore = "long: runs homes beside random features and faults with `TETRARCH_SIM_SEEDS` seeds"]
+fn swarm_runs_with_homes() {
+    let has_homes =
+        |seed: &u64| crate::simulation::swarm::draw::plan(*seed).features.contains(&HOMES);
+    let count = usize::try_from(number("TETRARCH_SIM_SEEDS", 2)).unwrap();
+    let total = check_seeds(Mix::Swarm, seeds(u64::MAX).filter(has_homes).take(count));
+    check_counted(&total, &homes::COUNTED);
 }
 
 #[test]

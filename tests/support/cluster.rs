@@ -40,6 +40,8 @@ pub(crate) struct Shape {
     pub(crate) founders: u64,
     /// Whether founding member N is in zone `zN`.
     pub(crate) has_zones: bool,
+    /// The zones of the founding members, in the order of their ids; instead of `has_zones`.
+    pub(crate) zones: Vec<String>,
     /// Data directories of nodes that are not beside the logs.
     pub(crate) data_dirs: BTreeMap<u64, PathBuf>,
     /// Another build of the server; `None` for the one under test.
@@ -56,6 +58,7 @@ impl Default for Shape {
             flags: Vec::new(),
             founders: 3,
             has_zones: false,
+            zones: Vec::new(),
             data_dirs: BTreeMap::new(),
             program: None,
             etcd_namespaces: Vec::new(),
@@ -139,12 +142,15 @@ impl Cluster {
             flags.extend(["--groups".to_owned(), groups.to_string()]);
         }
         flags.extend(shape.flags.iter().map(|flag| (*flag).to_owned()));
+        let mut zones = shape.zones.iter();
         for (id, port) in ids.into_iter().zip(ports) {
             let beside = self.path().join(format!("data-{id}"));
             let data_dir = shape.data_dirs.get(&id).cloned().unwrap_or(beside);
             let mut flags = flags.clone();
             if shape.has_zones {
                 flags.extend(["--zone".to_owned(), format!("z{id}")]);
+            } else if let Some(zone) = zones.next() {
+                flags.extend(["--zone".to_owned(), zone.clone()]);
             }
             let names = shape.etcd_namespaces.iter().copied();
             self.etcd_ports

@@ -8,6 +8,7 @@ mod event_source;
 mod eventual;
 mod failures;
 mod history;
+mod homes;
 mod keyboard;
 mod keys;
 mod lists;

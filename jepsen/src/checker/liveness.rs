@@ -145,5 +145,5 @@ fn text<'a>(value: &'a Json, pointer: &str) -> &'a str {
 
 /// Returns whether a namespace is written through etcd's API.
 fn is_etcd(settings: &Json) -> bool {
-    ["etcd", "kubernetes"].contains(&text(settings, "/layout"))
+    ["etcd", "home-etcd", "kubernetes"].contains(&text(settings, "/layout"))
 }

@@ -7,6 +7,8 @@
 //! no replicas by itself must have as many voters as before. Without a view of the cluster within the
 //! time limit, the verdict is `unknown`. Relies on: `/v1/cluster`, which contains the members that the
 //! leader of each group has, and `/v1/cluster/settings`.
+//!
+//! A home is at rest only when all its voters are in its zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -90,6 +92,7 @@ impl Voters {
                 unfinished.push(format!("node {id} is still {state}"));
             }
         }
+        unfinished.extend(voters_away_from_home(view, &groups));
         (!groups.is_empty()).then_some(Self {
             nodes: nodes.len().saturating_sub(gone.len()),
             replicas: replicas.and_then(|replicas| usize::try_from(replicas).ok()),
@@ -179,6 +182,23 @@ impl Voters {
     }
 }
 
+/// Returns the voters of homes whose nodes are in another zone, as text. It does not use the server's own count.
+fn voters_away_from_home(view: &Json, groups: &BTreeMap<u64, BTreeSet<u64>>) -> Vec<String> {
+    let list = |name: &str| view.get(name).and_then(Json::as_array).into_iter().flatten();
+    let zone_path =
+        |entry: &Json| format!("{}/", entry.get("zone").and_then(Json::as_str).unwrap_or_default());
+    let mut found = Vec::new();
+    for home in list("homes") {
+        let group = home.get("group").and_then(Json::as_u64);
+        let Some(voters) = group.and_then(|group| groups.get(&group)) else { continue };
+        for node in list("nodes").filter(|node| !zone_path(node).starts_with(&zone_path(home))) {
+            let voter = node.get("id").and_then(Json::as_u64).filter(|id| voters.contains(id));
+            found.extend(voter.map(|id| format!("node {id} votes outside the zone of {home}")));
+        }
+    }
+    found
+}
+
 /// Returns the moves of replicas that are not complete, as text.
 fn moves(placement: &Json) -> Option<String> {
     let changes = placement.get("changes").and_then(Json::as_array).cloned().unwrap_or_default();
@@ -252,6 +272,15 @@ mod tests {
             &json!({ "replicas": 3 }),
         );
         assert_eq!(silent.unwrap().unfinished.len(), 1);
+    }
+
+    #[test]
+    fn a_voter_outside_the_zone_of_its_home_is_found() {
+        let nodes = json!([{ "id": 1, "zone": "eu/a" }, { "id": 2, "zone": "europe" }]);
+        let view = json!({ "nodes": nodes, "homes": [{ "group": 7, "zone": "eu" }] });
+        let away = |voter| voters_away_from_home(&view, &[(7, BTreeSet::from([voter]))].into());
+        assert!(away(1).is_empty());
+        assert!(away(2)[0].starts_with("node 2 votes outside"));
     }
 
     #[test]

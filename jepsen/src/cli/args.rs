@@ -41,9 +41,13 @@ pub(super) struct RunArgs {
     /// The binary of an older release, which half of the nodes run, as during an upgrade
     #[arg(long, env = "TETRARCH_OLDER_BINARY", conflicts_with = "attach")]
     older_binary: Option<PathBuf>,
-    /// Number of nodes of the cluster
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=7))]
+    /// Number of nodes of the cluster; 6 with --home
+    #[arg(long, default_value_t = 5, default_value_if("home", "true", "6"))]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: u32,
+    /// Put the nodes into regions of at least three, and give the workload's namespaces a home in the first
+    #[arg(long, conflicts_with_all = ["attach", "older_binary", "availability"])]
+    home: bool,
     /// URLs of the nodes of a running cluster to test instead, without faults
     #[arg(long, value_name = "URL,..", value_delimiter = ',')]
     attach: Vec<String>,
@@ -174,6 +178,7 @@ impl RunArgs {
             steady: self.steady,
             overload: self.overload,
             http2: self.http2,
+            home: self.home,
             availability: self.availability.then_some(self.slack),
             stops_early: false,
         }
@@ -182,6 +187,16 @@ impl RunArgs {
     /// Returns whether some nodes run an older release.
     pub(super) fn has_older_binary(&self) -> bool {
         self.older_binary.is_some()
+    }
+
+    /// Returns whether the namespaces of the workloads have a home.
+    pub(super) fn has_home(&self) -> bool {
+        self.home
+    }
+
+    /// Returns whether the cluster requires TLS and tokens.
+    pub(super) fn is_secure(&self) -> bool {
+        self.secure
     }
 
     /// Returns whether the run uses a running cluster.
@@ -283,6 +298,12 @@ mod tests {
         for text in ["7 parsecs", "-7s", ""] {
             assert_eq!(time_limit(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn home_has_nodes_for_two_regions_by_default() {
+        let nodes = |line: &str| Command::try_parse_from(line.split(' ')).unwrap().run.nodes;
+        assert_eq!(["test", "test --home", "test --home --nodes 9"].map(nodes), [5, 6, 9]);
     }
 
     #[test]

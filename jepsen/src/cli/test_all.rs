@@ -41,6 +41,9 @@ const COMPOSED: &[&str] = &[
     "all",
 ];
 
+/// The further plan of runs with `--home`.
+const OF_REGIONS: &str = "partition:region,move:home";
+
 /// The arguments of `test-all`.
 #[derive(Debug, Args)]
 pub(super) struct TestAllArgs {
@@ -137,6 +140,7 @@ fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
         let has_etcd = args.run.target().can_serve_etcd();
         let all = workload::all().into_iter().filter(|it| has_etcd || it.etcd_layout().is_none());
         let all = all.filter(|workload| !(args.run.is_attached() && workload.needs_binary()));
+        let all = all.filter(|workload| !args.run.has_home() || fits_home(&**workload, args));
         all.map(|workload| workload.name().to_owned()).collect()
     } else {
         args.workloads.clone()
@@ -156,6 +160,11 @@ fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
         }
     }
     runs
+}
+
+/// Returns whether a workload can run with `--home`. The user of a secure run may create no home.
+fn fits_home(workload: &dyn workload::Workload, args: &TestAllArgs) -> bool {
+    workload.can_have_home() && !(args.run.is_secure() && workload.creates_namespaces())
 }
 
 /// Returns whether a run needs events that a fixed time does not ensure: the cases of its workload, or
@@ -184,17 +193,19 @@ fn nemeses(args: &TestAllArgs, workload: &str, seed: u64) -> Vec<String> {
     if args.run.is_attached() {
         return vec!["none".to_owned()];
     }
+    let of_regions = args.run.has_home().then(|| OF_REGIONS.to_owned());
     if args.covering {
         let moves_apart = workload::by_name(workload).is_some_and(|it| it.needs_fixed_replicas());
         let mut plans = nemesis::covering_plans(seed, moves_apart);
         plans.extend(args.run.has_older_binary().then(|| nemesis::UPGRADE.to_owned()));
+        plans.extend(of_regions);
         return plans;
     }
     let possible =
         |kind: &&nemesis::FaultKind| kind.name != nemesis::UPGRADE || args.run.has_older_binary();
     let alone = nemesis::faults().iter().filter(possible).map(|kind| kind.name.to_owned());
     let composed = COMPOSED.iter().map(|spec| (*spec).to_owned());
-    std::iter::once("none".to_owned()).chain(alone).chain(composed).collect()
+    std::iter::once("none".to_owned()).chain(alone).chain(composed).chain(of_regions).collect()
 }
 
 impl Found {
@@ -307,6 +318,18 @@ mod tests {
         let runs = planned_runs(&Command::try_parse_from(words).unwrap().args);
         let has = |name: &str| runs.iter().any(|run| run.workload == name);
         assert!(has("bank-spread") && !has("bank-watch"));
+    }
+
+    #[test]
+    fn home_gets_its_plan_and_no_workload_that_it_refuses() {
+        let has = |flags: &str, name: &str| {
+            let runs = planned_runs(&Command::try_parse_from(flags.split(' ')).unwrap().args);
+            runs.iter().any(|run| run.workload == name && run.nemesis == OF_REGIONS)
+        };
+        assert!(has("test-all --home", "namespace") && !has("test-all", "namespace"));
+        assert!(!has("test-all --home", "converge"));
+        assert!(has("test-all --home --secure", "lock"));
+        assert!(!has("test-all --home --secure", "namespace"));
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod network;
 mod node;
 #[cfg(test)]
 mod prerequisites;
+mod regions;
 mod release;
 mod resharding;
 mod secure_files;
@@ -43,6 +44,7 @@ pub use corrupt_files::{DAMAGES, Damage};
 pub use inject::InjectError;
 pub use membership::ReplicaMove;
 pub use network::links::{LinkBlock, LinkCounts, LinkShape};
+pub use regions::HomeMove;
 pub use shim::{ClockFault, DiskFault, ShimCounts, StallFault};
 pub use start::log_file;
 
@@ -88,7 +90,7 @@ pub struct ClusterOptions {
     pub binary: PathBuf,
     /// The binary of an older release, which half of the nodes run.
     pub older_binary: Option<PathBuf>,
-    /// The number of nodes, 1 to 7.
+    /// The number of nodes, 1 to 9.
     pub nodes: u32,
     /// The directory for data, logs and control files.
     pub dir: PathBuf,

@@ -15,6 +15,7 @@ use tetrarch_testkit::disk::Disk;
 use tetrarch_testkit::process::{Process, dies_with_us};
 use tetrarch_testkit::server;
 
+use super::regions::zone_of;
 use super::secure_files::SecureFiles;
 use super::shim::Shim;
 use crate::node_urls::etcd_port;
@@ -168,16 +169,10 @@ impl TestNode {
             command.arg(format!("--etcd-listen={name}={address}"));
         }
         for flag in self.flags() {
-            command.arg(self.own_zone(flag).as_deref().unwrap_or(flag));
+            let own_zone = zone_of(self.number, flag).map(|zone| format!("--zone={zone}"));
+            command.arg(own_zone.as_deref().unwrap_or(flag));
         }
         command
-    }
-
-    /// Returns this node's flag for `--zone=a,b`, whose zones go to the nodes in turn.
-    fn own_zone(&self, flag: &str) -> Option<String> {
-        let zones: Vec<&str> = flag.strip_prefix("--zone=")?.split(',').collect();
-        let turn = usize::try_from(self.server.saturating_sub(1)).ok()? % zones.len();
-        Some(format!("--zone={}", zones.get(turn)?))
     }
 
     /// Returns the shared flags; for a node that joins, without those that only founding members

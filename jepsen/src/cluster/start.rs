@@ -30,7 +30,7 @@ use super::tasks::TaskSet;
 use super::{Backend, Cluster, ClusterError, ClusterOptions, Growth};
 
 /// The maximum number of founding members.
-const NODES_MAX: u32 = 7;
+const NODES_MAX: u32 = 9;
 /// The highest number of a node behind a proxy: each address has one, and each pair of numbers has
 /// links.
 const PROXIED_MAX: u32 = 120;

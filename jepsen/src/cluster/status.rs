@@ -36,6 +36,18 @@ pub(super) struct View {
     pub(super) resharding: Option<ReshardingView>,
     pub(super) nodes: Vec<NodeView>,
     pub(super) groups: Vec<GroupView>,
+    #[serde(default)]
+    pub(super) homes: Vec<HomeView>,
+}
+
+/// A namespace with a group of its own.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct HomeView {
+    pub(super) namespace: String,
+    pub(super) zone: String,
+    pub(super) group: u64,
+    #[serde(default)]
+    pub(super) deleted: bool,
 }
 
 /// The number of groups, and how it changes.
@@ -72,6 +84,8 @@ pub(super) struct ChangeView {
 pub(super) struct NodeView {
     pub(super) id: u64,
     pub(super) state: String,
+    #[serde(default)]
+    pub(super) zone: Option<String>,
     /// How long it has been running; `None` if it did not answer.
     #[serde(default)]
     pub(super) uptime_ms: Option<u64>,
@@ -208,6 +222,17 @@ impl StatusClient {
         self.ask(asked.json(&json!({ "groups": groups }))).await
     }
 
+    /// Orders another home for a namespace.
+    pub(super) async fn set_home(
+        &self,
+        url: &str,
+        namespace: &str,
+        zone: &str,
+    ) -> Result<(), ChangeError> {
+        let asked = self.http.request(Method::PATCH, format!("{url}/v1/namespaces/{namespace}"));
+        self.ask(asked.json(&json!({ "home": zone }))).await
+    }
+
     async fn ask(&self, request: reqwest::RequestBuilder) -> Result<(), ChangeError> {
         let timeout = format!("{}ms", CHANGE_WITHIN.as_millis());
         let asked = request.timeout(CHANGE_WITHIN).header("request-timeout", timeout);
@@ -266,6 +291,7 @@ mod tests {
             moves_left: 0,
             placement: None,
             resharding: None,
+            homes: Vec::new(),
             nodes: Vec::new(),
             groups: vec![GroupView {
                 id: 3,

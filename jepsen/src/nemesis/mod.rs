@@ -13,6 +13,7 @@ mod clocks;
 mod covering;
 mod disks;
 pub(crate) mod gray;
+mod homes;
 mod membership;
 mod packet;
 mod partition;
@@ -36,6 +37,7 @@ use crate::cluster::{Cluster, InjectError};
 use crate::history::{Event, Kind, Process, Value};
 
 pub use covering::covering_plans;
+pub use homes::MOVE_HOME;
 pub use membership::MOVING;
 pub use registry::{FaultKind, FaultRequirements, faults, parse};
 pub use replies::{LATE_REPLIES, LOST_RELAYS, LOST_REPLIES};

@@ -17,10 +17,10 @@ use crate::history::Value;
 /// node that leads most groups, `elected` the node that has just replaced it as the leader.
 const USUAL: usize = 9;
 /// All shapes. `alone`, which isolates every node, must be named in the plan, since only eventual
-/// namespaces work then.
+/// namespaces work then. So must `region`, which cuts off the nodes of one region, since it needs zones.
 pub(super) const VARIANTS: &[&str] = &[
     "one", "majority", "halves", "bridge", "ring", "one-way", "flapping", "leaders", "elected",
-    "alone",
+    "alone", "region",
 ];
 
 /// The time within which data in flight arrives after a link was blocked.
@@ -106,8 +106,14 @@ impl Fault for Partition {
                 let most = targets::targets(cluster, "leaders", rng).await;
                 apart(&most, &all)
             }
+            "region" => {
+                apart(&rng.choice(cluster.regions().into_values()).unwrap_or_default(), &all)
+            }
             shape => cuts(shape, &all),
         };
+        if self.cuts.is_empty() && self.shape == "region" {
+            return FaultEffect::skipped(keyword(self.shape), "it needs two regions: give --home");
+        }
         self.block_all(cluster, self.block);
         if self.shape == "elected" {
             let old = self.cuts.first().map(|_| isolated_node(&self.cuts));

@@ -3,6 +3,7 @@
 use super::clocks::Clock;
 use super::disks::{Disk, Files, Power};
 use super::gray::{self, GRAY, Gray};
+use super::homes::{HOME, MoveHome};
 use super::membership::{Join, Leave, Move, Replace};
 use super::packet::Packet;
 use super::partition::Partition;
@@ -54,7 +55,7 @@ const MORE_NODES: FaultRequirements = FaultRequirements { more_nodes: true, ..NO
 static FAULTS: &[FaultKind] = &[
     FaultKind {
         name: "partition",
-        what: "cuts links between nodes: one node, halves, bridge, ring, one way, flapping, leaders",
+        what: "cuts links between nodes: one node, halves, bridge, ring, one way, flapping, leaders, a region",
         requirements: NOTHING,
         variants: partition::VARIANTS,
         make: |variant| Box::new(Partition::new(variant)),
@@ -166,10 +167,13 @@ static FAULTS: &[FaultKind] = &[
     },
     FaultKind {
         name: "move",
-        what: "moves a replica of a random group to another node",
+        what: "moves a replica of a random group to another node, or a home to another region",
         requirements: NOTHING,
-        variants: &[],
-        make: |_| Box::new(Move::default()),
+        variants: &[HOME],
+        make: |variant| match variant {
+            Some(HOME) => Box::new(MoveHome::default()),
+            _ => Box::new(Move::default()),
+        },
     },
     FaultKind {
         name: RESHARD,

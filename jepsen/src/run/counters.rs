@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Target;
+use super::{Target, TestOptions};
 use crate::checker::voters::SYSTEM_GROUP;
 use crate::cluster::Cluster;
 use crate::nemesis::{LATE_REPLIES, LOST_RELAYS, LOST_REPLIES};
@@ -81,11 +81,16 @@ struct Look {
 impl Counters {
     /// Returns those of a run with these faults on this healthy cluster.
     pub(super) async fn required(
-        target: &Target,
+        options: &TestOptions,
         workload: &dyn Workload,
         faults: &[String],
         cluster: &Cluster,
     ) -> Self {
+        // The conditions below describe the shared groups.
+        if options.home {
+            return Self::default();
+        }
+        let target = &options.target;
         // Beside an older release the upgrade is not finalized.
         let Target::Start { older_binary: None, nodes, flags, .. } = target else {
             return Self::default();

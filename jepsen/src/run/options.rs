@@ -137,6 +137,8 @@ pub struct TestOptions {
     pub overload: bool,
     /// Whether clients send their requests over HTTP/2.
     pub http2: bool,
+    /// Whether the nodes are in regions, and the workload's namespaces have a home in the first.
+    pub home: bool,
     /// The slack of the bounds, if the run checks availability: each gray failure then comes alone,
     /// and lasts for `time_limit`.
     pub availability: Option<Duration>,
@@ -247,6 +249,7 @@ impl TestOptions {
         if self.http2 {
             words.push("--http2".to_owned());
         }
+        words.extend(self.home.then(|| "--home".to_owned()));
         let slack = self.availability.map(|slack| slack.as_secs_f64());
         words.extend(slack.map(|slack| format!("--availability --slack {slack}s")));
         words.join(" ")
@@ -325,6 +328,7 @@ mod tests {
             steady: true,
             overload: true,
             http2: true,
+            home: true,
             availability: Some(Duration::from_secs(2)),
             stops_early: false,
         };
@@ -333,7 +337,7 @@ mod tests {
             "tetrarch-jepsen test -w register -n partition,kill --binary target/release/tetrarch \
              --older-binary old/tetrarch --nodes 5 --backend proxy --link-delay 0.04s --serve-flag=--groups=8 --serve-env A=b \
              --secure --time-limit 1.5s --concurrency 20 --rate 500 --seed 7 --interval 5s --request-timeout 5s --recovery 60s \
-             --until-ok 300 --steady --overload --http2 --availability --slack 2s"
+             --until-ok 300 --steady --overload --http2 --home --availability --slack 2s"
         );
     }
 }

@@ -1,16 +1,81 @@
-//! Starts the cluster that a workload and a nemesis need.
+//! Starts the cluster that a workload and a nemesis need, and refuses options that cannot give them one.
 
 use std::sync::Arc;
 
 use super::output_dir::RunDirectory;
 use super::{RunError, Target, TestOptions, options};
 use crate::api::ETCD_NAMESPACE;
+use crate::availability;
 use crate::cluster::{Cluster, ClusterOptions};
-use crate::nemesis::Plan;
+use crate::nemesis::{MOVE_HOME, Plan};
 use crate::workload::Workload;
 
 /// Groups per node. They are few, so that each has many writes and takes several checkpoints.
 const GROUPS_A_NODE: u32 = 2;
+
+/// The region in which a run with `--home` creates its namespaces.
+pub(super) const HOME: &str = "eu";
+/// The regions of such a run, as far as it has nodes for them.
+const REGIONS: [&str; 3] = [HOME, "us", "ap"];
+/// The zones within a region: one for each voter of a home.
+const ZONES: [&str; 3] = ["a", "b", "c"];
+
+/// Checks that the options fit the workload and the plan; the error says what to change.
+pub(super) fn check_usage(
+    options: &TestOptions,
+    plan: &Plan,
+    workload: &dyn Workload,
+) -> Result<(), String> {
+    let name = workload.name();
+    let attached = matches!(options.target, Target::Attach(_));
+    if attached && !plan.is_empty() {
+        return Err("faults cannot be injected into an attached cluster: use -n none".into());
+    }
+    if attached && workload.needs_binary() {
+        return Err(format!("{name} cannot use --attach"));
+    }
+    if workload.etcd_layout().is_some() && !options.target.can_serve_etcd() {
+        return Err(format!("{name} cannot use --attach, or an --older-binary before 0.3.0"));
+    }
+    if options.home {
+        check_home(&options.target, workload)?;
+    } else if plan.names().iter().any(|fault| fault == MOVE_HOME) {
+        return Err(format!("{MOVE_HOME} needs --home"));
+    }
+    availability::check_usage(options, plan)
+}
+
+fn check_home(target: &Target, workload: &dyn Workload) -> Result<(), String> {
+    let name = workload.name();
+    if !workload.can_have_home() {
+        return Err(format!("{name} cannot use --home"));
+    }
+    if region_count(target.nodes()) < 2 {
+        return Err("--home needs two regions of three nodes: give --nodes 6 or more".into());
+    }
+    let Target::Start { flags, secure, .. } = target else { return Ok(()) };
+    if *secure && workload.creates_namespaces() {
+        return Err(format!("{name} cannot use --home with --secure: its user may create no home"));
+    }
+    if flags.iter().any(|flag| flag.starts_with("--zone")) {
+        return Err("--home gives the nodes their zones: leave out --serve-flag=--zone".into());
+    }
+    Ok(())
+}
+
+fn region_count(nodes: u32) -> usize {
+    nodes as usize / ZONES.len()
+}
+
+/// Returns the flag that gives the nodes to the regions in turn.
+fn zones_flag(nodes: u32) -> String {
+    let mut zones = Vec::new();
+    for zone in ZONES {
+        let regions = REGIONS.iter().take(region_count(nodes));
+        zones.extend(regions.map(|region| format!("{region}/{zone}")));
+    }
+    format!("--zone={}", zones.join(","))
+}
 
 /// Starts the cluster, or attaches to it.
 pub(super) async fn start(
@@ -39,6 +104,7 @@ pub(super) async fn start(
             if !options.steady && !is_given {
                 flags.push(format!("--groups={}", nodes * GROUPS_A_NODE));
             }
+            flags.extend(options.home.then(|| zones_flag(*nodes)));
             Ok(Cluster::start(ClusterOptions {
                 binary: binary.clone(),
                 older_binary: older_binary.clone(),
@@ -67,4 +133,15 @@ pub(super) async fn start(
 /// Returns the end of the names of the run's namespaces.
 pub(super) fn run_name(options: &TestOptions, run_dir: &RunDirectory) -> String {
     format!("{}-{}", run_dir.started().replace([':', '-'], "").to_lowercase(), options.seed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_region_gets_at_least_three_nodes() {
+        assert_eq!(zones_flag(8), "--zone=eu/a,us/a,eu/b,us/b,eu/c,us/c");
+        assert_eq!(zones_flag(9), "--zone=eu/a,us/a,ap/a,eu/b,us/b,ap/b,eu/c,us/c,ap/c");
+    }
 }

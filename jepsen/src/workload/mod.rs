@@ -82,6 +82,16 @@ pub trait Workload: Send + Sync {
         false
     }
 
+    /// Returns whether it works in namespaces with a home.
+    fn can_have_home(&self) -> bool {
+        !self.is_eventual() && self.etcd_layout() != Some(EtcdLayout::Kubernetes)
+    }
+
+    /// Returns whether its clients create namespaces.
+    fn creates_namespaces(&self) -> bool {
+        false
+    }
+
     /// Returns the fast paths that it must reach, if the settings and faults of the run allow that.
     fn fast_paths(&self) -> &'static [FastPath] {
         &[]

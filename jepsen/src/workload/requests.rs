@@ -21,7 +21,7 @@ pub(super) async fn namespace(api: &Api, name: &str, mut settings: Json) -> Resu
     if let Some(settings) = settings.as_object_mut() {
         settings.insert("name".into(), json!(name));
     }
-    let text = settings.to_string();
+    let text = api.add_home_to(settings).to_string();
     for node in api.nodes() {
         let request = || {
             Request::new(Method::POST, "/v1/namespaces")

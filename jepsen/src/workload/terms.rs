@@ -64,6 +64,10 @@ impl Workload for Terms {
         true
     }
 
+    fn can_have_home(&self) -> bool {
+        false
+    }
+
     async fn prepare(&self, _: &Api) -> Result<(), ApiError> {
         Ok(())
     }

@@ -82,7 +82,7 @@ pub(crate) fn foreign(node: u32, task: &Task) -> Completion {
 
 /// Creates a namespace with this name and layout.
 async fn make(api: &Api, name: &str, layout: &str) -> Result<(), ApiError> {
-    let body = json!({ "name": name, "layout": layout });
+    let body = api.add_home_to(json!({ "name": name, "layout": layout }));
     let idempotency_key = format!("make-{name}");
     let nodes = api.nodes();
     repeat_until_ok(api, "making a namespace", |turn| {

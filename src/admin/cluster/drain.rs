@@ -29,8 +29,19 @@ impl ClusterView {
         })
     }
 
-    /// Returns why no other voter can lead a group.
+    /// Returns why a group cannot get another leader.
     fn obstacle(&self, group: &GroupInfo, drained: NodeId) -> Option<String> {
+        self.why_no_other_leads(group, drained).or_else(|| self.why_home_is_down(group.id))
+    }
+
+    /// Says that a group is a home without a majority, which it may lack for as long as its region is down.
+    fn why_home_is_down(&self, group: GroupId) -> Option<String> {
+        let zone = &self.home_of_group(group)?.home.zone;
+        let is_down = self.fault_tolerance.as_ref()?.without_majority.contains(&group);
+        is_down.then(|| format!("it is a home in zone {zone}, and has no majority"))
+    }
+
+    fn why_no_other_leads(&self, group: &GroupInfo, drained: NodeId) -> Option<String> {
         let others =
             self.nodes.iter().filter(|node| node.id != drained && group.voters.contains(&node.id));
         let reasons: Vec<String> = others.map(why_it_cannot_lead).collect::<Option<_>>()?;

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use crate::Admin;
 use crate::limits::READY_AGE_MAX;
+use crate::readiness::home_groups;
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
 use tetrarch_placement::planner::estimate::{is_spare, may_be_spare};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, CatalogReply, Feature, NodeAttributes, NodeState, PlacementCommand,
-    RejectionCode,
+    Catalog, CatalogCommand, CatalogReply, Feature, NodeAttributes, NodeEntry, NodeState,
+    PlacementCommand, RejectionCode,
 };
 use tetrarch_runtime::boxed;
 use tetrarch_service::{CatalogChange, Context, ErrorKind, ServiceError, no_catalog};
@@ -114,15 +115,21 @@ impl Admin {
         }
     }
 
-    /// Returns whether this node is a reader with all its copies, or the planner has no replica for it.
+    /// Returns whether this node is a reader with all its copies, or the planner has no replica for it. A home that is
+    /// down holds up no reader. The founders of a home have their replicas without the change that activates others.
     async fn awaits_no_replica(&self, catalog: Arc<Catalog>) -> bool {
         let (groups, node) = (&self.coordinator.groups, self.coordinator.node);
         if catalog.is_reader(node) {
             let is_current =
                 |group: &GroupId| groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX);
-            let mut assigned =
+            let unserved = self.unserved(&catalog, &home_groups(&catalog));
+            let assigned =
                 catalog.groups.keys().filter(|group| catalog.assigns_replica(**group, node));
-            return assigned.all(is_current);
+            return assigned.filter(|group| !unserved.contains(**group)).all(is_current);
+        }
+        let is_successor = |entry: &NodeEntry| entry.state == NodeState::Replaced { by: node };
+        if catalog.groups_on(node).any(|group| catalog.home_of_group(group).is_some()) {
+            return !catalog.nodes.values().any(is_successor);
         }
         if !may_be_spare(&catalog, node) {
             return false;

@@ -1,6 +1,7 @@
 //! What the cluster can lose at this moment, by the reports of all nodes or by what this node knows itself.
 //!
-//! Relies on `placement` for the computation.
+//! Promises: a home counts for the nodes that can fail as long as it has a majority, and never for the zones, since it is
+//! meant to be in one. Relies on `placement` for the computation.
 
 use std::collections::BTreeSet;
 
@@ -8,20 +9,46 @@ use crate::Admin;
 use crate::cluster::{GroupInfo, ReplicaInfo};
 use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{Catalog, FaultTolerance, GroupVoters};
+use tetrarch_placement::{Catalog, FaultTolerance, GroupVoters, ZoneTolerance};
 use tetrarch_runtime::CollectBTree;
 
 /// Returns what the cluster can lose by the reports of the replicas.
 pub(crate) fn of_reports(catalog: &Catalog, groups: &[GroupInfo]) -> FaultTolerance {
+    of_voters(catalog, groups.iter().map(voters_of).collect())
+}
+
+/// Returns the voters of a group by the reports of its replicas.
+pub(super) fn voters_of(group: &GroupInfo) -> GroupVoters {
     let runs = |replica: &&ReplicaInfo| {
         replica.status.as_ref().is_some_and(|status| status.role != Role::Stopped)
     };
-    let voters = groups.iter().map(|group| GroupVoters {
+    GroupVoters {
         group: group.id,
         sets: group.voter_sets.clone(),
         answering: group.replicas.iter().filter(runs).map(|replica| replica.node).collect_btree(),
-    });
-    catalog.fault_tolerance(&voters.collect::<Vec<_>>())
+    }
+}
+
+fn of_voters(catalog: &Catalog, mut groups: Vec<GroupVoters>) -> FaultTolerance {
+    let is_deleted =
+        |group| catalog.home_of_group(group).is_some_and(|home| catalog.is_deleted_home(home));
+    groups.retain(|voters| !is_deleted(voters.group));
+    let mut tolerance = catalog.fault_tolerance(&groups);
+    if catalog.homes.is_empty() {
+        return tolerance;
+    }
+    let is_home = |group| catalog.home_of_group(group).is_some();
+    let stopped = &tolerance.without_majority;
+    groups.retain(|voters| !(is_home(voters.group) && stopped.contains(&voters.group)));
+    tolerance.nodes = catalog.fault_tolerance(&groups).nodes;
+    groups.retain(|voters| !is_home(voters.group));
+    let mut shared = catalog.fault_tolerance(&groups);
+    let only_homes = ZoneTolerance { can_be_lost: shared.nodes.is_some(), ..Default::default() };
+    for (name, zone) in &mut tolerance.zones {
+        let of_shared = shared.zones.remove(name).unwrap_or_else(|| only_homes.clone());
+        *zone = ZoneTolerance { has_all_voters: zone.has_all_voters, ..of_shared };
+    }
+    tolerance
 }
 
 impl Admin {
@@ -37,9 +64,6 @@ impl Admin {
             let sets = coordinator.known_voter_sets(&catalog, *group)?;
             Some(GroupVoters { group: *group, sets, answering: answering.clone() })
         };
-        Some(
-            catalog
-                .fault_tolerance(&catalog.groups.keys().filter_map(of_group).collect::<Vec<_>>()),
-        )
+        Some(of_voters(&catalog, catalog.groups.keys().filter_map(of_group).collect()))
     }
 }

@@ -7,7 +7,17 @@ use super::{Facts, Problem, Severity, Subject};
 use crate::ChangeWait;
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
-    facts.view.placement.iter().flat_map(|placement| &placement.waits).map(waiting).collect()
+    let waits = facts.view.placement.iter().flat_map(|placement| &placement.waits);
+    waits.filter(|wait| !is_move_of_homes(facts, wait)).map(waiting).collect()
+}
+
+/// Returns whether only the moves of homes wait, each of which is a problem of its own.
+fn is_move_of_homes(facts: &Facts, wait: &ChangeWait) -> bool {
+    let Wait::Groups { groups, leaving, are_retired: false, .. } = &wait.cause else {
+        return false;
+    };
+    let mut homes = groups.iter().map(|group| facts.view.home_of_group(*group));
+    leaving.is_empty() && homes.all(|home| home.is_some_and(|home| !home.voters_outside.is_empty()))
 }
 
 fn waiting(wait: &ChangeWait) -> Problem {

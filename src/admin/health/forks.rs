@@ -31,7 +31,7 @@ pub struct RefusedPeer {
 }
 
 pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
-    let has_quorum = groups.groups.iter().all(|it| it.availability != Availability::NoMajority);
+    let has_quorum = groups.with(Availability::NoMajority).is_empty();
     let mut refused = BTreeMap::new();
     for (by, report) in facts.reports.iter().rev() {
         let peers = report.machine.refused_peers.iter();

@@ -1,16 +1,20 @@
-//! Problems of groups: no majority, no leader, replicas that lag or are copied.
+//! Problems of groups: no majority, no leader, replicas that lag or are copied. A stopped home is a problem of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::text::{capitalized, count, count_groups, names, nodes, size, time, unserved_keys};
-use super::{Facts, Problem, Severity, Subject};
-use crate::cluster::GroupInfo;
+use super::{Facts, Problem, Severity, Subject, homes};
+use crate::cluster::{GroupInfo, HomeInfo};
 use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
 use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::weakest_voters;
 use tetrarch_runtime::CollectBTree;
+
+/// What to do about a group that has a majority, and no leader.
+pub(super) const ELECTION_ADVICE: &str = "Enough nodes run, so an election should end this within seconds. If it does \
+    not, check the logs of the nodes for errors, and the network between them.";
 
 /// Whether a group serves its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +33,8 @@ pub(super) enum Availability {
 #[derive(Debug)]
 pub(super) struct Assessed<'a> {
     pub(super) info: &'a GroupInfo,
+    /// The home to which it belongs.
+    pub(super) home: Option<&'a HomeInfo>,
     pub(super) availability: Availability,
     /// The voters; during a joint membership change the set that is nearer to the loss of its majority.
     pub(super) voters: &'a BTreeSet<NodeId>,
@@ -42,6 +48,11 @@ impl Assessed<'_> {
     /// Returns whether it serves no requests, and will not do so by itself.
     pub(super) fn is_stopped(&self) -> bool {
         matches!(self.availability, Availability::NoLeader | Availability::NoMajority)
+    }
+
+    /// Returns whether it belongs to a deleted home, which no client misses.
+    pub(super) fn is_deleted(&self) -> bool {
+        self.home.is_some_and(|home| home.is_deleted)
     }
 
     /// Returns the number of voters that must run.
@@ -83,18 +94,32 @@ impl<'a> Assessment<'a> {
                 (_, Confirmation::Old(age)) => Some(age),
                 (_, Confirmation::Recent | Confirmation::Never) => None,
             };
-            Assessed { info, availability, voters, running: count, leaderless_ms }
+            let home = facts.view.home_of_group(info.id);
+            Assessed { info, home, availability, voters, running: count, leaderless_ms }
         };
         Self { groups: facts.view.groups.iter().map(assess).collect() }
     }
 
-    fn with(&self, availability: Availability) -> Vec<&Assessed<'a>> {
-        self.groups.iter().filter(|group| group.availability == availability).collect()
+    /// Returns the system group and the shared groups that have an availability.
+    pub(super) fn with(&self, availability: Availability) -> Vec<&Assessed<'a>> {
+        let common = self.groups.iter().filter(|group| group.home.is_none());
+        common.filter(|group| group.availability == availability).collect()
     }
 
-    /// Returns how many slots are not served.
-    pub(super) fn unserved_slots(&self) -> u64 {
-        slots(self.groups.iter().filter(|group| group.is_stopped()))
+    /// Says which keys are not served. It names no namespace.
+    pub(super) fn describe_unserved(&self, facts: &Facts) -> String {
+        let stopped = self.groups.iter().filter(|group| group.is_stopped() && !group.is_deleted());
+        let (homes, common): (Vec<_>, Vec<_>) = stopped.partition(|group| group.home.is_some());
+        let keys = match slots(common.into_iter()) {
+            0 if homes.is_empty() => "All keys can be read and written.".to_owned(),
+            0 => "All other keys can be read and written.".to_owned(),
+            slots => unserved_keys(slots, facts),
+        };
+        if homes.is_empty() {
+            return keys;
+        }
+        let is = if homes.len() == 1 { "is" } else { "are" };
+        format!("{} {is} unavailable. {keys}", count(homes.len(), "home"))
     }
 }
 
@@ -188,23 +213,38 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     found.extend(no_majority(facts, &groups.with(Availability::NoMajority)));
     found.extend(no_leader(facts, &groups.with(Availability::NoLeader)));
     found.extend(stalled(facts, &groups.with(Availability::Served)));
+    for group in groups.groups.iter().filter(|group| group.availability == Availability::Served) {
+        let Some(HomeInfo { home, is_deleted: false, .. }) = group.home else { continue };
+        found.extend(stalled(facts, &[group]).map(|problem| Problem {
+            subject: homes::subject(home),
+            title: format!("Namespace {} in zone {} completes no writes", home.name, home.zone),
+            ..problem
+        }));
+    }
     found.extend(lagging(facts));
     found.extend(copying(facts));
     found
 }
 
-fn no_majority(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
+/// Says which voters have to run, so that these groups have a majority.
+pub(super) fn start_voters(facts: &Facts, groups: &[&Assessed<'_>]) -> String {
     let voters = groups.iter().flat_map(|group| group.voters);
     let silent: BTreeSet<&NodeId> = voters.filter(|node| !facts.runs(**node)).collect_btree();
     let silent: Vec<&NodeId> = silent.into_iter().collect();
-    let missing = groups.iter().map(|group| group.needed().saturating_sub(group.running)).max()?;
-    let start = if silent.is_empty() {
+    let missing = groups.iter().map(|group| group.needed().saturating_sub(group.running)).max();
+    let missing = missing.unwrap_or(0);
+    if silent.is_empty() {
         "Make enough replicas serve".to_owned()
     } else if missing < silent.len() {
         format!("Start {missing} of the {}", names(&silent))
     } else {
         format!("Start {}", names(&silent))
-    };
+    }
+}
+
+fn no_majority(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
+    groups.first()?;
+    let start = start_voters(facts, groups);
     Some(Problem {
         code: "no_majority",
         severity: Severity::Critical,
@@ -229,9 +269,7 @@ fn no_leader(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
         title: title(groups, "no leader"),
         since_ms: since(facts, groups),
         effect: effect(facts, groups),
-        remedy: "Enough nodes run, so an election should end this within seconds. If it does not, check the logs of \
-                 the nodes for errors, and the network between them."
-            .to_owned(),
+        remedy: ELECTION_ADVICE.to_owned(),
         command: None,
     })
 }
@@ -280,7 +318,7 @@ fn title(groups: &[&Assessed<'_>], lacks: &str) -> String {
 }
 
 /// Returns when the first of these groups lost its leader.
-fn since(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<u64> {
+pub(super) fn since(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<u64> {
     groups.iter().filter_map(|group| group.leaderless_ms).max().map(|age| facts.at(age))
 }
 
@@ -288,7 +326,7 @@ fn effect(facts: &Facts, groups: &[&Assessed<'_>]) -> String {
     let slots = slots(groups.iter().copied());
     let mut effect = Vec::new();
     if slots > 0 {
-        let unserved = unserved_keys(slots, facts.has_eventual());
+        let unserved = unserved_keys(slots, facts);
         let stale = match facts.progress {
             Some(_) => "This node has started since, and serves no reads with `read=stale` either.",
             None => "Reads with `read=stale` work where a copy has been running since before.",

@@ -15,6 +15,7 @@ mod divergence;
 mod drains;
 mod forks;
 mod groups;
+mod homes;
 mod last_backup;
 mod links;
 mod machines;
@@ -27,7 +28,7 @@ mod report;
 mod shared_limits;
 pub(crate) mod sick;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod text;
 mod zones;
 
@@ -225,6 +226,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(forks::problems(facts, &groups));
     found.extend(other_clusters::problems(facts));
     found.extend(groups::problems(facts, &groups));
+    found.extend(homes::problems(facts, &groups));
     found.extend(nodes::problems(facts, &groups));
     found.extend(sick::problems(facts));
     found.extend(changes::problems(facts));

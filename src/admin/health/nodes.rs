@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::groups::{Assessment, Availability};
-use super::text::{capitalized, count, count_groups, names, nodes, unserved_keys};
+use super::text::{capitalized, count, count_groups, names, nodes};
 use super::{Facts, Problem, Severity, Subject, links, sick};
 use crate::cluster::NodeInfo;
 use tetrarch_model::NodeId;
+use tetrarch_model::zone::is_in_zone;
 use tetrarch_placement::NodeState;
 use tetrarch_placement::waits::Wait;
 use tetrarch_runtime::CollectBTree;
@@ -53,9 +54,10 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
     let id = node.id;
     let held: Vec<_> =
         groups.groups.iter().filter(|group| group.info.voters.contains(&id)).collect();
-    let is_critical = held.iter().any(|group| group.is_stopped());
-    let (remedy, command) = remedy(facts, node, is_critical);
-    let mut effect = unserved_keys(groups.unserved_slots(), facts.has_eventual());
+    let is_critical = held.iter().any(|group| group.is_stopped() && !group.is_deleted());
+    let holds_up_deletion = held.iter().any(|group| group.is_stopped() && group.is_deleted());
+    let (remedy, command) = remedy(facts, node, is_critical, holds_up_deletion);
+    let mut effect = groups.describe_unserved(facts);
     let elects = held.iter().filter(|group| group.availability == Availability::Electing);
     if elects.clone().next().is_some() {
         let them = count_groups(elects.map(|group| group.info.id));
@@ -93,7 +95,12 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
 }
 
 /// Returns what to do about a node that does not answer.
-fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<String>) {
+fn remedy(
+    facts: &Facts,
+    node: &NodeInfo,
+    is_critical: bool,
+    holds_up_deletion: bool,
+) -> (String, Option<String>) {
     let (id, address) = (node.id, &node.address);
     let progress = || Some("tetrarch cluster status --watch".to_owned());
     let mut waits = facts.view.placement.iter().flat_map(|placement| &placement.waits);
@@ -126,15 +133,19 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
         return (start, None);
     }
     // The writes that only this node has are lost with its disk.
-    let order = if facts.has_eventual() { " --drop-writes" } else { "" };
+    let order = if facts.has_eventual() || holds_up_deletion { " --drop-writes" } else { "" };
     let rescue =
         " If it refuses to start, save its eventual writes with `tetrarch inspect --export`.";
     let start = if facts.has_eventual() { start + rescue } else { start };
-    let is_able = |other: &&NodeInfo| {
-        let is_other = other.id != id && other.state == NodeState::Active;
-        is_other && !other.is_reader && other.answered.is_some()
-    };
-    if facts.present_nodes().filter(is_able).count() as u64 >= facts.replicas {
+    if let Some(zone) = zone_that_needs(facts, node) {
+        let text = format!(
+            "If its disk is lost, start a new node in zone {zone}, since a home there has no other for its copy, and \
+             let it take over the replicas."
+        );
+        let command = format!("tetrarch cluster replace {id} --with NEW_NODE{order}");
+        return (format!("{start} {text}"), Some(command));
+    }
+    if other_voters(facts, id).count() as u64 >= facts.replicas {
         let text = "If its disk is lost, remove the node: the others take over its replicas.";
         return (format!("{start} {text}"), Some(format!("tetrarch cluster remove {id}{order}")));
     }
@@ -145,6 +156,23 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
         format!("{start} {text}"),
         Some(format!("tetrarch cluster replace {id} --with NEW_NODE{order}")),
     )
+}
+
+/// Returns the other nodes that could take over replicas.
+fn other_voters(facts: &Facts, node: NodeId) -> impl Iterator<Item = &NodeInfo> {
+    let others = facts.present_nodes().filter(move |other| other.id != node);
+    let active = others.filter(|other| other.state == NodeState::Active);
+    active.filter(|other| !other.is_reader && other.answered.is_some())
+}
+
+/// Returns the narrowest zone of a home that has too few voters without a node.
+fn zone_that_needs<'a>(facts: &'a Facts, node: &NodeInfo) -> Option<&'a str> {
+    let is_needed_in = |zone: &&str| {
+        let others = other_voters(facts, node.id).filter(|other| is_in_zone(&other.zone, zone));
+        !node.is_reader && is_in_zone(&node.zone, zone) && (others.count() as u64) < facts.replicas
+    };
+    let live = facts.view.homes.iter().filter(|info| !info.is_deleted);
+    live.map(|info| info.home.zone.as_str()).filter(is_needed_in).max_by_key(|zone| zone.len())
 }
 
 /// Returns whether a node is connected to the one that responds, but has not answered it in time.
@@ -216,7 +244,7 @@ fn upgrade(facts: &Facts) -> Option<Problem> {
         2 => {
             "idempotency records that last whatever other clients write, ttls that survive a restart, and "
         }
-        5 => "ceilings, quotas of eventual namespaces, the limit of the overhead, and ",
+        5 => "homes, ceilings, quotas of eventual namespaces, the limit of the overhead, and ",
         _ => "",
     };
     Some(Problem {

@@ -14,7 +14,7 @@ use tetrarch_consensus::maintenance::limits::TTL_LAG_MAX_MS;
 use tetrarch_model::limits::{GRANTED_LEASES_MAX, LEASES_MAX, NAMESPACE_RECORDS_MIN};
 use tetrarch_model::rows::{IMPORTS_KEY, TOTALS_KEY, TTL_SUMMARY_KEY};
 use tetrarch_model::ttl_index::TtlSummary;
-use tetrarch_model::{GroupId, GroupTotals, NamespaceId, NodeId, Ownership, records};
+use tetrarch_model::{GroupId, GroupTotals, NamespaceId, NodeId, Ownership, Slot, records};
 use tetrarch_placement::limits::{NAMESPACES_MAX, ROLES_MAX, TOKENS_MAX, USERS_MAX};
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::CollectBTree;
@@ -56,6 +56,7 @@ fn serving_groups(catalog: &Catalog) -> impl Iterator<Item = (GroupId, Ownership
 impl Admin {
     pub(super) fn limit_usage_by(&self, catalog: &Catalog) -> BTreeMap<String, LimitUsage> {
         let mut all = vec![
+            ("homes", LimitUsage::of(catalog.homes.len(), Slot::HOMES.into())),
             ("memory_budget", self.coordinator.memory.usage()),
             ("namespaces", LimitUsage::of(catalog.namespace_ids_in_use(), NAMESPACES_MAX)),
             ("roles", LimitUsage::of(catalog.access.roles.len(), ROLES_MAX)),
@@ -145,7 +146,7 @@ fn describe(name: &str, node: NodeId) -> (Subject, String, &'static str) {
             "idempotency records of a namespace",
             "Send fewer writes with an Idempotency-Key, or spread them over more namespaces.",
         ),
-        "namespaces" | "roles" | "tokens" | "users" => {
+        "homes" | "namespaces" | "roles" | "tokens" | "users" => {
             of_cluster(name, "Delete those that are no longer needed.")
         }
         "watches" => of_node(

@@ -105,7 +105,9 @@ fn problem(facts: &Facts, node: &NodeInfo, sickness: Sickness) -> Option<Problem
 /// Returns the problem of a distant node that leads, unless an operator has chosen where groups are led.
 fn distant(facts: &Facts, node: &NodeInfo, round_trip_ms: u32) -> Option<Problem> {
     let (id, is_chosen) = (node.id, facts.leader_zone.as_ref().is_some_and(|it| !it.is_empty()));
-    if is_chosen || facts.view.groups.iter().all(|group| group.leader != Some(id)) {
+    // A home is led in its zone, however far that is.
+    let mut led = facts.view.groups.iter().filter(|group| group.leader == Some(id));
+    if is_chosen || led.all(|group| facts.view.home_of_group(group.id).is_some()) {
         return None;
     }
     let is_near = |other: &&NodeInfo| {

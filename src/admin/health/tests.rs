@@ -13,6 +13,7 @@ use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::testing::status;
 
 mod changes;
+pub(crate) mod homes;
 
 const NOW: u64 = 1_700_000_000_000;
 const DAY: u64 = 86_400_000;
@@ -90,6 +91,7 @@ pub(super) fn healthy() -> Facts {
                 group(1, Some((0, 4_095))),
                 group(2, Some((4_096, 16_383))),
             ],
+            homes: Vec::new(),
             placement: Some(PlacementInfo::default()),
             upgrade: None,
             fault_tolerance: None,

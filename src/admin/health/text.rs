@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Facts;
 use tetrarch_model::{GroupId, NodeId, Slot};
 
 /// Returns `node 1`, or `nodes 1 and 3`.
@@ -28,11 +29,16 @@ pub(super) fn capitalized(text: &str) -> String {
     rest.next().map_or_else(String::new, |first| first.to_uppercase().chain(rest).collect())
 }
 
-/// Says which keys are not served if this many slots are not. Eventual namespaces need no groups.
-pub(super) fn unserved_keys(slots: u64, has_eventual: bool) -> String {
-    let of = if has_eventual { " of linearizable namespaces" } else { "" };
+/// Says which keys are not served if this many shared slots are not. Eventual namespaces and homes need none of them.
+pub(super) fn unserved_keys(slots: u64, facts: &Facts) -> String {
+    let has_homes = facts.view.homes.iter().any(|home| !home.is_deleted);
+    let of = match (facts.has_eventual(), has_homes) {
+        (false, false) => "",
+        (true, false) => " of linearizable namespaces",
+        (false, true) => " of namespaces without a home",
+        (true, true) => " of linearizable namespaces without a home",
+    };
     match slots * 100 / u64::from(Slot::COUNT) {
-        _ if slots == 0 => "All keys can be read and written.".to_owned(),
         100 => format!("No key{of} can be read or written."),
         0 => format!("Less than 1 % of the keys{of} can be neither read nor written."),
         percent => format!("About {percent} % of the keys{of} can be neither read nor written."),

@@ -39,7 +39,7 @@ use tetrarch_service::{ServiceError, no_catalog};
 
 pub use recorder::Recorder;
 pub(crate) use records::NodeTimeline;
-pub use records::{Event, NamespaceChange, TimedEvent, Window};
+pub use records::{Event, HomeStep, NamespaceChange, TimedEvent, Window};
 
 /// How far a graph goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::limits::{KNOWLEDGE_AGE_MAX, RESTORE_POINTS_WITHIN_MS};
-use super::records::{Event, Load, NamespaceChange, TimedEvent};
+use super::records::{Event, HomeStep, Load, NamespaceChange, TimedEvent};
 use crate::BackupRecords;
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, Feature, NamespaceEntry};
@@ -73,6 +73,7 @@ impl Observer {
             events.extend(is_new.then_some(Event::Backup));
             if before.epoch != catalog.epoch {
                 events.extend(namespace_changes(before, catalog));
+                events.extend(home_changes(before, catalog));
                 events.extend((before.access != catalog.access).then_some(Event::Access));
             }
         }
@@ -152,7 +153,12 @@ fn namespace_changes(before: &Catalog, now: &Catalog) -> Vec<Event> {
             _ if was_restoring => NamespaceChange::RestoreAborted,
             (None, _) => NamespaceChange::Created,
             (_, None) => NamespaceChange::Deleted,
-            (Some(old), Some(new)) if settings(old) == settings(new) => return None,
+            (Some(old), Some(new))
+                if settings(old) == settings(new)
+                    && read_zones(before, old) == read_zones(now, new) =>
+            {
+                return None;
+            }
             _ => NamespaceChange::Changed,
         })
     };
@@ -161,6 +167,30 @@ fn namespace_changes(before: &Catalog, now: &Catalog) -> Vec<Event> {
         .into_iter()
         .filter_map(|name| change(name).map(|it| Event::Namespace(name.clone(), it)))
         .collect()
+}
+
+fn read_zones<'a>(catalog: &'a Catalog, entry: &NamespaceEntry) -> Option<&'a BTreeSet<String>> {
+    catalog.home_of(entry.id).map(|home| &home.read_zones)
+}
+
+pub(super) fn home_changes(before: &Catalog, now: &Catalog) -> Vec<Event> {
+    let mut events = Vec::new();
+    for home in now.live_homes() {
+        let event = |step| Event::Home { name: home.name.clone(), zone: home.zone.clone(), step };
+        let Some(old) = before.home_of(home.namespace) else {
+            events.push(event(HomeStep::Created));
+            continue;
+        };
+        let has_new_zone = old.zone != home.zone;
+        if has_new_zone {
+            events.push(event(HomeStep::MoveStarted));
+        }
+        let was_moving = has_new_zone || !before.voters_outside(old).is_empty();
+        if was_moving && now.voters_outside(home).is_empty() {
+            events.push(event(HomeStep::MoveFinished));
+        }
+    }
+    events
 }
 
 /// Returns the changes of the members and of the number of groups.

@@ -17,7 +17,7 @@ use super::limits::{
     COARSE_SAMPLES_MAX, COARSE_STEP_MS, EVENTS_MAX, FINE_SAMPLES_MAX, FINE_STEP_MS,
 };
 
-/// Something that a node has observed. Those after `Resharded` need catalog format 5.
+/// Something that a node has observed. Those after `Resharded` need catalog format 5, and `Home` needs 6.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     /// The node has started.
@@ -42,6 +42,26 @@ pub enum Event {
     Namespace(String, NamespaceChange),
     /// Users, roles or tokens have changed.
     Access,
+    /// The home of a namespace has changed. Only users who know the namespace may see that.
+    Home {
+        /// The name of the namespace.
+        name: String,
+        /// The zone of the home from now on.
+        zone: String,
+        /// What has happened.
+        step: HomeStep,
+    },
+}
+
+/// What has happened to a home.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HomeStep {
+    /// It has got its group.
+    Created,
+    /// It was given another zone.
+    MoveStarted,
+    /// Its last voter has arrived in its zone.
+    MoveFinished,
 }
 
 /// What has happened to a namespace.
@@ -73,7 +93,9 @@ impl Event {
     pub(super) const fn class(&self) -> EventClass {
         match self {
             Self::Leader(..) => EventClass::Leaders,
-            Self::Backup | Self::Namespace(..) | Self::Access => EventClass::Administration,
+            Self::Backup | Self::Namespace(..) | Self::Access | Self::Home { .. } => {
+                EventClass::Administration
+            }
             _ => EventClass::Members,
         }
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::limits::{COARSE_SAMPLES_MAX, FINE_SAMPLES_MAX};
-use super::observer::{Counters, growth};
+use super::observer::{Counters, growth, home_changes};
 use super::*;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes};
@@ -119,4 +119,23 @@ fn failover_of_many_groups_displaces_no_other_event() {
     });
     let events = merge(window, &reports).events;
     assert_eq!((events.len(), &events[EVENTS_MAX].0), (EVENTS_MAX + 1, &cause));
+}
+
+#[test]
+fn creation_and_move_of_a_home_are_events() {
+    let created = crate::health::tests::homes::catalog();
+    let mut without = created.clone();
+    without.homes.clear();
+    let mut moving = created.clone();
+    let home = moving.homes.values_mut().next().unwrap();
+    home.zone = "us".to_owned();
+    let group = home.group;
+    let mut moved = moving.clone();
+    moved.groups.get_mut(&group).unwrap().replicas = (1..=3).map(NodeId).collect();
+    let event = |zone: &str, step| Event::Home { name: "carts".into(), zone: zone.into(), step };
+    assert_eq!(home_changes(&without, &created), [event("eu", HomeStep::Created)]);
+    assert_eq!(home_changes(&created, &moving), [event("us", HomeStep::MoveStarted)]);
+    assert_eq!(home_changes(&moving, &moving), []);
+    assert_eq!(home_changes(&moving, &moved), [event("us", HomeStep::MoveFinished)]);
+    assert_eq!(home_changes(&moved, &moved), []);
 }

@@ -107,7 +107,7 @@ fn a_wrong_date_is_found_after_its_time_has_come() {
         let wanted = newest();
         let candidates = Candidates::new(all, &wanted).unwrap();
         let lead = candidates.lead().unwrap();
-        candidates.check_date(lead, &lead.backup.indexes)
+        candidates.check_date(lead, |_time_ms| lead.backup.indexes.clone())
     };
     assert_eq!(check(&[with(7, 10), with(7, 20)]), Ok(()));
     let misdated = ChoiceError::Misdated { id: "b0020".to_owned(), later: "b0010".to_owned() };

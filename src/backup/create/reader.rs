@@ -13,6 +13,7 @@ use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_wire::NamespaceDetails;
 
 use super::Source;
+use super::homes::HomeGroups;
 use super::nodes::Nodes;
 use crate::error::BackupError;
 use crate::gaps::Gap;
@@ -52,7 +53,7 @@ pub(crate) struct BackupReader<'a> {
     limiter: RateLimiter<'a>,
     pub(crate) env: &'a Env,
     pub(crate) nodes: Nodes,
-    /// The leases of keys, without those of one key alone, which are in the same group.
+    /// The leases of keys, without those of one key alone and those of homes, which are in the same group.
     used: BTreeSet<LeaseId>,
     /// The leases that were read, also without those: there may be one for each key.
     known: BTreeSet<LeaseId>,
@@ -66,6 +67,7 @@ pub(crate) struct BackupReader<'a> {
     pub(super) key_counts: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// What the backup is known to lack.
     pub(super) gaps: Vec<Gap>,
+    pub(super) homes: HomeGroups,
 }
 
 impl<'a> BackupReader<'a> {
@@ -92,6 +94,7 @@ impl<'a> BackupReader<'a> {
             has_transactions: false,
             key_counts: BTreeMap::new(),
             gaps: Vec::new(),
+            homes: HomeGroups::new(env),
         })
     }
 
@@ -174,7 +177,7 @@ impl<'a> BackupReader<'a> {
         match key.first() {
             Some(&DATA) => {
                 let lease = Row::decode(value)?.lease;
-                self.used.extend(lease.filter(|lease| !lease.is_own()));
+                self.used.extend(lease.filter(|lease| !lease.is_own() && !lease.is_of_home()));
             }
             Some(&LEASE) => {
                 let is_remote = LeaseRow::decode(value)?.remote;

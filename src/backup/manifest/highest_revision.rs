@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tetrarch_model::floor::{FLOOR_MIN, IndexOffset, time_of_floor};
 use tetrarch_model::rows::{DATA, FIGURES, OFFSET_KEY};
 use tetrarch_model::{CodecError, NamespaceUsage, Row};
+use tetrarch_placement::Layout;
 
 use super::Manifest;
 use crate::id::{is_of_future, time_text};
@@ -58,7 +59,9 @@ impl Manifest {
     /// of release 0.3.0 get long ones, since that release may have restored it before.
     pub(crate) fn raise_etcd_floors(&mut self, revision: u64) {
         let of_all = self.highest_revision();
-        for namespace in self.namespaces.iter_mut().filter(|it| it.layout == "etcd") {
+        let has_short_floor =
+            |layout: &str| Layout::named(layout).is_some_and(Layout::is_unpartitioned_etcd);
+        for namespace in self.namespaces.iter_mut().filter(|one| has_short_floor(&one.layout)) {
             namespace.revision_floor =
                 Some(namespace.revision_floor.unwrap_or(of_all).max(revision));
         }

@@ -10,7 +10,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::steps::{self, Step};
 use super::targets::{self, Target, restores};
+use crate::create::is_shared;
 use crate::error::{BackupError, failed};
+use crate::homes::NewHome;
 use crate::limits::{
     READ_PARALLEL_MAX, RESTORE_DISK_FACTOR, RESTORE_TTL_BYTES, RESTORE_TTL_FACTOR_MAX,
 };
@@ -19,17 +21,20 @@ use crate::repository::Repository;
 use crate::sources::Part;
 use tetrarch_client::Client;
 use tetrarch_model::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
+use tetrarch_model::zone::is_in_zone;
 use tetrarch_model::{Row, Slot, rows};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, boxed};
-use tetrarch_wire::{GroupView, OverviewDocument};
+use tetrarch_wire::{GroupView, NodePlacement, OverviewDocument};
 
 const MIB: u64 = 1024 * 1024;
 
 /// What a restore has yet to write, in bytes.
 #[derive(Debug, Default)]
 struct Sizes {
+    /// The size of the linearizable namespaces without a home.
     linearizable: u64,
+    homes: Vec<(NewHome, u64)>,
     /// The size of the largest namespace that is not spread: a single group may have to hold all of it.
     undivided: u64,
     eventual: u64,
@@ -85,10 +90,35 @@ impl Sizes {
         (linearizable + self.eventual) * RESTORE_DISK_FACTOR
     }
 
+    /// Returns the free space that a node needs for homes. Each has `copies` voters among the nodes of its zone.
+    fn needed_for_homes(&self, node: u64, nodes: &[NodePlacement], copies: usize) -> u64 {
+        let Some(own) = nodes.iter().find(|known| known.id == node) else { return 0 };
+        let mut share = 0;
+        let mut largest = 0;
+        for (home, bytes) in &self.homes {
+            let is_at_home = is_in_zone(&own.zone, &home.zone);
+            if own.reader {
+                let is_read = home.read_zones.iter().any(|zone| is_in_zone(&own.zone, zone));
+                share += if is_at_home || is_read { *bytes } else { 0 };
+            } else if is_at_home {
+                let in_zone = nodes.iter().filter(|other| is_in_zone(&other.zone, &home.zone));
+                let voters = in_zone.filter(|other| !other.reader).count();
+                share += bytes.saturating_mul(copies.min(voters) as u64) / voters as u64;
+                largest = largest.max(*bytes);
+            }
+        }
+        share.max(largest) * RESTORE_DISK_FACTOR
+    }
+
     /// Returns a node that lacks disk space, with the needed and the free MiB.
     fn lacking_node(&self, document: &OverviewDocument) -> Option<(u64, u64, u64)> {
+        let status = &document.overview.status;
+        let nodes = status.placement.as_ref().map_or(&[][..], |placement| &placement.nodes);
+        let shared = status.view.groups.iter().filter(|group| is_shared(group));
+        let copies = shared.map(|group| group.voters.len()).max().unwrap_or(1);
         free_bytes(document).find_map(|(node, free)| {
-            let needed = self.needed(slots_of(node, &document.overview.status.view.groups));
+            let needed = self.needed(slots_of(node, &status.view.groups))
+                + self.needed_for_homes(node, nodes, copies);
             (needed > free).then_some((node, needed.div_ceil(MIB), free / MIB))
         })
     }
@@ -127,13 +157,17 @@ impl Sizes {
         }
         for (target, growth) in missing.into_values() {
             let bytes = growth.bytes();
+            if let Some(home) = &target.home {
+                self.homes.push((home.clone(), bytes));
+                continue;
+            }
             self.linearizable += bytes;
             let ttl_keys = growth.ttl_keys.saturating_sub(growth.deleted);
             self.ttl_keys += ttl_keys;
-            if target.namespace.layout == "ordered" {
+            if target.layout() == "ordered" {
                 self.ordered_ttl_keys = self.ordered_ttl_keys.max(ttl_keys);
             }
-            if target.namespace.layout != "spread" {
+            if target.layout() != "spread" {
                 self.undivided = self.undivided.max(bytes);
             }
             if target.is_eventual() && target.progress.steps == 0 {
@@ -166,11 +200,11 @@ async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<NewRow>
     Ok(sizes.collect())
 }
 
-/// Returns the number of slots of which a node has a replica.
+/// Returns the number of shared slots of which a node has a replica.
 fn slots_of(node: u64, groups: &[GroupView]) -> u64 {
     let hosted =
         groups.iter().filter(|it| it.voters.contains(&node) || it.learners.contains(&node));
-    hosted.map(slots).sum()
+    hosted.filter(|group| is_shared(group)).map(slots).sum()
 }
 
 fn slots(group: &GroupView) -> u64 {
@@ -266,6 +300,21 @@ mod tests {
         };
         let cases = [(786_432, 262_144), (786_433, 0), (262_145, 262_145)];
         assert_eq!(cases.map(fits), [true, false, false]);
+    }
+
+    #[test]
+    fn homes_need_space_only_in_their_zone_and_their_read_zones() {
+        let home = NewHome { zone: "eu".to_owned(), read_zones: vec!["us".to_owned()] };
+        let node = |id, zone: &str, reader| NodePlacement { id, zone: zone.to_owned(), reader };
+        let mut nodes: Vec<_> = (1..=6).map(|id| node(id, "eu/a", false)).collect();
+        nodes.extend([node(7, "us", false), node(8, "us/b", true), node(9, "ap", true)]);
+        let needed = |homes: &[u64]| {
+            let homes = homes.iter().map(|bytes| (home.clone(), *bytes)).collect();
+            let sizes = Sizes { homes, ..Sizes::default() };
+            [1, 7, 8, 9, 10].map(|id| sizes.needed_for_homes(id, &nodes, 3) / RESTORE_DISK_FACTOR)
+        };
+        assert_eq!(needed(&[100]), [100, 0, 100, 0, 0]);
+        assert_eq!(needed(&[100; 4]), [200, 0, 400, 0, 0]);
     }
 
     #[test]

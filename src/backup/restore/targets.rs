@@ -5,14 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch_client::{Client, ScanRequest};
+use tetrarch_model::zone::is_in_zone;
+use tetrarch_placement::Layout;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{
     NamespaceChange, NamespaceCreate, NamespaceDetails, RestoreProgress, RestoreSource,
-    RestoreTarget, RestoresView, UnfinishedRestore,
+    RestoreTargetDetails, RestoresView, UnfinishedRestore,
 };
 
 use super::steps;
+use crate::error::homes::HomeError;
 use crate::error::{BackupError, failed};
+use crate::homes::{NewHome, is_home, new_layout};
 use crate::sources::Part;
 
 /// The namespace that every cluster has, and that cannot be deleted.
@@ -23,6 +27,8 @@ pub(super) struct Target<'a> {
     /// The namespace in the backup.
     pub(super) namespace: &'a NamespaceDetails,
     pub(super) source: RestoreSource,
+    /// The home that it gets.
+    pub(super) home: Option<NewHome>,
     /// Its name in the cluster, and what is written.
     pub(super) progress: RestoreProgress,
     /// The name under which the restore writes.
@@ -62,7 +68,26 @@ pub(super) async fn find<'a>(
             target.exists = true;
         }
     }
+    check_zones(&all, client).await?;
     Ok(all)
+}
+
+/// Refuses a home in a zone without nodes, before the whole backup is read. The cluster checks that they are enough.
+async fn check_zones(targets: &[Vec<Target<'_>>], client: &Client) -> Result<(), BackupError> {
+    if targets.iter().flatten().all(|target| target.home.is_none()) {
+        return Ok(());
+    }
+    let document = client.status_document().await;
+    let document = document.map_err(failed("cannot read the cluster's state"))?;
+    let Some(placement) = document.status.placement else { return Ok(()) };
+    for target in targets.iter().flatten() {
+        let Some(NewHome { zone, .. }) = &target.home else { continue };
+        if !placement.nodes.iter().any(|node| is_in_zone(&node.zone, zone)) {
+            let name = target.progress.name.clone();
+            return Err(HomeError::EmptyZone { name, zone: zone.clone() }.into());
+        }
+    }
+    Ok(())
 }
 
 fn selected<'a>(Part { manifest, selection }: &Part<'a>) -> Result<Vec<Target<'a>>, BackupError> {
@@ -71,9 +96,10 @@ fn selected<'a>(Part { manifest, selection }: &Part<'a>) -> Result<Vec<Target<'a
         return Err(BackupError::NoNamespace(missing.clone()));
     }
     let chunks = steps::count(manifest);
-    let target = |namespace: &'a NamespaceDetails| {
+    let mut targets = Vec::new();
+    for namespace in &manifest.namespaces {
         let own = selection.is_empty().then_some(&namespace.name);
-        let name = selection.get(&namespace.name).or(own)?;
+        let Some(name) = selection.get(&namespace.name).or(own) else { continue };
         let source = RestoreSource {
             backup: manifest.id.clone(),
             namespace: namespace.name.clone(),
@@ -81,11 +107,17 @@ fn selected<'a>(Part { manifest, selection }: &Part<'a>) -> Result<Vec<Target<'a
             cluster: manifest.cluster.clone(),
             moment_ms: manifest.moment_ms,
         };
-        let progress = RestoreProgress { name: name.clone(), ..RestoreProgress::default() };
-        let alias = name.clone();
-        Some(Target { namespace, source, progress, alias, exists: false, is_continued: false })
-    };
-    Ok(manifest.namespaces.iter().filter_map(target).collect())
+        targets.push(Target {
+            namespace,
+            source,
+            home: manifest.new_home(namespace)?,
+            progress: RestoreProgress { name: name.clone(), ..RestoreProgress::default() },
+            alias: name.clone(),
+            exists: false,
+            is_continued: false,
+        });
+    }
+    Ok(targets)
 }
 
 impl Target<'_> {
@@ -94,7 +126,12 @@ impl Target<'_> {
     }
 
     pub(super) fn is_etcd(&self) -> bool {
-        matches!(&*self.namespace.layout, "etcd" | "kubernetes")
+        Layout::named(self.layout()).is_some_and(Layout::is_etcd)
+    }
+
+    /// Returns the layout that it gets.
+    pub(super) fn layout(&self) -> &str {
+        new_layout(self.namespace, self.home.as_ref())
     }
 
     /// Checks that the namespace of this name in the cluster has no keys, and is of the same kind.
@@ -105,26 +142,34 @@ impl Target<'_> {
         can_replace: bool,
     ) -> Result<(), BackupError> {
         let name = &found.name;
+        if is_home(found) || self.home.is_some() {
+            return Err(HomeError::Exists(name.clone()).into());
+        }
         let first = ScanRequest { limit: Some(1), keys_only: true, ..ScanRequest::default() };
         let page = client.scan_page(name, &first, None).await;
         if !page.map_err(failed(&format!("cannot read the namespace {name}")))?.items.is_empty() {
             return Err(BackupError::NotEmpty(name.clone()));
         }
-        let kind = |namespace: &NamespaceDetails| {
-            (namespace.mode.clone(), namespace.data_type.clone(), namespace.layout.clone())
-        };
+        let is_same_kind = found.mode == self.namespace.mode
+            && found.data_type == self.namespace.data_type
+            && found.layout == self.layout();
         // Nobody has chosen the kind of a new cluster's `default`.
-        if kind(found) != kind(self.namespace) && !(can_replace && name == DEFAULT_NAMESPACE) {
+        if !(is_same_kind || (can_replace && name == DEFAULT_NAMESPACE)) {
             return Err(BackupError::OtherKind(name.clone()));
         }
         Ok(())
     }
 
     /// Returns the namespace as the request that begins a run has it.
-    pub(super) fn request(&self) -> RestoreTarget {
+    pub(super) fn request(&self) -> RestoreTargetDetails {
         let (limits, quota) = (Some(self.namespace.limits), self.namespace.quota);
         let namespace = NamespaceCreate { limits, quota, ..self.unlimited() };
-        RestoreTarget { namespace, source: self.source.clone() }
+        RestoreTargetDetails {
+            namespace,
+            source: self.source.clone(),
+            home: self.home.as_ref().map(|home| home.zone.clone()),
+            read_zones: self.home.as_ref().map(|home| home.read_zones.clone()),
+        }
     }
 
     /// Returns the settings without limits: some keys may be larger than what was allowed later.
@@ -136,7 +181,7 @@ impl Target<'_> {
             data_type: namespace.data_type.clone(),
             // It is set when all nodes have the keys.
             topology: None,
-            layout: (!self.is_eventual()).then(|| namespace.layout.clone()),
+            layout: (!self.is_eventual()).then(|| self.layout().to_owned()),
             limits: None,
             quota: None,
             history: (!self.is_eventual()).then(|| namespace.history.clone()),

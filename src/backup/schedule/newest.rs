@@ -9,6 +9,7 @@ use object_store::path::Path;
 
 use super::Host;
 use crate::error::BackupError;
+use crate::homes::SavedHome;
 use crate::id::{is_of_future, time_of};
 use crate::listing::is_lost;
 use crate::position::Position;
@@ -19,52 +20,83 @@ use crate::store_errors::is_refusal;
 #[derive(Debug, Default)]
 pub(super) struct Known {
     /// By id; `None` for a backup of another cluster.
-    positions: BTreeMap<String, Option<Position>>,
+    backups: BTreeMap<String, Option<Summary>>,
     /// Whether a copy of the cluster has continued its newest backup.
     pub(super) is_continued_by_copy: bool,
 }
 
+/// What a node needs to know of a backup.
+#[derive(Debug)]
+struct Summary {
+    position: Position,
+    missing_homes: Vec<SavedHome>,
+}
+
+/// The newest backups of a cluster. Times are in seconds since 1970, and 0 without such a backup.
+#[derive(Debug, Default)]
+pub(super) struct Newest {
+    /// The time of the newest one.
+    pub(super) time: i64,
+    /// The homes that it lacks.
+    pub(super) missing_homes: Vec<SavedHome>,
+    /// The time of the newest one that lacks no home.
+    pub(super) complete_time: i64,
+}
+
 impl Known {
-    /// Returns the time of the newest backup of a cluster in seconds since 1970, or 0.
+    /// Returns the newest backups of a cluster.
     pub(super) async fn newest(
         &mut self,
         repository: &Repository,
         cluster: &str,
         host: &Host,
         now_ms: u64,
-    ) -> Result<i64, BackupError> {
+    ) -> Result<Newest, BackupError> {
         let names = repository.names().await?;
         // After the listing, so that it has the marks of all its own backups in that.
         let own = host.position().await?;
-        self.positions.retain(|id, _| names.contains_key(id));
+        self.backups.retain(|id, _| names.contains_key(id));
         self.is_continued_by_copy = false;
         let mut newer: Vec<Position> = Vec::new();
+        let mut newest = Newest::default();
         // A node whose clock was wrong may have made a backup of the future, which must not stop all others.
         for (id, name) in names.iter().rev().filter(|(id, _)| !is_of_future(id, now_ms)) {
-            if !self.positions.contains_key(id) {
-                self.positions.insert(id.clone(), position(repository, name, cluster).await?);
+            if !self.backups.contains_key(id) {
+                self.backups.insert(id.clone(), summary(repository, name, cluster).await?);
             }
-            let Some(Some(position)) = self.positions.get(id) else { continue };
-            if own.continues(position) {
+            let Some(Some(Summary { position, missing_homes })) = self.backups.get(id) else {
+                continue;
+            };
+            if !own.continues(position) {
+                newer.push(position.clone());
+                continue;
+            }
+            let time = time_of(id).unwrap_or(0);
+            if newest.missing_homes.is_empty() {
                 self.is_continued_by_copy = newer.iter().any(|it| it.continues(position));
-                return Ok(time_of(id).unwrap_or(0));
+                newest = Newest { time, missing_homes: missing_homes.clone(), complete_time: 0 };
             }
-            newer.push(position.clone());
+            if missing_homes.is_empty() {
+                newest.complete_time = time;
+                break;
+            }
         }
-        Ok(0)
+        Ok(newest)
     }
 }
 
-async fn position(
+async fn summary(
     repository: &Repository,
     name: &Path,
     cluster: &str,
-) -> Result<Option<Position>, BackupError> {
+) -> Result<Option<Summary>, BackupError> {
     match repository.manifest(name).await {
-        Ok(backup) => {
-            Ok((backup.cluster.as_deref() == Some(cluster)).then(|| Position::of_backup(&backup)))
+        Ok(backup) if backup.cluster.as_deref() == Some(cluster) => {
+            let position = Position::of_backup(&backup);
+            let missing_homes = backup.homes.into_iter().filter(|home| home.is_missing).collect();
+            Ok(Some(Summary { position, missing_homes }))
         }
-        Err(BackupError::Format { .. }) => Ok(None),
+        Ok(_) | Err(BackupError::Format { .. }) => Ok(None),
         // For example in an archive class.
         Err(BackupError::Object { source, .. }) if is_refusal(&source) => Ok(None),
         Err(error) if is_lost(&error) => Ok(None),

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use comfy_table::Table;
 use indicatif::HumanBytes;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Contents, StoredArgs, existing, failed, summary};
 use crate::{CommandError, print};
-use tetrarch_backup::{Manifest, Repository};
+use tetrarch_backup::{Branch, Manifest, Repository};
 use tetrarch_runtime::{CollectBTree, Env, causes};
 
 pub(super) async fn run(
@@ -31,15 +31,14 @@ pub(super) async fn run(
         let mut entries = Vec::new();
         for (id, backup) in &backups {
             entries.push(match backup {
-                Ok(backup) => {
-                    summary(backup, repository.last_restore_point(backup).await.map_err(failed)?)
-                }
+                Ok(backup) => entry(&repository, backup).await?,
                 Err(error) => json!({ "id": id, "error": causes(error) }),
             });
         }
         print::json(&json!({ "backups": entries, "clusters": clusters, "histories": forks }));
         return damage(damaged);
     }
+    let mut warnings = Vec::new();
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["BACKUP", "NAMESPACES", "CONTENTS", "SIZE", "RESTORE POINTS", "CLUSTER"]);
@@ -49,22 +48,27 @@ pub(super) async fn run(
             continue;
         };
         let size = HumanBytes(backup.bytes()).to_string();
-        let namespaces = backup.namespaces.len().to_string();
+        let namespaces = match backup.missing_homes().len() {
+            0 => backup.namespaces.len().to_string(),
+            missing => format!("{} ({missing} missing)", backup.namespaces.len()),
+        };
+        let missing = repository.missing_at_last_point(&backup.id).await.map_err(failed)?;
+        warnings.extend(backup.warnings());
+        if !missing.is_empty() {
+            let names = missing.join(", ");
+            warnings.push(format!("the last restore point of {id} lacks these homes: {names}"));
+        }
         let moments = moments(&repository, backup).await?;
         let cluster = backup.cluster.clone().unwrap_or_else(|| "unknown".to_owned());
         let contents = Contents::of_backup(backup).to_string();
         table.add_row([id.clone(), namespaces, contents, size, moments, cluster]);
     }
     print::lines(table);
-    for warning in backups.iter().flat_map(|(_, backup)| backup).flat_map(Manifest::warnings) {
+    for warning in warnings {
         print::note(format!("warning: {warning}"));
     }
     for (cluster, branches) in forks {
-        print::note(format!(
-            "warning: cluster {cluster} has {} histories here, since its disks were copied or rolled back:",
-            branches.len()
-        ));
-        branches.iter().for_each(|branch| print::note(format!("  {branch}")));
+        warn_of_histories(cluster, &branches);
     }
     if clusters.len() > 1 {
         let count = clusters.len();
@@ -73,6 +77,26 @@ pub(super) async fn run(
         ));
     }
     damage(damaged)
+}
+
+/// Returns the JSON of a backup with its restore points.
+async fn entry(repository: &Repository, backup: &Manifest) -> Result<Value, CommandError> {
+    let mut entry = summary(backup, repository.last_restore_point(backup).await.map_err(failed)?);
+    let missing = repository.missing_at_last_point(&backup.id).await.map_err(failed)?;
+    if let Some(fields) = entry.as_object_mut() {
+        fields.insert("missing_at_last_point".to_owned(), json!(missing));
+    }
+    Ok(entry)
+}
+
+fn warn_of_histories(cluster: &str, branches: &[Branch]) {
+    print::note(format!(
+        "warning: cluster {cluster} has {} histories here, since its disks were copied or rolled back:",
+        branches.len()
+    ));
+    for branch in branches {
+        print::note(format!("  {branch}"));
+    }
 }
 
 /// Returns the moments that can be restored from a backup.

@@ -1,6 +1,7 @@
 //! `tetrarch backup restore`: writes a backup into a cluster.
 
 mod access;
+mod homes;
 mod report;
 
 use std::ffi::OsString;
@@ -8,6 +9,7 @@ use std::ffi::OsString;
 use clap::Args;
 
 use self::access::{AccessArgs, AccessRestore};
+use self::homes::HomeArgs;
 use super::{Progress, existing, failed, warn_about};
 use crate::connection::ConnectionArgs;
 use crate::namespaces::ClusterArgs;
@@ -28,7 +30,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = tetrarch_units::parse_time)]
     at: Option<u64>,
     /// Restores the linearizable namespaces from one consistent snapshot, even if another backup is
-    /// newer.
+    /// newer. Each home is a snapshot of its own.
     #[arg(long)]
     one_moment: bool,
     /// The source cluster, if the location has backups of several: its id, or a prefix of it.
@@ -41,6 +43,8 @@ pub(crate) struct RestoreArgs {
     /// revisions of 14 digits from a backup of an older release.
     #[arg(long, value_name = "REVISION")]
     etcd_revisions_above: Option<u64>,
+    #[command(flatten)]
+    homes: HomeArgs,
     #[command(flatten)]
     access: AccessArgs,
     /// The backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
@@ -70,6 +74,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
         source_cluster,
         skip_disk_check,
         etcd_revisions_above,
+        homes,
         access,
         place,
         id,
@@ -89,6 +94,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     if access.users_only {
         return users.finish_alone(&client, &choice.lead().id, cluster.json).await;
     }
+    homes.apply(&mut choice, &selection)?;
     if let Some(warning) = restore_warning(&client).await.map_err(failed)? {
         print::note(format!("warning: {warning}"));
     }

@@ -30,6 +30,7 @@ struct Verified {
     contents: Contents,
     /// What it is known to lack.
     warnings: Vec<String>,
+    missing_homes: Vec<String>,
 }
 
 pub(super) async fn run(args: VerifyArgs, env: &Env) -> Result<(), CommandError> {
@@ -52,15 +53,20 @@ pub(super) async fn run(args: VerifyArgs, env: &Env) -> Result<(), CommandError>
         Err(error) => return Err(failed(error)),
     };
     if !stored.json {
-        for Verified { id, cluster, contents, .. } in &whole {
+        for Verified { id, cluster, contents, missing_homes, .. } in &whole {
             let cluster = cluster.as_ref().filter(|_| is_shared);
             let cluster = cluster.map(|id| format!(", of the cluster {id}")).unwrap_or_default();
-            print::line(format!("{id} is intact: {contents}{cluster}"));
+            let lack = match missing_homes.as_slice() {
+                [] => String::new(),
+                names => format!("; missing homes: {}", names.join(", ")),
+            };
+            print::line(format!("{id} is intact: {contents}{cluster}{lack}"));
         }
     } else if let Some(newest) = whole.first() {
         let entry = |one: &Verified| {
             json!({ "id": one.id, "cluster": one.cluster, "verified": one.read,
-                "contents": one.contents, "warnings": one.warnings })
+                "contents": one.contents, "warnings": one.warnings,
+                "missing_homes": one.missing_homes })
         };
         let backups: Vec<Value> = whole.iter().map(entry).collect();
         print::json(&json!({ "id": newest.id, "verified": newest.read, "backups": backups }));
@@ -112,7 +118,9 @@ async fn verify_sources(
             read,
             contents: Contents::of_verified(backup, read.keys),
             warnings: [backup.warnings(), unrecorded].concat(),
+            missing_homes: backup.missing_homes().into_iter().map(str::to_owned).collect(),
         });
     }
-    Ok(())
+    // A backup that the user names may rely on an earlier one.
+    if wanted.id.is_some() { Ok(()) } else { choice.check_homes() }
 }

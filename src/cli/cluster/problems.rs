@@ -2,14 +2,20 @@
 //!
 //! Promises: the output fits the given width, as far as words do.
 
+use std::collections::BTreeMap;
+
 use anstyle::{AnsiColor, Style};
 
 use crate::cluster_grid::uptime;
 use crate::print::styled;
+use tetrarch_placement::waits::listed;
 use tetrarch_wire::{ClusterOverview, ProblemView};
 
 /// How far the explanation of a problem is indented.
 const INDENT: &str = "  ";
+
+/// Most problems of homes with one code that are explained. A region can take hundreds of homes down at once.
+const HOMES_EXPLAINED_MAX: usize = 3;
 
 fn style(problem: &ProblemView) -> Style {
     let colour = match &*problem.severity {
@@ -25,12 +31,39 @@ fn style(problem: &ProblemView) -> Style {
 pub(super) fn draw(overview: &ClusterOverview, width: usize) -> String {
     let shown =
         overview.problems.iter().filter(|it| it.severity != "notice" || it.code == "node_drained");
-    shown.map(|problem| of_one(problem, overview.wall_ms, width)).collect()
+    of_many(shown, overview.wall_ms, width)
 }
 
 /// Renders the notices too.
 pub(super) fn draw_all(overview: &ClusterOverview, width: usize) -> String {
-    overview.problems.iter().map(|problem| of_one(problem, overview.wall_ms, width)).collect()
+    of_many(overview.problems.iter(), overview.wall_ms, width)
+}
+
+fn of_many<'a>(
+    problems: impl Iterator<Item = &'a ProblemView>,
+    now_ms: u64,
+    width: usize,
+) -> String {
+    let mut text = String::new();
+    let mut homes_by_code: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for problem in problems {
+        if let Some(name) = &problem.namespace
+            && problem.code.starts_with("home_")
+        {
+            let homes = homes_by_code.entry(&problem.code).or_default();
+            homes.push(name);
+            if homes.len() > HOMES_EXPLAINED_MAX {
+                continue;
+            }
+        }
+        text.push_str(&of_one(problem, now_ms, width));
+    }
+    homes_by_code.retain(|_, homes| homes.len() > HOMES_EXPLAINED_MAX);
+    for (code, homes) in homes_by_code {
+        let others = listed("namespace", homes.iter().skip(HOMES_EXPLAINED_MAX));
+        text.push_str(&format!("\n{code} also holds for\n{}", wrapped(&others, width)));
+    }
+    text
 }
 
 fn of_one(problem: &ProblemView, now_ms: u64, width: usize) -> String {
@@ -81,6 +114,19 @@ mod tests {
             command: Some("tetrarch cluster remove 2".to_owned()),
             ..ProblemView::default()
         }
+    }
+
+    #[test]
+    fn many_problems_of_homes_are_listed_by_name() {
+        let of_home = |number| ProblemView {
+            code: "home_unavailable".to_owned(),
+            namespace: Some(format!("n{number}")),
+            ..problem("critical", None)
+        };
+        let problems = (1..=5).map(of_home).collect();
+        let shown = draw(&ClusterOverview { problems, ..ClusterOverview::default() }, 80);
+        assert_eq!(shown.matches("critical").count(), HOMES_EXPLAINED_MAX);
+        assert!(shown.ends_with("also holds for\n  namespaces n4 and n5\n"), "{shown}");
     }
 
     #[test]

@@ -71,7 +71,9 @@ impl EtcdArgs {
                 .map(drop)
                 .map_err(|error| CommandError::write(&error));
         };
-        if wanted.map_or(["etcd", "kubernetes"].contains(&&*layout), |wanted| wanted == layout) {
+        if wanted.map_or(["etcd", "home-etcd", "kubernetes"].contains(&&*layout), |wanted| {
+            wanted == layout
+        }) {
             return Ok(());
         }
         Err(CommandError::usage(format!(

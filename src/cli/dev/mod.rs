@@ -9,8 +9,10 @@
 //! stops all children, and kills a child only after a time limit. A data directory stores the
 //! settings of its cluster (`dev.toml`), and other ones are an error. With `--secure` the directory
 //! also has the certificates and the administrator's token, which are made when they are missing.
+//! With `--regions` the nodes simulate the distance between them, and [`links`] cuts a region off.
 
 mod etcd;
+mod links;
 mod settings;
 mod table;
 
@@ -25,9 +27,8 @@ use self::etcd::EtcdArgs;
 use self::settings::{DevSettings, GivenSettings};
 use super::{CommandError, print};
 use tetrarch_client::{Client, ClientOptions};
-use tetrarch_local_cluster::{
-    LocalClusterError, NodeProcess, Protection, SecureFiles, limits, wait_ready,
-};
+use tetrarch_config::units::duration_ms;
+use tetrarch_local_cluster::{LocalClusterError, NodeProcess, SecureFiles, limits, wait_ready};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -35,6 +36,12 @@ pub(super) struct DevArgs {
     /// The number of nodes [default: 3, or as in the data directory].
     #[arg(long)]
     nodes: Option<u64>,
+    /// Starts three nodes in each of these regions, with zones such as eu/a [default: as in the data directory].
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', conflicts_with = "nodes")]
+    regions: Option<Vec<String>>,
+    /// The round trip time between two regions [default: 0, or as in the data directory].
+    #[arg(long, value_name = "MS", value_parser = duration_ms)]
+    rtt_ms: Option<u64>,
     /// The number of Raft groups that share the keys [default: one per node].
     #[arg(long)]
     groups: Option<u64>,
@@ -53,20 +60,35 @@ pub(super) struct DevArgs {
     /// Prints the table of nodes as one JSON line.
     #[arg(long)]
     json: bool,
+    /// Cuts these regions of the running cluster off from all others, and exits.
+    #[arg(long, value_name = "REGION,..", value_delimiter = ',', conflicts_with_all = START_FLAGS)]
+    cut_off: Vec<String>,
+    /// Connects all regions of the running cluster again, and exits.
+    #[arg(long, conflicts_with = "cut_off", conflicts_with_all = START_FLAGS)]
+    heal: bool,
 }
 
+/// The flags that only the start of a cluster uses.
+const START_FLAGS: [&str; 9] =
+    ["nodes", "regions", "rtt_ms", "groups", "base_port", "secure", "port", "etcd_layout", "json"];
+
 pub(super) async fn run(args: DevArgs, env: &Env) -> Result<(), CommandError> {
-    let DevArgs { nodes, groups, base_port, secure, .. } = args;
-    let given = GivenSettings { nodes, groups, base_port, secure };
+    if args.heal || !args.cut_off.is_empty() {
+        return links::cut_off(&args.data_dir, &args.cut_off, env).await;
+    }
+    let DevArgs { nodes, rtt_ms, groups, base_port, secure, .. } = args;
+    let regions = args.regions.as_deref();
+    let given = GivenSettings { nodes, regions, rtt_ms, groups, base_port, secure };
     let settings = DevSettings::resolve(&args.data_dir, given)?;
+    let regions = settings.regions()?;
     let _lock = settings::lock(&args.data_dir)?;
     settings.check_ports()?;
     args.etcd.check_ports(
         &(1..=settings.nodes).map(|node| settings.address(node)).collect::<Vec<_>>(),
     )?;
-    let protection = if settings.secure { Protection::FULL } else { Protection::default() };
     let secure_dir = settings::secure_dir(&args.data_dir);
-    let files = SecureFiles::prepare(secure_dir, protection, settings.nodes, &*env.clock);
+    let files =
+        SecureFiles::prepare(secure_dir, settings.protection(), settings.nodes, &*env.clock);
     let files = files.map_err(|error| CommandError::failed(error.to_string()))?;
     settings.save(&args.data_dir)?;
     // The handlers exist before the first child, so that no signal leaves a child without its
@@ -75,6 +97,7 @@ pub(super) async fn run(args: DevArgs, env: &Env) -> Result<(), CommandError> {
     let mut children = Vec::new();
     for node in 1..=settings.nodes {
         let mut command = settings.node_command(node, &args.data_dir, &files);
+        command.args.extend(regions.iter().flat_map(|regions| regions.serve_args(node)));
         command.args.extend(args.etcd.serve_arg(node));
         children.push(NodeProcess::start(&command).map_err(failed)?);
     }
@@ -130,6 +153,14 @@ fn client(settings: &DevSettings, files: &SecureFiles, env: &Env) -> Result<Clie
         timeout: Duration::from_secs(5),
         pinned: false,
     };
+    client_with(options, files, env)
+}
+
+fn client_with(
+    options: ClientOptions,
+    files: &SecureFiles,
+    env: &Env,
+) -> Result<Client, CommandError> {
     let credentials =
         files.credentials().map_err(|error| CommandError::failed(error.to_string()))?;
     credentials.client(options, env).map_err(|error| CommandError::usage(error.to_string()))
@@ -146,7 +177,7 @@ async fn ready_then_watch(
     wait_ready(std::slice::from_ref(client), children, env).await.map_err(failed)?;
     args.etcd.create_namespace(client).await?;
     let view = client.cluster().await.map_err(|error| CommandError::read(&error))?;
-    table::print(&view, settings, files, children, args);
+    table::print(&view, settings, files, children, args)?;
     print::written()?;
     watch(children).await
 }

@@ -1,22 +1,23 @@
-//! The settings of a local cluster: nodes, groups, ports, TLS and tokens; fixed when its data
-//! directory is created.
+//! The settings of a local cluster: nodes, regions, groups, ports, TLS and tokens. All but the
+//! distance between the regions are fixed when its data directory is created.
 
 use std::fs::OpenOptions;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::super::CommandError;
 use crate::limits;
-use tetrarch_local_cluster::{NodeCommand, SecureFiles};
+use tetrarch_local_cluster::{NodeCommand, Protection, Regions, SecureFiles};
 use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced};
 use tetrarch_runtime::limits::GROUPS_MAX;
 
 const FILE: &str = "dev.toml";
 
 /// The content of `dev.toml`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DevSettings {
     pub(super) nodes: u64,
@@ -26,12 +27,19 @@ pub(super) struct DevSettings {
     /// read the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) secure: bool,
+    /// The names of the regions. Left out if there are none, for the same reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    regions: Vec<String>,
+    /// The round trip time between them.
+    rtt_ms: Option<u64>,
 }
 
 /// The values that the flags give; a value that no flag gives comes from the directory.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct GivenSettings {
+pub(super) struct GivenSettings<'a> {
     pub(super) nodes: Option<u64>,
+    pub(super) regions: Option<&'a [String]>,
+    pub(super) rtt_ms: Option<u64>,
     pub(super) groups: Option<u64>,
     pub(super) base_port: Option<u16>,
     pub(super) secure: bool,
@@ -40,47 +48,30 @@ pub(super) struct GivenSettings {
 impl DevSettings {
     /// Reads the settings from the data directory, or creates them from the flags. A flag that
     /// contradicts the directory is an error.
-    pub(super) fn resolve(dir: &Path, given: GivenSettings) -> Result<Self, CommandError> {
-        let GivenSettings { nodes, groups, base_port, secure } = given;
-        let path = dir.join(FILE);
-        let stored = match std::fs::read_to_string(&path) {
-            Ok(text) => Some(toml::from_str::<Self>(&text).map_err(|error| {
-                CommandError::usage(format!("{}: {}", path.display(), error.message()))
-            })?),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(CommandError::file("read", &path, &error)),
-        };
-        let settings = match stored {
+    pub(super) fn resolve(dir: &Path, given: GivenSettings<'_>) -> Result<Self, CommandError> {
+        let mut settings = match Self::read(dir)? {
             None => Self {
-                nodes: nodes.unwrap_or(3),
-                groups,
-                base_port: base_port.unwrap_or(7101),
-                secure,
+                nodes: given.nodes.unwrap_or(3),
+                groups: given.groups,
+                base_port: given.base_port.unwrap_or(7101),
+                secure: given.secure,
+                regions: given.regions.unwrap_or_default().to_vec(),
+                rtt_ms: None,
             },
             Some(stored) => {
-                let refuse = |given: String, has: String| {
-                    Err(CommandError::usage(format!(
-                        "{given}, but the cluster in {} has {has}; leave the flag out, \
-                         or start another cluster with another --data-dir",
-                        dir.display()
-                    )))
-                };
-                if let Some(nodes) = nodes.filter(|nodes| *nodes != stored.nodes) {
-                    return refuse(format!("--nodes {nodes}"), stored.nodes.to_string());
-                }
-                if let Some(groups) = groups.filter(|groups| Some(*groups) != stored.groups) {
-                    let has = stored.groups.map_or("the default".to_owned(), |g| g.to_string());
-                    return refuse(format!("--groups {groups}"), has);
-                }
-                if let Some(port) = base_port.filter(|port| *port != stored.base_port) {
-                    return refuse(format!("--base-port {port}"), stored.base_port.to_string());
-                }
-                if secure && !stored.secure {
-                    return refuse("--secure".to_owned(), "neither TLS nor tokens".to_owned());
-                }
+                stored.check_agrees_with(given, dir)?;
                 stored
             }
         };
+        settings.rtt_ms = given.rtt_ms.or(settings.rtt_ms);
+        if let Some(regions) = settings.regions()? {
+            settings.nodes = regions.node_count();
+        } else if settings.rtt_ms.is_some() {
+            return Err(CommandError::usage(
+                "--rtt-ms is the distance between regions, and this cluster has none; start one with \
+                 --regions eu,us,ap in a new --data-dir",
+            ));
+        }
         let max = GROUPS_MAX;
         if let Some(groups) = settings.groups.filter(|groups| !(1..=max).contains(groups)) {
             return Err(CommandError::usage(format!("--groups {groups}: give 1 to {max}")));
@@ -96,6 +87,61 @@ impl DevSettings {
             ));
         }
         Ok(settings)
+    }
+
+    /// Reads the settings from the data directory, if it has any.
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>, CommandError> {
+        let path = dir.join(FILE);
+        match std::fs::read_to_string(&path) {
+            Ok(text) => toml::from_str(&text).map(Some).map_err(|error| {
+                CommandError::usage(format!("{}: {}", path.display(), error.message()))
+            }),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(CommandError::file("read", &path, &error)),
+        }
+    }
+
+    fn check_agrees_with(&self, given: GivenSettings<'_>, dir: &Path) -> Result<(), CommandError> {
+        let refuse = |given: String, has: String| {
+            Err(CommandError::usage(format!(
+                "{given}, but the cluster in {} has {has}; leave the flag out, \
+                 or start another cluster with another --data-dir",
+                dir.display()
+            )))
+        };
+        if let Some(nodes) = given.nodes.filter(|nodes| *nodes != self.nodes) {
+            return refuse(format!("--nodes {nodes}"), self.nodes.to_string());
+        }
+        if let Some(regions) = given.regions.filter(|regions| *regions != self.regions) {
+            let has =
+                if self.regions.is_empty() { "none".to_owned() } else { self.regions.join(",") };
+            return refuse(format!("--regions {}", regions.join(",")), has);
+        }
+        if let Some(groups) = given.groups.filter(|groups| Some(*groups) != self.groups) {
+            let has = self.groups.map_or("the default".to_owned(), |g| g.to_string());
+            return refuse(format!("--groups {groups}"), has);
+        }
+        if let Some(port) = given.base_port.filter(|port| *port != self.base_port) {
+            return refuse(format!("--base-port {port}"), self.base_port.to_string());
+        }
+        if given.secure && !self.secure {
+            return refuse("--secure".to_owned(), "neither TLS nor tokens".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns the regions, if the cluster has any.
+    pub(super) fn regions(&self) -> Result<Option<Regions>, CommandError> {
+        if self.regions.is_empty() {
+            return Ok(None);
+        }
+        let rtt = Duration::from_millis(self.rtt_ms.unwrap_or(0));
+        let regions = Regions::new(self.regions.clone(), rtt);
+        regions.map(Some).map_err(|error| CommandError::usage(error.to_string()))
+    }
+
+    pub(super) fn protection(&self) -> Protection {
+        if self.secure { Protection::FULL } else { Protection::default() }
     }
 
     pub(super) fn save(&self, dir: &Path) -> Result<(), CommandError> {
@@ -208,6 +254,23 @@ mod tests {
     }
 
     #[test]
+    fn regions_are_fixed_and_their_distance_is_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let resolve = |given| DevSettings::resolve(dir.path(), given);
+        let names = ["eu", "us", "ap"].map(str::to_owned);
+        let none = GivenSettings::default();
+        let distant = GivenSettings { rtt_ms: Some(80), ..none };
+        assert!(resolve(distant).unwrap_err().text.contains("--regions"));
+        let settings = resolve(GivenSettings { regions: Some(&names), ..distant }).unwrap();
+        assert_eq!(settings.nodes, 9);
+        settings.save(dir.path()).unwrap();
+        assert_eq!(resolve(none).unwrap(), settings);
+        assert_eq!(resolve(GivenSettings { rtt_ms: Some(0), ..none }).unwrap().rtt_ms, Some(0));
+        let fewer = resolve(GivenSettings { regions: Some(&names[..2]), ..none }).unwrap_err();
+        assert!(fewer.text.contains("has eu,us,ap;"), "{}", fewer.text);
+    }
+
+    #[test]
     fn secure_flag_is_stored_only_when_set() {
         let [dir, secure_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let resolve = |dir: &tempfile::TempDir, secure| {
@@ -219,7 +282,7 @@ mod tests {
         assert!(!plain.secure);
         plain.save(dir.path()).unwrap();
         let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
-        assert!(!text.contains("secure"), "older releases refuse unknown fields: {text}");
+        assert_eq!(text, "nodes = 3\nbase_port = 7101\n", "older releases refuse unknown fields");
 
         resolve(&secure_dir, true).save(secure_dir.path()).unwrap();
         assert!(resolve(&secure_dir, false).secure && resolve(&secure_dir, true).secure);

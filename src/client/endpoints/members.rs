@@ -25,7 +25,7 @@ impl Known {
 }
 
 impl EndpointSelector {
-    fn have_all_failed(&self, known: &Known) -> bool {
+    pub(super) fn have_all_failed(&self, known: &Known) -> bool {
         self.endpoints.iter().all(|endpoint| known.failed.contains(endpoint))
     }
 
@@ -54,11 +54,12 @@ impl EndpointSelector {
 
     /// Records whether an address has served its last request.
     pub(crate) fn set_working(&self, address: &str, is_working: bool) {
-        let failed = &mut self.known.lock().failed;
+        let mut known = self.known.lock();
         if is_working {
-            failed.remove(address);
+            known.failed.remove(address);
+            known.failed_homes.remove(address);
         } else {
-            failed.insert(address.to_owned());
+            known.failed.insert(address.to_owned());
         }
     }
 

@@ -15,6 +15,8 @@ use tetrarch_types::{Layout, NamespaceId, slot_of};
 #[derive(Debug, Default)]
 pub(super) struct Namespace {
     slots: Option<(NamespaceId, Layout)>,
+    /// Its own group, if it has a home.
+    pub(super) home_group: Option<u64>,
     /// Whether it was read, and no response has contradicted it since.
     is_current: bool,
     next_read: Option<Instant>,
@@ -25,6 +27,8 @@ pub(super) struct Namespace {
 pub(crate) struct NamespaceSlots {
     id: u64,
     layout: String,
+    /// Its own group, if it has a home.
+    pub(crate) group: Option<u64>,
 }
 
 impl Known {
@@ -39,11 +43,24 @@ impl Known {
         if let Some(known) = self.namespaces.get_mut(ns) {
             known.is_current &= !is_wrong;
         } else if is_wrong || ns != "default" {
-            if self.namespaces.len() >= limits::CLIENT_NAMESPACES_MAX {
-                self.namespaces.clear();
-            }
-            self.namespaces.insert(ns.to_owned(), Namespace::default());
+            self.add_namespace(ns, Namespace::default());
         }
+    }
+
+    /// Records that a namespace has a home with this group.
+    pub(super) fn set_home(&mut self, ns: &str, group: u64) {
+        let home = Namespace { home_group: Some(group), is_current: true, ..Namespace::default() };
+        match self.namespaces.get_mut(ns) {
+            Some(known) => *known = home,
+            None => self.add_namespace(ns, home),
+        }
+    }
+
+    fn add_namespace(&mut self, ns: &str, namespace: Namespace) {
+        if self.namespaces.len() >= limits::CLIENT_NAMESPACES_MAX {
+            self.namespaces.clear();
+        }
+        self.namespaces.insert(ns.to_owned(), namespace);
     }
 }
 
@@ -68,6 +85,7 @@ impl EndpointSelector {
         if let Some(namespace) = self.known.lock().namespaces.get_mut(ns) {
             *namespace = Namespace {
                 slots: Layout::named(&view.layout).map(|layout| (NamespaceId(view.id), layout)),
+                home_group: view.group,
                 is_current: true,
                 next_read: Some(now + Duration::from_millis(limits::ROUTES_REFRESH_MS)),
             };

@@ -329,7 +329,7 @@ impl Groups {
     ) -> Result<Proposed, ProposeError> {
         let CommandBytes(command, ticket) = command.into();
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
-        if self.write_holds.is_any() && group.id() != GroupId::SYSTEM {
+        if self.may_be_held(group.id()) {
             Box::pin(self.write_holds.wait(&*self.config.env.clock, &command, deadline)).await?;
         }
         let mut format = format_gate::format(self.config.catalog.borrow().as_deref());
@@ -350,7 +350,7 @@ impl Groups {
         deadline: Instant,
     ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
         let format = format_gate::format(self.config.catalog.borrow().as_deref());
-        let is_open = !self.write_holds.is_any()
+        let is_open = !self.may_be_held(group)
             && commands.iter().all(|command| format_gate::allows(format, command));
         let group = self.group(group).filter(|_| is_open)?;
         let enqueue = |command: Bytes| {

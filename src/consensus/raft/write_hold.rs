@@ -1,12 +1,12 @@
-//! Holds back the proposals of all groups, or those for one namespace, for a moment.
+//! Holds back the proposals of all shared groups, or those for one namespace, for a moment.
 //!
 //! Why it exists: a cut reads the index of each group twice, and is complete when nothing has changed in between
 //! (`service::cut`). Under load that happens only while no leader accepts writes.
 //!
 //! Promises: a hold ends when its own cut releases it, or `WRITE_HOLD_MAX` and a few round trips after the last
-//! request. Cuts that overlap without end starve no proposal. The system group is never held, nor are the commands
-//! that end transactions across groups. Nothing relies on the hold: a leader that does not know of it only makes
-//! another try necessary.
+//! request. Cuts that overlap without end starve no proposal. The system group and homes are never held, nor are the
+//! commands that end transactions across groups. Nothing relies on the hold: a leader that does not know of it only
+//! makes another try necessary.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +27,7 @@ use crate::limits::{
     WRITE_HOLD_ROUND_TRIPS, WRITE_HOLDS_MAX,
 };
 use crate::rpc_channels::WRITE_HOLD;
-use tetrarch_model::{Action, CodecError, Command, LeaseOp, NamespaceId, NodeId, codec};
+use tetrarch_model::{Action, CodecError, Command, GroupId, LeaseOp, NamespaceId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, Transport};
 use tetrarch_runtime::{Clock, Instant, boxed};
 
@@ -139,7 +139,7 @@ impl WriteHolds {
     }
 
     /// Returns whether a proposal must call [`Self::wait`].
-    pub(super) fn is_any(&self) -> bool {
+    fn is_any(&self) -> bool {
         self.is_any.load(Ordering::Relaxed)
     }
 
@@ -183,6 +183,15 @@ impl WriteHolds {
 }
 
 impl Groups {
+    /// Returns whether a cut may hold back the proposals of a group now.
+    pub(super) fn may_be_held(&self, group: GroupId) -> bool {
+        if !self.write_holds.is_any() || group == GroupId::SYSTEM {
+            return false;
+        }
+        let catalog = self.catalog().borrow().clone();
+        catalog.is_none_or(|catalog| catalog.home_of_group(group).is_none())
+    }
+
     /// Returns `base` plus some round trips to the most distant member of the cluster.
     pub fn time_limit(&self, base: Duration, round_trips: u32) -> Duration {
         let catalog = self.catalog().borrow().clone();

@@ -37,6 +37,8 @@ pub(crate) async fn cluster(
     }
     let mut document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
     document.drained = cluster_json::drained(&view);
+    document.regions = cluster_json::regions(&view);
+    document.homes = cluster_json::homes(&view, &request_ctx.access);
     document.processes = cluster_json::processes(&view);
     let last_backup = tetrarch_admin::BackupRecords(&state.service).last_backup();
     document.last_backup_ms = last_backup.map(|last| last.at_ms);

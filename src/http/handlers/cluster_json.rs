@@ -1,6 +1,6 @@
 //! The cluster's state as JSON.
 
-use tetrarch_admin::cluster::{Drain, GroupInfo, NodeInfo, ReplicaInfo};
+use tetrarch_admin::cluster::{Drain, GroupInfo, HomeInfo, NodeInfo, ReplicaInfo};
 use tetrarch_admin::{ClusterView, PlacementInfo, UpgradeInfo};
 use tetrarch_consensus::Role;
 use tetrarch_model::NodeId;
@@ -27,6 +27,33 @@ pub(crate) fn cluster(view: &ClusterView) -> wire::ClusterStatus {
 pub(crate) fn hidden_placement(view: &ClusterView, access: &Access) -> Option<PlacementInfo> {
     let placement = view.placement.as_ref().filter(|_| !access.knows_all_namespaces())?;
     placement.without_namespace_names()
+}
+
+/// Returns the homes whose names a client may know.
+pub(crate) fn homes(view: &ClusterView, access: &Access) -> Vec<wire::HomeStatus> {
+    let convert = |info: &HomeInfo| {
+        let mut status = wire::HomeStatus::default();
+        status.namespace.clone_from(&info.home.name);
+        status.zone.clone_from(&info.home.zone);
+        status.read_zones.extend(info.home.read_zones.iter().cloned());
+        status.group = info.home.group.0;
+        status.voters_outside = info.voters_outside.len() as u64;
+        status.deleted = info.is_deleted;
+        status.critical_zones.clone_from(&info.critical_zones);
+        status
+    };
+    view.homes.iter().filter(|info| access.knows_namespace(&info.home.name)).map(convert).collect()
+}
+
+/// Returns the regions of the nodes.
+pub(crate) fn regions(view: &ClusterView) -> Vec<wire::RegionView> {
+    let convert = |(name, nodes): (&str, Vec<NodeId>)| {
+        let mut region = wire::RegionView::default();
+        name.clone_into(&mut region.name);
+        region.nodes.extend(nodes.iter().map(|node| node.0));
+        region
+    };
+    view.regions().into_iter().map(convert).collect()
 }
 
 /// Returns the known processes of the nodes.

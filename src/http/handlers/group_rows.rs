@@ -12,13 +12,13 @@ use super::placement::group_in;
 use crate::ApiState;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
-use crate::request::parameters::query::{AFTER, KNOWN_TIME, NODE};
+use crate::request::parameters::query::{AFTER, KNOWN_TIME, MISSING_HOMES, NODE};
 use crate::request::parameters::sets;
 use crate::request::parse::Query;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_service::ErrorCode;
 use tetrarch_service::cluster_time::known_time_ms;
-use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, ROWS_TYPE};
+use tetrarch_wire::{CHANGES_TYPE, CutDetails, GroupIndex, MissingHome, ROWS_TYPE};
 
 /// Streams the rows of a group: of this node's replica, or relayed from another node.
 ///
@@ -69,21 +69,34 @@ pub(crate) async fn changes(
 
 /// Returns one index of each group, all from the same point in time.
 ///
-/// All writes of the cluster wait meanwhile, usually for a few milliseconds.
+/// Writes wait meanwhile, usually for a few milliseconds. Those of homes do not: their indexes are from just before.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/cut", operation_id = "cut", tag = "cluster",
-    responses((status = 200, description = "The indexes", body = CutView))))]
+    responses((status = 200, description = "The indexes", body = CutDetails))))]
 pub(crate) async fn cut(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
     let context = request_ctx.context();
-    if Query::of(request.uri().query(), sets::CUT.names())?.flag(&KNOWN_TIME)? {
+    let query = Query::of(request.uri().query(), sets::CUT.names())?;
+    let may_lack_homes = query.flag(&MISSING_HOMES)?;
+    if query.flag(&KNOWN_TIME)? {
         known_time_ms(state.service.env(), context.deadline).await?;
     }
-    let cut = state.jobs.cut(&context).await?;
+    let cut = if may_lack_homes {
+        state.jobs.partial_cut(&context).await?
+    } else {
+        state.jobs.cut(&context).await?
+    };
     let groups = cut.groups.into_iter().map(|(group, index)| GroupIndex { group: group.0, index });
-    let view = CutView { wall_ms: cut.wall_ms, groups: groups.collect() };
+    let missing = cut.missing_homes.into_iter();
+    let view = CutDetails {
+        wall_ms: cut.wall_ms,
+        groups: groups.collect(),
+        missing_homes: missing
+            .map(|(namespace, reason)| MissingHome { namespace, reason })
+            .collect(),
+    };
     Ok(answer(state, request_ctx, view))
 }
 

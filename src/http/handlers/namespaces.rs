@@ -1,5 +1,6 @@
 //! Namespaces: create, list, read, change, delete.
 
+mod homes;
 pub(crate) mod mode_switch;
 pub(crate) mod topology;
 
@@ -24,11 +25,13 @@ use crate::request::response_headers::KvHeaders;
 use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Right};
 use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest, Namespaces};
-use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespaceDetailsList};
+use tetrarch_wire::{
+    self as wire, HomeSettings, NAMESPACES_PATH, NamespaceDeleted, NamespaceDocumentList,
+};
 
 /// Lists all namespaces.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/namespaces", operation_id = "list_namespaces", tag = "namespaces",
-    responses((status = 200, description = "All namespaces", body = NamespaceDetailsList))))]
+    responses((status = 200, description = "All namespaces", body = wire::NamespaceDetailsList))))]
 pub(crate) async fn list(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -42,7 +45,7 @@ pub(crate) async fn list(
     let namespaces = namespaces.iter().filter(is_known).map(view).collect();
     Ok(namespace_response(
         StatusCode::OK,
-        &NamespaceDetailsList { namespaces },
+        &NamespaceDocumentList { namespaces },
         false,
         state,
         request_ctx,
@@ -63,11 +66,13 @@ pub(crate) async fn create(
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
     let (parts, body) = request.into_parts();
-    let (requested, body): (wire::NamespaceCreate, _) =
+    let (requested, body): (wire::NamespaceCreateOrder, _) =
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let (requested, home) = requested.into_parts();
     check_namespace(&request_ctx.access, Right::Admin, &requested.name)?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let made = Namespaces(&state.service).create(parse_create(requested)?, context).await?;
+    let requested = parse_create_with_home(requested, home)?;
+    let made = Namespaces(&state.service).create(requested, context).await?;
     let status = if made.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response =
         namespace_response(status, &view(&made.view), made.replayed, state, request_ctx);
@@ -89,12 +94,13 @@ pub(crate) async fn describe(
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
     let found = Namespaces(&state.service).get(&name, request_ctx.context()).await?;
-    let mut document = wire::NamespaceDetailsDocument::new(view(&found), found.history_bytes);
+    let mut document = view(&found);
+    document.history_bytes = found.history_bytes;
     document.overhead_bytes = found.overhead_bytes;
     Ok(namespace_response(StatusCode::OK, &document, false, state, request_ctx))
 }
 
-/// Changes the limits, quota, history or topology of a namespace.
+/// Changes the limits, quota, history, topology or home of a namespace.
 #[cfg_attr(test, utoipa::path(patch, path = "/v1/namespaces/{ns}", operation_id = "change_namespace",
     tag = "namespaces",
     request_body = wire::NamespaceChange,
@@ -161,6 +167,14 @@ fn namespace_response<T: serde::Serialize>(
 pub(crate) fn parse_create(
     requested: wire::NamespaceCreate,
 ) -> Result<NamespaceRequest, HttpError> {
+    parse_create_with_home(requested, HomeSettings::default())
+}
+
+/// Returns the request for a namespace. With a home, its layout is that of a home.
+pub(crate) fn parse_create_with_home(
+    requested: wire::NamespaceCreate,
+    home: HomeSettings,
+) -> Result<NamespaceRequest, HttpError> {
     let wire::NamespaceCreate { name, mode, data_type, topology, layout, limits, quota, history } =
         requested;
     let mode = match mode.as_deref() {
@@ -174,10 +188,12 @@ pub(crate) fn parse_create(
             return Err(HttpError::invalid(detail));
         }
     };
-    let layout = layout.map_or(Ok(Layout::Spread), |name| {
-        let unknown = || format!("layout {name:?} is not spread, ordered, etcd or kubernetes");
-        Layout::named(&name).ok_or_else(|| HttpError::invalid(unknown()))
-    })?;
+    let layout = layout.as_deref().map(parse_layout).transpose()?;
+    let home = homes::parse_new(home)?;
+    let layout = match home {
+        Some(_) => homes::layout_of(mode, layout)?,
+        None => layout.unwrap_or(Layout::Spread),
+    };
     let history = history.map(|text| duration_of("history", &text)).transpose()?;
     let usual = match mode {
         Mode::Linearizable => Duration::from_millis(HISTORY_MS_DEFAULT),
@@ -192,11 +208,18 @@ pub(crate) fn parse_create(
         history: history.unwrap_or(usual),
         data_type: data_type.as_deref().map(topology::type_of).transpose()?,
         topology: topology.map(topology::from_wire).transpose()?.unwrap_or_default(),
-        home: None,
+        home,
     })
 }
 
-fn parse_change(requested: wire::NamespaceChange) -> Result<NamespaceChange, HttpError> {
+fn parse_layout(name: &str) -> Result<Layout, HttpError> {
+    Layout::named(name).ok_or_else(|| {
+        HttpError::invalid(format!("layout {name:?} is not spread, ordered, etcd or kubernetes"))
+    })
+}
+
+fn parse_change(requested: wire::NamespaceChangeOrder) -> Result<NamespaceChange, HttpError> {
+    let (requested, home) = requested.into_parts();
     let wire::NamespaceChange { limits, quota, history, topology } = requested;
     let history = history.map(|text| duration_of("history", &text)).transpose()?;
     let limits = limits.unwrap_or_default();
@@ -208,7 +231,7 @@ fn parse_change(requested: wire::NamespaceChange) -> Result<NamespaceChange, Htt
         quota,
         history,
         topology,
-        home: None,
+        home: homes::parse_change(home),
         if_epoch: None,
     })
 }
@@ -221,7 +244,13 @@ fn merged(requested: wire::NamespaceLimits, before: NamespaceLimits) -> Namespac
     }
 }
 
-fn view(namespace: &service::NamespaceView) -> wire::NamespaceDetails {
+fn view(namespace: &service::NamespaceView) -> wire::NamespaceDetailsDocument {
+    let mut document = wire::NamespaceDetailsDocument::new(details(namespace), None);
+    document.home = namespace.home.as_ref().map(homes::to_wire);
+    document
+}
+
+fn details(namespace: &service::NamespaceView) -> wire::NamespaceDetails {
     wire::NamespaceDetails {
         name: namespace.name.clone(),
         id: namespace.id,

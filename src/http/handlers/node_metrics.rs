@@ -26,7 +26,7 @@ pub(crate) fn encode(
     let service = admin.service();
     let Readiness { overall, linearizable, stale, eventual, .. } = admin.readiness();
     single(encoder, "ready", "1 while `/readyz` responds with 200", u64::from(overall))?;
-    let help = "1 while this node can serve `linearizable`, `stale` or `eventual` requests";
+    let help = "1 while this node can serve `linearizable`, `stale` or `eventual` requests, apart from homes";
     let serves = [("linearizable", linearizable), ("stale", stale), ("eventual", eventual)];
     family(encoder, "serves", help, "requests", serves.map(|(kind, can)| (kind, u64::from(can))))?;
     let help = "Open watches; in etcd's API each watched partition counts as one more";
@@ -38,9 +38,25 @@ pub(crate) fn encode(
     family(encoder, "limit_used", help, "limit", limits.iter().map(|(name, it)| (name, it.used)))?;
     let help = "The value from which a shared limit refuses new work, except from its reserve";
     family(encoder, "limit_max", help, "limit", limits.iter().map(|(name, it)| (name, it.max)))?;
+    homes(admin, has_names, encoder)?;
     overload(service, has_names, encoder)?;
     quotas(service, has_names, encoder)?;
     ceilings(service, has_names, encoder)
+}
+
+fn homes(admin: &Admin, has_names: bool, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let homes = admin.served_homes();
+    if homes.is_empty() {
+        return Ok(());
+    }
+    let help = "1 while this node can serve a namespace that has its home in the zone";
+    let mut family = encoder.encode_descriptor("home_served", help, None, MetricType::Gauge)?;
+    for (home, is_served) in homes {
+        let namespace = if has_names { home.name } else { home.namespace.to_string() };
+        let labels = [("namespace", namespace), ("zone", home.zone)];
+        gauge(u64::from(is_served)).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
 }
 
 fn overload(

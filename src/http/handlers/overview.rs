@@ -125,6 +125,8 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
     whole.resharding = placement.map(|info| super::resharding::view(&info.resharding));
     whole.resharding_percent = placement.and_then(|info| info.resharding.percent);
     whole.drained = cluster_json::drained(&overview.facts.view);
+    whole.regions = cluster_json::regions(&overview.facts.view);
+    whole.homes = cluster_json::homes(&overview.facts.view, access);
     whole.name = state.admin.cluster_name();
     line(&mut text, &whole);
     overview.add_work(clock.now().since(began));

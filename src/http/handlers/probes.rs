@@ -8,10 +8,10 @@ use serde::Serialize;
 
 use super::keys::envelope::json;
 use crate::ApiState;
-use crate::request::access::knows_all_namespaces;
+use crate::request::access::{knows_all_namespaces, knows_namespace};
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
-use crate::request::parameters::query::SERVES;
+use crate::request::parameters::query::{SERVED_NAMESPACE, SERVES};
 use crate::request::parse::accept::Accept;
 use tetrarch_placement::Mode;
 use tetrarch_service::ErrorCode;
@@ -59,7 +59,7 @@ pub(crate) fn alive() -> Response {
 
 /// Returns whether this node can serve requests: its catalog, its groups' leaders, its log.
 ///
-/// Query parameters other than `serves` are ignored: monitoring tools add parameters of their own.
+/// Query parameters other than `serves` and `ns` are ignored: monitoring tools add parameters of their own.
 #[cfg_attr(test, utoipa::path(get, path = "/readyz", operation_id = "readyz", tag = "operations",
     responses((status = 200, description = "It can",
         content((String = "text/plain"), (Readiness = "application/json"))))))]
@@ -68,16 +68,25 @@ pub(crate) async fn readyz(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (parts, _) = request.into_parts();
-    let tetrarch_admin::Readiness { overall, linearizable, stale, eventual, obstacles } =
+    let tetrarch_admin::Readiness { overall, linearizable, stale, eventual, mut obstacles } =
         state.admin.readiness();
-    let parameters = parts.uri.query().unwrap_or_default().split('&');
-    let mode = parameters.filter_map(|pair| SERVES.value_in(pair)).next_back();
-    let ready = match mode.map(|raw| SERVES.parse(raw)).transpose()? {
-        None => overall,
+    let parameters = request.uri().query().unwrap_or_default().split('&');
+    let mode = parameters.clone().filter_map(|pair| SERVES.value_in(pair)).next_back();
+    let name = parameters.filter_map(|pair| SERVED_NAMESPACE.value_in(pair)).next_back();
+    let mut ready = match mode.map(|raw| SERVES.parse(raw)).transpose()? {
+        None => overall || name.is_some(),
         Some(Mode::Linearizable) => linearizable,
         Some(Mode::Eventual) => eventual,
     };
+    if let Some(raw) = name {
+        let name = SERVED_NAMESPACE.parse(raw)?;
+        let may_know = knows_namespace(state, (&request).into(), &name);
+        let of_namespace = state.admin.namespace_obstacles(&name, may_know);
+        if !of_namespace.is_empty() {
+            ready = false;
+            obstacles = of_namespace;
+        }
+    }
     let serves = Serves { linearizable, stale, eventual };
     let readiness = Readiness { ready, serves, reasons: obstacles };
     if !ready {
@@ -86,7 +95,7 @@ pub(crate) async fn readyz(
         let problem = refused.problem(state, request_ctx);
         return Ok(not_ready(refused.response(state, request_ctx), problem, readiness));
     }
-    Ok(match Accept::of(&parts.headers).best(&[TEXT, JSON]) {
+    Ok(match Accept::of(request.headers()).best(&[TEXT, JSON]) {
         Ok(JSON) => json(StatusCode::OK, &readiness),
         _ => "ready\n".into_response(),
     })

@@ -22,10 +22,11 @@ use crate::request::parse::{media_type, refuse_query};
 use tetrarch_model::etcd::{GrantKind, KeyValue};
 use tetrarch_model::limits::{BLOCK_BYTES_MAX, BLOCK_ROWS_MAX};
 use tetrarch_model::load::{BlockRow, BlockRows};
-use tetrarch_placement::Feature;
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
+use tetrarch_placement::{Feature, HomeChange};
+use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::NamespaceRequest;
 use tetrarch_wire as wire;
@@ -58,7 +59,7 @@ pub(crate) async fn list(
 
 /// Starts or resumes a restore, and closes its namespaces to clients.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/restores", operation_id = "begin_restore", tag = "namespaces",
-    request_body = wire::RestoreRequest,
+    request_body = wire::RestoreRequestDetails,
     responses((status = 200, description = "The run may write", body = wire::RestoreRun))))]
 pub(crate) async fn begin(
     state: &ApiState,
@@ -67,20 +68,15 @@ pub(crate) async fn begin(
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
     refuse_query(parts.uri.query())?;
-    let (begin, _): (wire::RestoreRequest, _) =
+    let (begin, _): (wire::RestoreRequestDetails, _) =
         read_json_and_bytes(&parts.headers, body, RESTORE_BODY_BYTES_MAX, request_ctx, state)
             .await?;
+    let homes = begin.namespaces.iter().filter_map(home_of_target).collect_btree();
     let targets = by_name(begin.namespaces.into_iter().map(parse_target))?;
     let context = request_ctx.context();
     let begun = state
         .jobs
-        .begin_restore(
-            targets,
-            BTreeMap::new(),
-            begin.revisions_above,
-            &begin.etcd_revisions_above,
-            &context,
-        )
+        .begin_restore(targets, homes, begin.revisions_above, &begin.etcd_revisions_above, &context)
         .await?;
     let namespaces = begun.progress.iter().map(|(name, one)| progress_view(name, one)).collect();
     let prefix = restore_alias(begun.run, "");
@@ -265,12 +261,22 @@ fn by_name<T>(
     Ok(all)
 }
 
-fn parse_target(target: wire::RestoreTarget) -> Result<(String, RestoreTarget), HttpError> {
+/// Returns the name and the home of a target that has one. The catalog refuses a layout that does not fit.
+fn home_of_target(target: &wire::RestoreTargetDetails) -> Option<(String, HomeChange)> {
+    let read_zones = target.read_zones.as_ref().map(|zones| zones.iter().cloned().collect_btree());
+    let home = HomeChange { zone: target.home.clone(), read_zones };
+    (home != HomeChange::default()).then(|| (target.namespace.name.clone(), home))
+}
+
+fn parse_target(target: wire::RestoreTargetDetails) -> Result<(String, RestoreTarget), HttpError> {
     if target.namespace.topology.is_some() {
         return Err(HttpError::invalid("a restore takes no topology: set it afterwards"));
     }
     let NamespaceRequest { name, mode, layout, limits, quota, history, data_type, .. } =
         parse_create(target.namespace)?;
+    if target.home.is_some() && !layout.is_home() {
+        return Err(HttpError::invalid("a target with a home has the layout home or home-etcd"));
+    }
     let wire::RestoreSource { backup, namespace, steps, cluster, moment_ms } = target.source;
     let source = RestoreSource { cluster, backup, moment_ms, namespace, steps };
     let history_ms = tetrarch_service::ceil_ms(history);

@@ -14,7 +14,7 @@ use crate::request::error::HttpError;
 use crate::request::parameters::query::RANGE;
 use crate::request::parameters::sets;
 use crate::request::parse::Query;
-use tetrarch_admin::timeline::{Event, NamespaceChange, TimedEvent, Window};
+use tetrarch_admin::timeline::{Event, HomeStep, NamespaceChange, TimedEvent, Window};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::NodeState;
 use tetrarch_wire::{ClusterEvent, LoadPoint, TimelineView};
@@ -40,7 +40,9 @@ pub(crate) async fn timeline(
     });
     let Window { from_ms, to_ms, step_ms } = timeline.window;
     let shown = timeline.events.iter().filter(|(one, _)| match &one.event {
-        Event::Namespace(name, _) => request_ctx.access.knows_namespace(name),
+        Event::Namespace(name, _) | Event::Home { name, .. } => {
+            request_ctx.access.knows_namespace(name)
+        }
         Event::Access => request_ctx.access.allows_cluster(),
         _ => true,
     });
@@ -88,6 +90,10 @@ fn event(timed: &TimedEvent, seen_by: &BTreeSet<NodeId>) -> ClusterEvent {
             let (kind, what) = namespace_change(change);
             (kind, None, None, format!("namespace {name} {what}"))
         }
+        Event::Home { ref name, ref zone, step } => {
+            let (kind, what) = home_step(step);
+            (kind, None, None, format!("namespace {name} {what} zone {zone}"))
+        }
     };
     let previous = timed.previous.map(|NodeId(id)| format!(" (was node {id})"));
     ClusterEvent {
@@ -108,6 +114,14 @@ const fn namespace_change(change: NamespaceChange) -> (&'static str, &'static st
         NamespaceChange::RestoreStarted => ("restore_started", "is being restored"),
         NamespaceChange::Restored => ("restore_finished", "was restored"),
         NamespaceChange::RestoreAborted => ("restore_aborted", "is no longer being restored"),
+    }
+}
+
+const fn home_step(step: HomeStep) -> (&'static str, &'static str) {
+    match step {
+        HomeStep::Created => ("home_created", "has its home in"),
+        HomeStep::MoveStarted => ("home_move_started", "is moving to"),
+        HomeStep::MoveFinished => ("home_move_finished", "has moved to"),
     }
 }
 

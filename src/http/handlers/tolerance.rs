@@ -27,12 +27,14 @@ pub(crate) fn view(cluster: &ClusterView) -> Option<ToleranceView> {
 type ZoneGauge = (&'static str, &'static str, fn(&ZoneTolerance) -> Option<i64>);
 
 const ZONES: [ZoneGauge; 2] = [
-    ("zone_loss_tolerated", "1 if every group keeps a majority without the zone", |zone| {
-        Some(i64::from(zone.can_be_lost))
-    }),
+    (
+        "zone_loss_tolerated",
+        "1 if every group but the homes keeps a majority without the zone",
+        |zone| Some(i64::from(zone.can_be_lost)),
+    ),
     (
         "zone_majority_groups",
-        "Groups with half of their votes or more in the zone, unless it has all voters of the cluster",
+        "Groups other than homes with half of their votes or more in the zone, unless it has all voters of the cluster",
         |zone| i64::try_from(zone.majority_of.len()).ok().filter(|_| !zone.has_all_voters),
     ),
 ];

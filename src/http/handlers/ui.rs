@@ -35,6 +35,7 @@ const SCRIPT: &str = concat!(
     include_str!("../ui/timeline.js"),
     include_str!("../ui/overview.js"),
     include_str!("../ui/groups.js"),
+    include_str!("../ui/homes.js"),
     include_str!("../ui/keys.js"),
     include_str!("../ui/key.js"),
     include_str!("../ui/editor.js"),

@@ -239,6 +239,12 @@ pub(crate) fn knows_all_namespaces(state: &ApiState, request: RequestHead<'_>) -
     matches!(access, Some(Ok(access)) if access.knows_all_namespaces())
 }
 
+/// Returns the same for one name.
+pub(crate) fn knows_namespace(state: &ApiState, request: RequestHead<'_>, name: &str) -> bool {
+    let access = state.service.access(|| credentials(request));
+    matches!(access, Some(Ok(access)) if access.knows_namespace(name))
+}
+
 /// Returns whether the nodes of the cluster make such requests: a node that joins asks for it.
 fn is_for_nodes(entry: Option<&RouteEntry>, need: Need) -> bool {
     need == Need::Status || entry.is_some_and(|entry| entry.path == NODES_PATH)

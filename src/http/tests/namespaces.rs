@@ -57,6 +57,44 @@ async fn invalid_namespaces_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refusals_of_a_home_say_why() {
+    let api = TestApi::new(8);
+    let eventual = json!({"name": "a", "mode": "eventual", "type": "lww", "home": "eu"});
+    for (wanted, reason) in [
+        (json!({"name": "a", "read_zones": ["us"]}), "read_zones needs a home"),
+        (json!({"name": "a", "layout": "home"}), "need a home"),
+        (json!({"name": "a", "layout": "home-etcd"}), "need a home"),
+        (json!({"name": "a", "layout": "spread", "home": "eu"}), "spread cannot have a home"),
+        (eventual, "eventual namespace cannot have a home"),
+        (json!({"name": "a", "home": ""}), "zone is empty"),
+        (json!({"name": "a", "home": "eu", "read_zones": "us"}), "expected a sequence"),
+        (json!({"name": "a", "zone": "eu"}), "`home`, `read_zones`"),
+    ] {
+        let answer = api.request("POST", "/v1/namespaces", wanted.to_string()).await;
+        assert_eq!(answer.status, 400, "{wanted}");
+        assert!(answer.problem().detail.contains(reason), "{}", answer.problem().detail);
+    }
+    for (change, reason) in [
+        (json!({"home": "eu"}), "has no home"),
+        (json!({"read_zones": ["us"]}), "has no home"),
+        (json!({"zone": "eu"}), "`home`, `read_zones`"),
+    ] {
+        let answer = api.request("PATCH", "/v1/namespaces/default", change.to_string()).await;
+        assert_eq!(answer.status, 400, "{change}");
+        assert!(answer.problem().detail.contains(reason), "{}", answer.problem().detail);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn near_needs_only_a_namespace() {
+    let api = TestApi::new(8);
+    for (ns, status) in [("default", 201), ("never", 404)] {
+        let grant = json!({"ttl": "9s", "near": {"ns": ns}});
+        assert_eq!(api.request("POST", "/v1/leases", grant.to_string()).await.status, status);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn repeated_deletion_spares_a_newer_namespace() {
     let api = TestApi::new(8);
     let uri = "/v1/namespaces/orders";

@@ -123,11 +123,13 @@ function details(doc) {
   const group = doc.groups.find(({ id }) => id === state.group);
   if (!group) return null;
   const slots = group.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0);
+  const home = homeOf(doc, group.id);
+  const share = isHomeGroup(group) ? "those of one namespace" : `${number((slots / SLOTS) * 100)} %`;
   const reason = (node) => state.reasons?.replicas.find((replica) => replica.node === node)?.reason ?? "";
   return el("div.message", { key: "details", role: "status" },
-    el("h3", {}, group.id === 0 ? "The system group (0): nodes, namespaces, users and settings" : `Group ${group.id}`),
+    el("h3", {}, group.id === 0 ? "The system group (0): nodes, namespaces, users and settings" : `Group ${group.id}`, home && `: the home of ${home.namespace} in zone ${home.zone}`),
     facts("dl.facts", [
-      ["Leader", group.leader ? `node ${group.leader}` : "none"], ["Keys", group.id === 0 ? "none" : `${number((slots / SLOTS) * 100)} %`],
+      ["Leader", group.leader ? `node ${group.leader}` : "none"], ["Keys", group.id === 0 ? "none" : share],
       ["Term", group.term], ["Last entry", number(group.last)],
     ]),
     el("div.table", {}, el("table", {}, heads("Replica", "lag"), group.replicas.map((replica) =>

@@ -15,7 +15,7 @@ const firstOf = (/** @type {string[]} */ names) => (names.includes("default") ? 
 const summaryOf = (/** @type {string} */ ns) => state.doc?.namespaces.find(({ name }) => name === ns);
 
 /** Returns whether a namespace is written only through etcd's API. */
-const isEtcd = (/** @type {{ layout?: string } | null | undefined} */ space) => ["etcd", "kubernetes"].includes(space?.layout);
+const isEtcd = (/** @type {{ layout?: string } | null | undefined} */ space) => ["etcd", "home-etcd", "kubernetes"].includes(space?.layout);
 
 function enterKeys() {
   const { ns: named, query } = place();

@@ -2,7 +2,7 @@
 
 function overview() {
   const { doc } = state;
-  return [verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), loadGraphs(), namespaces(doc), eventList(), disks(doc), transactions(doc)];
+  return [verdict(doc), problems(doc), regionsAndHomes(doc), groupsAndNodes(doc), moves(doc), resharding(doc), loadGraphs(), namespaces(doc), eventList(), disks(doc), transactions(doc)];
 }
 
 /** Tells that the page has no connection, or only the view of a minority, and where else to look. */
@@ -36,8 +36,8 @@ function otherNodes(doc) {
   return others.length > 0 && ["Look at another node: ", others.flatMap((node, at) => [at ? ", " : "", link(node)]), "."];
 }
 
-/** Returns the groups without a leader, but for those that resharding has not given keys yet. */
-const leaderless = (doc) => doc.groups.filter(({ id, leader, slots }) => !leader && (id === 0 || slots.length > 0));
+/** Returns the groups without a leader, but for deleted homes and those that resharding has not given keys yet. */
+const leaderless = (doc) => doc.groups.filter(({ id, leader, slots }) => !leader && (id === 0 || slots.length > 0) && !homeOf(doc, id)?.deleted);
 
 /** Returns the health of the cluster. An election is no problem yet, but its group serves no request. */
 const severity = (doc) => (doc.health === "ok" && leaderless(doc).length > 0 ? "warning" : doc.health);
@@ -50,23 +50,25 @@ function verdict(doc) {
   const up = doc.nodes.filter((node) => node.reachable).length;
   const present = presentNodes(doc).length;
   const electing = leaderless(doc);
+  const homes = doc.groups.filter(isHomeGroup).length;
   const served = electing.length > 0 ? sentence(`${countOfGroups(electing)} ${electing.length === 1 ? "has" : "have"} no leader at the moment`) : "All keys can be read and written.";
   const text = [
     count("critical") > 0 ? `${plural(count("critical"), "critical problem")}.` : served,
     count("warning") > 0 && ` ${plural(count("warning"), "warning")}.`,
   ];
   return sheet(severity(doc), text,
-    present > 0 && facts("dl", [["Nodes", `${up} of ${present}`], ["Can lose now", canLose(doc)], ["Groups", number(dataGroups(doc.groups).length)], ["Last backup", lastBackup(doc)]]));
+    present > 0 && facts("dl", [["Nodes", `${up} of ${present}`], ["Can lose now", canLose(doc)], ["Groups", number(dataGroups(doc.groups).length - homes)],
+      ["Homes", homes > 0 ? number(homes) : null], ["Last backup", lastBackup(doc)]]));
 }
 
 /** Says how many nodes and which zones can fail, beside those that do not answer. */
-function canLose({ fault_tolerance: tolerance }) {
+function canLose({ fault_tolerance: tolerance, homes = [] }) {
   if (!tolerance) return null;
   const { nodes, zones, critical_zones: needed } = tolerance;
   if (nodes === null) return "nothing: no quorum";
   return [
     nodes > 0 ? `any ${plural(nodes, "node")}` : "0 nodes",
-    zones.length > 0 && el("div.small", {}, `or zone ${zones.join(" or ")}`),
+    zones.length > 0 && el("div.small", {}, `or zone ${zones.join(" or ")}`, homes.length > 0 && ", apart from its homes"),
     needed.length > 0 && el("div.small.faint", {}, `not zone ${needed.join(", ")}`),
   ];
 }
@@ -88,11 +90,15 @@ function problems(doc) {
           : problem.severity !== "notice" && el("p.small.faint", {}, "start time unknown")),
       el("dl", {}, el("dt", {}, "Effect"), el("dd", {}, withCode(problem.effect))),
       el("dl", {}, el("dt", {}, "What to do"), el("dd", {}, withCode(problem.remedy), problem.command && el("code.command", {}, problem.command))));
-  return el("ul.problems", { key: "problems", "aria-label": "Problems" }, doc.problems.map(one));
+  const explained = explainedProblems(doc.problems);
+  const more = doc.problems.length - explained.length;
+  return el("ul.problems", { key: "problems", "aria-label": "Problems" }, explained.map(one),
+    more > 0 && el("li.faint", { key: "more" }, `The same holds for ${plural(more, "more home")}: see Regions and homes.`));
 }
 
 /** Shows what is being moved, and why. */
-function moves({ placement, nodes, groups }) {
+function moves(doc) {
+  const { placement, nodes, groups } = doc;
   const changes = placement?.changes ?? [];
   const isMoving = changes.length > 0 || placement?.changes_left > 0 || placement?.leaders_left > 0 || placement?.waits_for;
   if (!isMoving) return null;
@@ -101,7 +107,7 @@ function moves({ placement, nodes, groups }) {
     const ways = [remove && `from node ${remove}`, add && `to node ${add}`].filter(Boolean).join(" ");
     // A group that a resharding has replaced is not on the page.
     const name = groups.some(({ id }) => id === group) ? el("button.plain", { onclick: () => choose(group) }, `Group ${group}`) : `The history of group ${group}`;
-    return el("li", { key: `m${group}` }, name, ` ${ways}, because ${cause(change, nodes)}: `, el("span.faint", {}, step));
+    return el("li", { key: `m${group}` }, name, ` ${ways}, because ${cause(change, nodes, homeOf(doc, group))}: `, el("span.faint", {}, step));
   };
   const left = [
     placement.changes_left > 0 && plural(placement.changes_left, "replica"),
@@ -137,10 +143,11 @@ function resharding({ resharding: view, resharding_percent: percent }) {
 }
 
 /** Returns why a replica moves. */
-function cause({ add, remove }, nodes) {
+function cause({ add, remove }, nodes, /** @type {Home | undefined} */ home) {
   const from = nodes.find(({ id }) => id === remove);
   if (from?.state === "replaced") return `node ${from.replaced_by} replaces node ${remove}`;
   if (from?.state === "leaving") return `node ${remove} leaves the cluster`;
+  if (home?.voters_outside) return `namespace ${home.namespace} moves to zone ${home.zone}`;
   if (from && !from.reachable) return `node ${remove} is unreachable`;
   if (!remove) return "the group has too few replicas";
   return add ? "replicas and load are being balanced" : "the group has too many replicas";
@@ -169,9 +176,10 @@ function namespaces(doc) {
     const rate = currentRequests({ namespace: space.name });
     const limit = space.quota && el("meter", { min: 0, max: space.quota, high: space.quota * 0.9, value: space.bytes, title: `quota: ${bytes(space.quota)}` });
     const { eventual } = space;
+    const home = doc.homes?.find((/** @type {Home} */ { namespace, deleted }) => namespace === space.name && !deleted);
     const state = eventual
       ? [`${space.mode} · `, convergence(doc, space), " · ", el("a", { href: address("lost", space.name) }, plural(eventual.lost, "lost write"))]
-      : space.mode;
+      : [space.mode, home && ` · home ${home.zone}`];
     return el("tr", { key: `n${space.name}` },
       el("td", {}, el("a", { href: address("keys", space.name) }, space.name)), el("td", {}, state),
       labelled(columns, number(space.keys), [bytes(space.bytes), " ", limit], number(rate?.reads), number(rate?.writes), number(rate?.failures), seconds(rate?.p99)));

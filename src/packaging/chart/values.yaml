@@ -38,6 +38,9 @@ zones:
   required: false
   # The zone of all pods, in place of the label topology.kubernetes.io/zone.
   name: ""
+  # The values of the label topology.kubernetes.io/region, for homes. With them, the zone of a pod is REGION/ZONE, the
+  # pods spread evenly over the regions, and each region has the Service NAME-REGION. Needs Kubernetes 1.35.
+  regions: []
 
 # For the pods of the nodes and that of the hook.
 podAnnotations: {}

@@ -8,7 +8,8 @@ use super::{Action, plan, plan_replicas};
 use crate::catalog::Catalog;
 use crate::command::{CatalogCommand, CatalogReply, PlacementCommand};
 use crate::limits::NODE_STABLE_MS;
-use tetrarch_model::NodeId;
+use crate::placement_state::ReplicaChange;
+use tetrarch_model::{GroupId, NodeId};
 
 /// Most rounds of planning that an estimate simulates.
 const ROUNDS_MAX: usize = 4_096;
@@ -43,10 +44,16 @@ pub fn is_spare(catalog: &Catalog, facts: &ClusterFacts, node: NodeId) -> bool {
 
 /// Returns whether the conditions of [`is_spare`] hold that need no facts.
 pub fn may_be_spare(catalog: &Catalog, node: NodeId) -> bool {
+    // The change of a home waits for as long as its zone is down.
+    let is_elsewhere = |(group, change): (&GroupId, &ReplicaChange)| {
+        catalog.home_of_group(*group).is_some() && change.add != Some(node)
+    };
+    let mut changes = catalog.placement.iter().flat_map(|placement| &placement.changes);
     // As in `finish_replacement`, the replicas of retired parents do not count.
     catalog.groups_on(node).next().is_none()
         && !catalog.replacement_chain().contains(&node)
-        && catalog.placement.as_ref().is_some_and(|placement| placement.changes.is_empty())
+        && catalog.placement.is_some()
+        && changes.all(is_elsewhere)
         && catalog.running_operation().is_none()
 }
 

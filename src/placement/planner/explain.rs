@@ -212,10 +212,9 @@ impl Planner<'_> {
 
     /// Says that a group lies as well as the nodes allow, and what more nodes would improve.
     fn describe_rest(&self, group: GroupId, entry: &GroupEntry) -> String {
-        if let Some(Home { name, zone, .. }) = self.catalog.home_of_group(group) {
-            return format!(
-                "nothing: its voters stay in zone {zone}, the home of namespace {name}"
-            );
+        // Every user may read this, so it has no name.
+        if let Some(Home { zone, .. }) = self.catalog.home_of_group(group) {
+            return format!("nothing: its voters stay in zone {zone}, its home");
         }
         let (held, copies) = (entry.replicas.len(), self.copies_max());
         if group != GroupId::SYSTEM && held < copies {

@@ -32,10 +32,12 @@ fn silent(nodes: &BTreeSet<NodeId>) -> String {
 }
 
 impl Obstacle {
-    /// Returns a sentence about these retired parents, with the remedy. A recovery is none: it would replace
-    /// a cluster that serves all keys.
+    /// Returns a sentence about these retired parents or deleted homes, with the remedy. A recovery is none: it would
+    /// replace a cluster that serves all keys.
     fn describe_retired(&self, groups: &[GroupId]) -> String {
-        let Self::NoMajority(nodes) = self else { return self.describe(groups) };
+        let (Self::NoMajority(nodes) | Self::HomeDown(nodes)) = self else {
+            return self.describe(groups);
+        };
         let has = if groups.len() == 1 { "has" } else { "have" };
         format!("{} {has} no majority, since {}", listed("group", groups), silent(nodes))
     }
@@ -66,6 +68,10 @@ impl Obstacle {
             Self::NoNodeInZone(zone) => format!(
                 "{groups} {needs} a node for a copy in the home zone {zone}, which has no other: add a node there, or \
                  move the home"
+            ),
+            Self::SilentInZone(zone, nodes) => format!(
+                "{groups} {needs} a node for a copy, but {}, or add a node in the home zone {zone}",
+                silent(nodes)
             ),
             Self::Reported(reason) => {
                 format!("the change of {groups} does not end, since {reason}")

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::scrape::Scrape;
-use super::{RULES, fill_namespaces};
+use super::{RULES, ZONES, fill_namespaces};
+use crate::homes;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{require_tool, tool};
 use crate::support::wait::wait_until;
@@ -117,10 +118,11 @@ async fn scrape(cluster: &Cluster, state: State, node: u64) -> Option<Scrape> {
         }
         let scrape = Scrape::of(cluster, node).await?;
         // A node is ready as soon as it serves some of its groups.
-        for series in ["tetrarch_ready", "tetrarch_serves{requests=\"linearizable\"}"] {
+        let linearizable = "tetrarch_serves{requests=\"linearizable\"}";
+        for series in ["tetrarch_ready", linearizable, "tetrarch_home_served"] {
             scrape.has(series, f64::from(u8::from(serves)))?;
         }
-        scrape.has("tetrarch_group_has_leader", if serves { 4.0 } else { 0.0 })?;
+        scrape.has("tetrarch_group_has_leader", if serves { 5.0 } else { 0.0 })?;
         if serves {
             let tolerated = f64::from(u8::from(state == State::Healthy));
             scrape.has("tetrarch_node_failures_tolerated", tolerated)?;
@@ -147,7 +149,7 @@ async fn set_cut(cluster: &Cluster, is_cut: bool) {
 
 async fn record_outages() -> Recording {
     let shape = Shape { flags: vec!["--lab-seed", "1"], ..Shape::default() };
-    let mut cluster = Cluster::start(&shape).await;
+    let mut cluster = homes::start_with(&ZONES, shape).await;
     fill_namespaces(&cluster).await;
     let mut recording = Recording::default();
     recording.record(&cluster, State::Healthy).await;

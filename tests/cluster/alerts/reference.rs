@@ -24,7 +24,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
         "Health",
         &[
             "ready", "serves", "build_", "node_", "zone_", "backup_", "tls_", "limit_", "tokens_",
-            "audit_",
+            "audit_", "home_",
         ],
     ),
     ("Process and machine", &["process_", "memory_", "disk_", "data_"]),

@@ -73,6 +73,23 @@ tests:
         eval_time: 8m
         exp_samples: [{labels: '{alertname="TetrarchGroupWithoutLeader"}', value: 1}]
 
+  - name: one home is down, one is cut off, one has moved away from a cut-off node, one is deleted
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tetrarch-a", instance="us"}', values: "1x20"}
+      - {series: 'tetrarch_serves{job="tetrarch-a", instance="us", requests="linearizable"}', values: "1x20"}
+      - {series: 'tetrarch_home_served{job="tetrarch-a", instance="us", namespace="down", zone="ap"}', values: "1 0x20"}
+      - {series: 'tetrarch_home_served{job="tetrarch-a", instance="eu", namespace="down", zone="ap"}', values: "1 0x20"}
+      - {series: 'tetrarch_home_served{job="tetrarch-a", instance="us", namespace="cut", zone="eu"}', values: "1 0x20"}
+      - {series: 'tetrarch_home_served{job="tetrarch-a", instance="eu", namespace="cut", zone="eu"}', values: "1x20"}
+      - {series: 'tetrarch_home_served{job="tetrarch-a", instance="us", namespace="moved", zone="us"}', values: "1x20"}
+      - {series: 'tetrarch_home_served{job="tetrarch-a", instance="eu", namespace="moved", zone="ap"}', values: "0x20"}
+      - {series: 'tetrarch_home_served{job="tetrarch-a", instance="us", namespace="gone", zone="ap"}', values: "0x3 stale"}
+    promql_expr_test:
+      - expr: count by (alertname, namespace, zone) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="TetrarchHomeUnavailable", namespace="down", zone="ap"}', value: 1}]
+
   - name: a node restarts again and again, another one twice; other programs do not count
     interval: 1m
     input_series:

@@ -20,8 +20,10 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use super::RELEASED_DRIVERS;
 use super::rust_driver::RustDriver;
 use crate::support::wait::{GIVE_UP_AFTER, wait_until};
+use crate::upgrade::RELEASE_0_5_0;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -56,6 +58,10 @@ impl Driver {
         env["TETRARCH_NS"] = json!(name);
         let program = Mutex::new(Program::start(name).await);
         Self { name, admin, env, program, handles: RefCell::default() }
+    }
+
+    pub(super) fn is_released(&self) -> bool {
+        RELEASED_DRIVERS.contains(&self.name)
     }
 
     pub(super) fn variable(&self, name: &str) -> &str {
@@ -178,16 +184,18 @@ impl Driver {
 
 impl Program {
     async fn start(name: &str) -> Self {
-        let mut command = match name {
+        let release = RELEASED_DRIVERS.contains(&name).then_some(RELEASE_0_5_0);
+        let mut command = match name.trim_start_matches("released-") {
             "rust" => return Self::Rust(RustDriver::default()),
             "typescript" => {
                 let mut node = Command::new("node");
-                node.arg(install("typescript").await.join("node/driver.mjs"));
+                node.arg(install("typescript", release).await.join("node/driver.mjs"));
                 node
             }
             _ => {
-                let mut python = Command::new(install("python").await.join("venv/bin/python"));
-                python.arg("-B").arg(format!("{ROOT}/src/clients/python/tests/driver.py"));
+                let installed = install("python", release).await;
+                let mut python = Command::new(installed.join("venv/bin/python"));
+                python.arg("-B").arg(installed.join("python/tests/driver.py"));
                 python.args((name == "python-asyncio").then_some("--asyncio"));
                 python
             }
@@ -218,10 +226,10 @@ impl Program {
     }
 }
 
-/// Builds and installs the package of a language, and returns the directory of the installation.
-async fn install(language: &str) -> PathBuf {
+/// Builds and installs the package of a language, as it is now or in a commit, and returns its directory.
+async fn install(language: &str, commit: Option<&str>) -> PathBuf {
     let mut script = Command::new(format!("{ROOT}/tests/clients/install.sh"));
-    let output = script.arg(language).output().await.expect("the script starts");
+    let output = script.arg(language).args(commit).output().await.expect("the script starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     PathBuf::from(String::from_utf8_lossy(&output.stdout).trim())
 }

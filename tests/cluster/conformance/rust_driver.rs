@@ -187,7 +187,7 @@ async fn open_at(connection: &Connection, request: &Request) -> Result<Handle, C
             Handle::Mirror(client.mirror_in_background(ns, &request.prefix))
         }
         "mirror" => Handle::Mirror(client.mirror(ns, &request.prefix).await?),
-        "lease" => Handle::Lease(Box::new(client.keep_lease(ttl, None).await?)),
+        "lease" => Handle::Lease(Box::new(client.keep_lease_in(ns, ttl).await?)),
         "lock" => {
             let wait = request.wait_ms.map_or(GIVE_UP_AFTER, Duration::from_millis);
             let options = LockOptions { ttl, wait, owner: request.owner.clone() };

@@ -21,6 +21,9 @@ use crate::support::wait::wait_until;
 /// The ports that the pages print.
 const PRINTED: [u16; 8] = [7101, 7102, 7103, 7104, 7105, 2379, 2380, 2381];
 
+/// The ports that a page may use: one for each node of three regions.
+const PORTS: usize = 9;
+
 /// The last line of `tetrarch dev` when its cluster is ready.
 const READY: &str = "Ctrl-C stops it.";
 
@@ -76,7 +79,7 @@ impl Terminal {
         let program =
             std::env::var_os("TETRARCH_MANUAL_BIN").map_or_else(binary_path, PathBuf::from);
         let program = program.canonicalize().expect("the program exists");
-        let first_port = ports::consecutive(PRINTED.len());
+        let first_port = ports::consecutive(PORTS.max(PRINTED.len()));
         let mut shell = bash(&dir, first_port);
         if let Some(sandbox) = &sandbox {
             sandbox.install(&program, dir.path());
@@ -102,7 +105,7 @@ impl Terminal {
         let output = self.dir.path().join(format!("{}.out", self.commands));
         let real: Vec<(u16, u16)> = PRINTED.into_iter().zip(self.first_port..).collect();
         let command = exchange(command, &real);
-        let succeeded = if command.starts_with("tetrarch dev") {
+        let succeeded = if starts_dev(&command) {
             self.start_dev(&command, &output).await;
             true
         } else {
@@ -169,4 +172,10 @@ impl Drop for Terminal {
             println!("{} stays", self.dir.path().display());
         }
     }
+}
+
+/// Returns whether a command starts a cluster, and so needs a terminal of its own.
+fn starts_dev(command: &str) -> bool {
+    let changes_links = command.contains("--cut-off") || command.contains("--heal");
+    command.starts_with("tetrarch dev") && !changes_links
 }

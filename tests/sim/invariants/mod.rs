@@ -12,6 +12,7 @@
 mod committed_on_quorum;
 mod committed_stays;
 mod election_safety;
+pub mod homes;
 mod leader_completeness;
 mod log_matching;
 mod marks_ordered;

@@ -1,4 +1,5 @@
-//! No slot is owned by two groups, according to the newest state of each group.
+//! No slot is owned by two groups, according to the newest state of each group. The slot of a home passes to another
+//! group without a change of the first one's state; `homes` checks that.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,10 @@ impl Invariant for SlotOwnedOnce {
     }
 
     fn check(&mut self, view: &View<'_>) -> Result<(), String> {
+        self.owned.retain(|group, (_, owned)| {
+            let is_home = owned.ranges.iter().any(|range| range.first.is_home());
+            !is_home || view.replicas.iter().any(|replica| replica.group() == *group)
+        });
         for replica in &view.replicas {
             let Some(digest) = &replica.digest else { continue };
             let Some(owned) = &digest.owned else { continue };

@@ -103,6 +103,12 @@ impl Cluster {
     /// Sends a request once. Returns `None` if there is no response in time, or one that says that
     /// the cluster is unavailable or the outcome unknown.
     pub async fn send(&self, node: u64, call: &Call) -> Option<Response> {
+        let response = self.send_once(node, call).await;
+        response.filter(|response| ![503, 504].contains(&response.status))
+    }
+
+    /// Sends a request once, and returns any response that arrives in time.
+    pub async fn send_once(&self, node: u64, call: &Call) -> Option<Response> {
         let response = timeout(call.client_timeout(), async {
             self.unpaused(node).await;
             let response = exchange(&self.world, node, call.request()).await.ok();
@@ -112,7 +118,7 @@ impl Cluster {
         let response = response.await.ok().flatten();
         let result = response.as_ref().map(|r| format!("{} {:.300}", r.status, r.text()));
         self.world.trace.log(&format!("node {node}: {call}: {result:?}"));
-        response.filter(|response| ![503, 504].contains(&response.status))
+        response
     }
 
     /// Repeats a request at one node until it is decided. A write gets an idempotency key.

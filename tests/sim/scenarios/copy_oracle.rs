@@ -6,8 +6,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::run;
-use crate::simulation::swarm::features::copy_oracle::{CHECKED, LAYOUTS, Variant, check_copies};
+use super::{plan, run, run_with};
+use crate::simulation::plan::Plan;
+use crate::simulation::swarm::features::copy_oracle::{
+    CHECKED, CHECKED_HOMES, HOME_LAYOUTS, LAYOUTS, Variant, check_copies,
+};
 use crate::simulation::swarm::user::User;
 
 const YEAR_MS: i64 = 365 * 24 * 3_600_000;
@@ -30,6 +33,16 @@ fn copies_of_all_layouts_equal_the_model() {
         check_all(&user, [Variant { points: 0, switches: true, ..PLAIN }]).await;
         let counters = cluster.world.activity.lock().counters.clone();
         assert!(CHECKED.iter().all(|name| counters.contains_key(*name)), "{counters:?}");
+    });
+}
+
+#[test]
+fn copies_of_homes_equal_the_model() {
+    run_with(Plan { zones: vec![0], ..plan() }, async |cluster: &Cluster| {
+        let user = User::new(&cluster.world);
+        check_all(&user, HOME_LAYOUTS.map(|layout| Variant { layout, ..PLAIN })).await;
+        check_all(&user, [Variant { layout: "home", points: 2, erases: true, ..PLAIN }]).await;
+        assert_eq!(cluster.world.activity.lock().counters[CHECKED_HOMES], 3);
     });
 }
 

@@ -36,6 +36,7 @@ mod founders;
 mod full_disks;
 mod gray_failures;
 mod history_times;
+mod homes;
 mod increments;
 mod lasting_faults;
 mod leases;

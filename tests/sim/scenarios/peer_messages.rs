@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::json;
+use tetrarch::model::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::call::{Call, key_path};
 use super::cluster::Cluster;
+use super::homes::{HOME, ORDERS, create_home, nodes_in, regions};
 use super::{plan, run_with};
 use crate::simulation::plan::Plan;
 
@@ -70,6 +72,55 @@ fn requests_cause_few_messages_among_three_nodes() {
 #[test]
 fn requests_cause_few_messages_among_nine_nodes() {
     check(9, [6, 6, 6, 4, 28, 56]);
+}
+
+/// Returns the bytes that have entered or left the zone of the home so far.
+fn bytes_across(cluster: &Cluster) -> u64 {
+    let (inside, network) = (nodes_in(cluster, HOME), &cluster.world.network);
+    let mut bytes = 0;
+    for far in cluster.nodes().filter(|node| !inside.contains(node)).map(NodeId) {
+        for near in inside.iter().copied().map(NodeId) {
+            bytes += network.bytes_sent(near, far) + network.bytes_sent(far, near);
+        }
+    }
+    bytes
+}
+
+/// Sends a request at a fixed rate, and returns the bytes across the border of the home's zone in each interval.
+async fn bytes_across_for(cluster: &Cluster, node: u64, call: Option<&Call>) -> Vec<u64> {
+    const INTERVAL: Duration = Duration::from_millis(15);
+    let mut counts = Vec::new();
+    for _ in 0..200 {
+        let (before, began) = (bytes_across(cluster), Instant::now());
+        if let Some(call) = call {
+            assert!(cluster.send(node, call).await.unwrap().status < 300);
+        }
+        sleep(INTERVAL.saturating_sub(began.elapsed())).await;
+        counts.push(bytes_across(cluster) - before);
+    }
+    counts
+}
+
+#[test]
+fn write_at_home_sends_nothing_to_another_site() {
+    run_with(regions(7), async |cluster| {
+        create_home(cluster, ORDERS, HOME).await;
+        sleep(Duration::from_secs(5)).await;
+        let idle: u64 = bytes_across_for(cluster, 1, None).await.iter().sum();
+        let put = Call::put(&format!("/v1/ns/{ORDERS}/keys/k"), &"v".repeat(1_000));
+        for node in nodes_in(cluster, HOME) {
+            let counts = bytes_across_for(cluster, node, Some(&put)).await;
+            let silent = counts.iter().filter(|bytes| **bytes == 0).count();
+            let busy: u64 = counts.iter().sum();
+            println!("node {node}: {silent} writes in silence; {busy} bytes, and {idle} when idle");
+            // Heartbeats and reports go on, so some intervals have messages.
+            assert!(silent > 0, "each write at node {node} sends to another site");
+            assert!(busy <= idle + idle / 2, "{busy} bytes cross the border, and {idle} when idle");
+        }
+        let before = bytes_across(cluster);
+        cluster.decide_at(1, &Call::put(&key_path("k"), &"v".repeat(1_000))).await;
+        assert!(bytes_across(cluster) - before > 1_000, "no bytes are counted");
+    });
 }
 
 #[test]

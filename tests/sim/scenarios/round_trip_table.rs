@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::call::{Call, key_path};
 use super::cluster::{Cluster, Failure};
+use super::homes::{HOME, ORDERS, create_home, nodes_in, regions};
 use super::round_trips::{ROUND_TRIP, count, distant, warm_up};
 use super::run_with;
 use crate::simulation::plan::Plan;
@@ -21,6 +22,12 @@ const GUIDE: &str = include_str!("../../../docs/guides/sizing.md");
 async fn requests(cluster: &Cluster) -> Vec<(&'static str, Call)> {
     let namespace = json!({"name": ETCD_NAMESPACE, "layout": "etcd"});
     cluster.expect(201, &Call::post("/v1/namespaces", &namespace)).await;
+    requests_to(cluster, "default").await
+}
+
+/// Does the same for a namespace, when that of etcd's API exists.
+async fn requests_to(cluster: &Cluster, namespace: &str) -> Vec<(&'static str, Call)> {
+    let key_path = |key: &str| format!("/v1/ns/{namespace}/keys/{key}");
     let etcd = |path: &str, body| Call::post(&format!("/v3/{path}"), &body);
     let granted = cluster.expect(200, &etcd("lease/grant", json!({"TTL": 3_000}))).await.json();
     let (key, put) = (json!({"key": "aw=="}), json!({"key": "aw==", "value": "dg=="}));
@@ -34,7 +41,7 @@ async fn requests(cluster: &Cluster) -> Vec<(&'static str, Call)> {
         ("write", Call::put(&key_path("k"), "v")),
         ("write", Call::put(&key_path("large"), &"v".repeat(100_000))),
         ("linearizable read", Call::get(&key_path("k"))),
-        ("transaction in one group", Call::post("/v1/ns/default/txn", &transaction)),
+        ("transaction in one group", Call::post(&format!("/v1/ns/{namespace}/txn"), &transaction)),
         ("etcd: put, or compare and update", etcd("kv/put", put)),
         ("etcd: put, or compare and update", etcd("kv/txn", update)),
         ("etcd: get, or short list", etcd("kv/range", key)),
@@ -52,24 +59,33 @@ fn check_column(column: usize, plan: Plan, is_voter: bool) {
         let is_chosen =
             |node: &u64| node % 3 != site && voters.contains(&NodeId(*node)) == is_voter;
         let nodes: Vec<u64> = cluster.nodes().filter(is_chosen).collect();
-        assert!(!nodes.is_empty());
-        let mut wrong = Vec::new();
-        for (name, call) in requests {
-            let call = warm_up(cluster, call).await;
-            let row =
-                GUIDE.lines().find(|row| row.starts_with(&format!("| {name} |"))).expect(name);
-            let stated: f64 = row.split('|').nth(column + 1).unwrap().trim().parse().unwrap();
-            for node in &nodes {
-                sleep(ROUND_TRIP).await;
-                let taken = count(cluster, *node, &call).await;
-                println!("node {node}: {taken:.2} round trips: {name}");
-                if taken > stated + 0.25 {
-                    wrong.push(format!("{name} takes {taken:.2} round trips at node {node}"));
-                }
+        check_requests(cluster, column, &requests, &nodes).await;
+    });
+}
+
+/// Checks that requests take at most the round trips of a column, at each of some nodes.
+async fn check_requests(
+    cluster: &Cluster,
+    column: usize,
+    requests: &[(&str, Call)],
+    nodes: &[u64],
+) {
+    assert!(!nodes.is_empty());
+    let mut wrong = Vec::new();
+    for (name, call) in requests {
+        let call = warm_up(cluster, call.clone()).await;
+        let row = GUIDE.lines().find(|row| row.starts_with(&format!("| {name} |"))).expect(name);
+        let stated: f64 = row.split('|').nth(column + 1).unwrap().trim().parse().unwrap();
+        for node in nodes {
+            sleep(ROUND_TRIP).await;
+            let taken = count(cluster, *node, &call).await;
+            println!("node {node}: {taken:.2} round trips: {name}");
+            if taken > stated + 0.25 {
+                wrong.push(format!("{name} takes {taken:.2} round trips at node {node}"));
             }
         }
-        assert_eq!(wrong, [""; 0]);
-    });
+    }
+    assert_eq!(wrong, [""; 0]);
 }
 
 #[test]
@@ -85,6 +101,18 @@ fn table_holds_beside_a_replica() {
 #[test]
 fn table_holds_with_five_replicas() {
     check_column(3, Plan { nodes: 5, replicas: 5, ..distant() }, true);
+}
+
+#[test]
+fn table_holds_for_a_home() {
+    run_with(regions(7), async |cluster| {
+        let namespace = json!({"name": ETCD_NAMESPACE, "layout": "etcd", "home": HOME});
+        cluster.expect(201, &Call::post("/v1/namespaces", &namespace)).await;
+        create_home(cluster, ORDERS, HOME).await;
+        let requests = requests_to(cluster, ORDERS).await;
+        check_requests(cluster, 4, &requests, &nodes_in(cluster, HOME)).await;
+        check_requests(cluster, 5, &requests, &[2, 3]).await;
+    });
 }
 
 #[test]

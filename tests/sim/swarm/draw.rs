@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::features::{self, BATCHES, ETCD_LARGE, HOT_KEYS, LARGE_KEYS, SITES, access};
+use super::features::{self, BATCHES, ETCD_LARGE, HOMES, HOT_KEYS, LARGE_KEYS, SITES, access};
 use crate::simulation::plan::{Fault, FaultKind, FileKind, Mix, Plan, Target, pick};
 use crate::simulation::sites::Sites;
 
@@ -35,6 +35,7 @@ const DRAWN_LAST: &[&str] = &[
     ETCD_LARGE,
     BATCHES,
     LARGE_KEYS,
+    HOMES,
 ];
 
 /// The first draws of a seed, which cost much less than its plan.
@@ -64,10 +65,51 @@ pub fn may_have_all_features(seed: u64) -> bool {
 
 /// Returns the plan of a seed.
 pub fn plan(seed: u64) -> Plan {
-    let FirstDraws { mut rng, share, other_seed, features } = FirstDraws::of(seed);
+    // A separate source, so that the other seeds keep their plans.
+    let mut rng = Rng::with_seed(seed ^ 0x403e_0000_0000);
+    if rng.u8(0..3) > 0 {
+        // Few nodes, clients, heartbeats and syncs leave the processor to the features.
+        let other = Plan::of(FirstDraws::of(seed).other_seed);
+        return with_features(seed, min_by_key(Plan::of(seed), other, |plan| plan.nodes));
+    }
+    // Two zones need three nodes each: of six nodes, or of eight that are at three sites in turn.
+    let mut plan = with_features(seed, Plan::draw(seed, 6, rng.clone()));
+    if plan.features.contains(&SITES) {
+        plan = with_features(seed, Plan::draw(seed, 8, rng.clone()));
+    }
+    add_homes(&mut plan, &mut rng);
+    plan
+}
+
+/// Adds homes to a plan, the zones that they need, and partitions between these.
+fn add_homes(plan: &mut Plan, rng: &mut Rng) {
+    plan.features.push(HOMES);
+    if !plan.features.contains(&SITES) {
+        plan.zones = vec![0, 1];
+    }
+    plan.groups = plan.groups.min(3);
+    plan.has_fixed_groups = true;
+    // Only a node in the same zone can replace a voter of a home.
+    let lost = plan.faults.iter().find_map(|fault| match fault.kind {
+        FaultKind::OldCopy { node, .. }
+        | FaultKind::TruncatedFile { node, .. }
+        | FaultKind::MissingFile { node, .. } => Some(node),
+        _ => None,
+    });
+    if let (Some(lost), Some(spare)) = (lost, plan.spare) {
+        plan.spare = (spare..).find(|spare| plan.zone(*spare) == plan.zone(lost));
+    }
+    for _ in 0..*pick(rng, &[0, 1, 1, 2]) {
+        let zone = plan.zone(rng.u64(1..=plan.nodes));
+        add(plan, FaultKind::CutOffZone(zone), rng);
+    }
+    plan.faults.sort_by_key(|fault| (fault.at, fault.number));
+}
+
+/// Adds the features of a seed, and further faults, to the plan of a random run.
+fn with_features(seed: u64, random_run: Plan) -> Plan {
+    let FirstDraws { mut rng, share, features, .. } = FirstDraws::of(seed);
     let ms = Duration::from_millis;
-    // Few nodes, clients, heartbeats and syncs leave the processor to the features.
-    let smaller = min_by_key(Plan::of(seed), Plan::of(other_seed), |plan| plan.nodes);
     let mut plan = Plan {
         seed,
         mix: Mix::Swarm,
@@ -79,7 +121,7 @@ pub fn plan(seed: u64) -> Plan {
         clients: 2,
         think: ms(400),
         keys: 2,
-        ..smaller
+        ..random_run
     };
     let kinds: [fn(u64, &mut Rng) -> FaultKind; 3] = [
         |node, _| FaultKind::Restart(Target::Node(node)),
@@ -155,7 +197,8 @@ fn add_companions(plan: &mut Plan) {
 fn add(plan: &mut Plan, kind: FaultKind, rng: &mut Rng) {
     let lasts = Duration::from_millis(rng.u64(500..6_000));
     let at = (plan.lasts - lasts).mul_f64(rng.f64());
-    plan.faults.push(Fault { number: plan.faults.len(), at, lasts, kind });
+    let number = plan.faults.iter().map(|fault| fault.number + 1).max().unwrap_or(0);
+    plan.faults.push(Fault { number, at, lasts, kind });
 }
 
 fn lose_disk(plan: &mut Plan, rng: &mut Rng) {

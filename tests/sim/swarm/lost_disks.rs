@@ -105,6 +105,25 @@ pub fn copy_to_directory(disk: &SimDisk) -> tempfile::TempDir {
     root
 }
 
+/// Copies the files of a real directory to a disk.
+pub fn copy_from_directory(root: &Path, disk: &SimDisk) {
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(root.join(&directory)).unwrap() {
+            let path = directory.join(entry.unwrap().file_name());
+            if root.join(&path).is_dir() {
+                disk.create_dir(&path).unwrap();
+                directories.push(path);
+            } else {
+                let file = disk.open(&path, OpenMode::Create).unwrap();
+                file.write_at(0, &std::fs::read(root.join(&path)).unwrap()).unwrap();
+                file.sync().unwrap();
+            }
+        }
+        disk.sync_dir(&directory).unwrap();
+    }
+}
+
 fn read(disk: &SimDisk, path: &Path) -> Vec<u8> {
     let file = disk.open(path, OpenMode::Read).unwrap();
     let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];

@@ -3,17 +3,18 @@
 //! Relies on: all features running in one task.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tetrarch::wire::ProblemView;
 use tokio::time::sleep;
 
-use crate::simulation::call::Call;
+use super::features::homes;
+use crate::simulation::call::{Call, duration_text};
 use crate::simulation::request::{RequestOutcome, Response, send};
 use crate::simulation::world::World;
 
@@ -61,6 +62,8 @@ pub struct User {
     pub datasets: RefCell<Vec<Rc<dyn Dataset>>>,
     /// When the disks last got their room back after they were filled; `Duration::MAX` until they do.
     pub filled_until: Cell<Option<Duration>>,
+    /// The namespaces that were created with a home.
+    pub homes: RefCell<BTreeSet<String>>,
     names: Cell<u64>,
 }
 
@@ -71,6 +74,7 @@ impl User {
             world: Arc::clone(world),
             datasets: RefCell::default(),
             filled_until: Cell::new(None),
+            homes: RefCell::default(),
             names: Cell::new(0),
         }
     }
@@ -167,9 +171,31 @@ impl User {
         self.world.used().into_iter().all(|node| !self.world.plan.has_wrong_clock(node))
     }
 
-    /// Creates a namespace.
+    /// Creates a namespace. In a run with homes it gets one, unless it is eventual or names a layout of several groups.
     pub async fn create(&self, settings: &Value) -> Verdict {
-        self.decide(&Call::post("/v1/namespaces", settings)).await.map(drop)
+        self.create_exactly(&homes::with_home(self, settings)).await
+    }
+
+    /// Creates a namespace with these settings and no others.
+    pub async fn create_exactly(&self, settings: &Value) -> Verdict {
+        self.decide(&Call::post("/v1/namespaces", settings)).await?;
+        homes::note(self, settings);
+        Ok(())
+    }
+
+    /// Grants a lease that a namespace takes, and returns its id.
+    pub async fn grant(&self, namespace: &str, ttl: Duration) -> Verdict<String> {
+        let mut grant = json!({"ttl": duration_text(ttl)});
+        if self.homes.borrow().contains(namespace) {
+            grant["near"] = json!({"ns": namespace});
+        }
+        let granted = self.decide(&Call::post("/v1/leases", &grant)).await?.json();
+        Ok(granted["id"].as_str().unwrap().to_owned())
+    }
+
+    /// Adds 1 to a counter of the run.
+    pub fn count(&self, counter: &str) {
+        *self.world.activity.lock().counters.entry(counter.to_owned()).or_default() += 1;
     }
 
     /// Reads all keys of a namespace at a node.

@@ -104,7 +104,7 @@ impl Lease {
         old.push((lease, keys));
     }
 
-    fn request(&self, task: &Task) -> Option<Request> {
+    fn request(&self, api: &Api, task: &Task) -> Option<Request> {
         let lease = task.value.as_text();
         let of =
             |method, rest: &str| Some(Request::new(method, format!("/v1/leases/{}{rest}", lease?)));
@@ -114,6 +114,10 @@ impl Lease {
                 let near = |key| json!({ "ns": self.namespace.name(), "key": key });
                 let body = match lease {
                     Some(key) => json!({ "ttl": ttl, "near": near(key) }),
+                    // A home takes no other lease than its own.
+                    None if api.has_home() => {
+                        json!({ "ttl": ttl, "near": { "ns": self.namespace.name() } })
+                    }
                     None => json!({ "ttl": ttl }),
                 };
                 Some(Request::new(Method::POST, "/v1/leases").body(body.to_string()))
@@ -135,7 +139,7 @@ impl Lease {
     async fn send(&self, api: &Api, node: u32, task: &Task) -> Option<Reply> {
         match self.etcd {
             Some(layout) => etcd::send(api, node, layout, task).await,
-            None => Some(api.send(node, self.request(task)?).await),
+            None => Some(api.send(node, self.request(api, task)?).await),
         }
     }
 

@@ -76,12 +76,13 @@ impl Namespace {
     }
 }
 
-fn request(task: &Task) -> Option<Request> {
+fn request(api: &Api, task: &Task) -> Option<Request> {
     let name = task.value.as_text().or_else(|| text(&task.value, 0))?;
     let key = || Some(format!("/v1/ns/{name}/keys/{}", text(&task.value, 1)?));
     Some(match task.f.as_str() {
         "create" => {
-            Request::new(Method::POST, "/v1/namespaces").body(json!({ "name": name }).to_string())
+            let settings = api.add_home_to(json!({ "name": name }));
+            Request::new(Method::POST, "/v1/namespaces").body(settings.to_string())
         }
         "delete" => Request::new(Method::DELETE, format!("/v1/namespaces/{name}")),
         "write" => Request::new(Method::PUT, key()?).body("there"),
@@ -93,6 +94,10 @@ fn request(task: &Task) -> Option<Request> {
 impl Workload for Namespace {
     fn name(&self) -> &'static str {
         "namespace"
+    }
+
+    fn creates_namespaces(&self) -> bool {
+        true
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
@@ -137,7 +142,7 @@ impl Workload for Namespace {
     }
 
     async fn invoke(&self, api: &Api, node: u32, client: ClientId, task: &Task) -> Completion {
-        let Some(request) = request(task) else { return foreign(node, task) };
+        let Some(request) = request(api, task) else { return foreign(node, task) };
         let reply = api.send(node, request).await;
         let mut completion = reply.completion();
         completion.value = task.value.clone();

@@ -125,6 +125,10 @@ impl Workload for Restore {
         true
     }
 
+    fn can_have_home(&self) -> bool {
+        false
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         for layout in LAYOUTS {
             let settings = json!({ "layout": layout, "history": HISTORY_ON });

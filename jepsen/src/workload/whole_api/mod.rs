@@ -317,6 +317,10 @@ impl Workload for WholeApi {
         "api"
     }
 
+    fn can_have_home(&self) -> bool {
+        false
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         let tokens = users::create(api).await?;
         self.tokens.get_or_init(|| tokens);

@@ -20,6 +20,7 @@ pub(super) fn json(choice: &Choice, restored: &Restored) -> Value {
         "continued": restored.continued, "clients_kept_out": restored.is_protected,
         "cluster": choice.lead().cluster, "sources": sources,
         "one_moment": choice.is_one_moment(), "warnings": choice.warnings,
+        "missing_homes": choice.left_out,
         "contents": Contents::of_restore(&choice.parts(), restored.counts.keys),
     })
 }
@@ -45,6 +46,10 @@ pub(super) fn text(choice: &Choice, restored: &Restored) -> String {
     if sources.iter().any(|source| !source.is_eventual) {
         lines.push(match choice.is_one_moment() {
             true => "the linearizable namespaces are a consistent snapshot".to_owned(),
+            false if choice.is_one_moment_without_homes() => {
+                "each home is a consistent snapshot, and so are the other linearizable namespaces together"
+                    .to_owned()
+            }
             false => "the linearizable namespaces are not a consistent snapshot".to_owned(),
         });
     }

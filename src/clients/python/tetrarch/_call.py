@@ -33,6 +33,8 @@ class Call:
     idempotency_key: str | None = None
     # The call goes to the leader of these keys.
     keys: Sequence[bytes] = ()
+    # Whether it is a read that any replica may answer.
+    is_weak_read: bool = False
     response: Literal["body", "lines", "stream"] = "body"
     # Replaces the view's timeout.
     timeout: float | None = None
@@ -74,6 +76,10 @@ class Call:
     def is_of_one_key(self) -> bool:
         """Whether the call reads or writes a single key, so that no body shows who has answered."""
         return bool(self.keys) and self._route in ("keys", "key")
+
+    @property
+    def is_watch(self) -> bool:
+        return self._route == "watch"
 
     @property
     def is_transaction(self) -> bool:

@@ -21,7 +21,7 @@ from ._errors import closed
 from ._feed import Feed
 from ._history import read_versions, roll_back
 from ._keys import IfMatch, Write
-from ._lease import BaseLease, Lease, grant, lease_id, read_holder
+from ._lease import BaseLease, Lease, grant_in_namespace, lease_id, read_holder
 from ._lock import Acquisition, BaseLock, Lock
 from ._mirror import Mirror, Replica
 from ._pages import Pages, scan_query
@@ -272,8 +272,11 @@ class Client(BaseClient):
         return Mirror(replica)
 
     async def lease(self, ttl: Duration = 10) -> Lease:
-        """Creates a lease that renews itself. Keys that are put with it are deleted when it ends."""
-        return Lease(await grant(self._view, positive_seconds(ttl)))
+        """Creates a lease that renews itself. Keys that are put with it are deleted when it ends.
+
+        A namespace with a home takes only the leases that were created on it, and no other namespace takes those.
+        """
+        return Lease(await grant_in_namespace(self._view, positive_seconds(ttl)))
 
     async def lock(
         self, name: str, *, ttl: Duration = 10, wait: Duration | None = None, owner: str | None = None,

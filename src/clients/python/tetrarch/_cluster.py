@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 
 from . import _limits as limits
@@ -31,7 +31,7 @@ class Cluster:
         self._scope = scope
         self._routes = Routes()
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._had_keyed_call = False
+        self._had_call = False
         self._leaders_follow_writers = False
         self._refresh_after = -math.inf
         self._is_unauthenticated = False
@@ -40,17 +40,28 @@ class Cluster:
         """Starts to read missing routes, except for a program's first call, which may be its only one."""
         namespace = self._routes.namespace(name)
         is_due = namespace.is_outdated and now() >= max(self._refresh_after, namespace.refresh_after)
-        if is_due and self._had_keyed_call and not self._settings.endpoints_only:
+        if is_due and self._had_call and not self._settings.endpoints_only:
             self._start("routes", lambda: self._read_routes(name))
-        self._had_keyed_call = True
+        self._had_call = True
 
-    def choose(self, namespace: str, keys: Sequence[bytes], avoid: str | None, is_urgent: bool) -> str:
-        group = self._routes.group(self._routes.namespace(namespace), keys) if keys else None
+    def choose(self, name: str, call: Call, avoid: str | None) -> str:
+        """Prefers the leader, and then another voter of a home, since an endpoint may be in another region."""
+        namespace = self._routes.namespace(name)
+        # The region of the endpoints may have a copy of a home.
+        may_use_copy = namespace.home is not None and (call.is_weak_read or call.is_watch)
+        needs_endpoint = may_use_copy or self._leaders_follow_writers
+        group = None if may_use_copy else self._routes.group(namespace, call.keys)
         leader = None if group is None else self._routes.leaders.get(group)
-        is_near = not self._leaders_follow_writers or leader in self._settings.endpoints
-        if leader and leader != avoid and is_near and not self.addresses[leader].wait() and self.may_use(leader):
+        if leader and not self.addresses[leader].wait() and self._may_choose(leader, avoid, needs_endpoint):
             return leader
-        return self.addresses.choose(avoid, is_urgent)
+        usual = self.addresses.choose(avoid, call.is_urgent)
+        voters = [voter for voter in self._routes.voters(namespace) if self._may_choose(voter, avoid, needs_endpoint)]
+        return min(voters, key=lambda voter: (self.addresses[voter].wait() > 0, voter != usual), default=usual)
+
+    def _may_choose(self, address: str, avoid: str | None, needs_endpoint: bool) -> bool:
+        if address == avoid:
+            return False
+        return address in self._settings.endpoints if needs_endpoint else self.may_use(address)
 
     def may_use(self, address: str) -> bool:
         """Whether the address is known to lead to this cluster. If not, starts a check when one is due."""
@@ -62,14 +73,17 @@ class Cluster:
             self._start(f"check {address}", lambda: self._check(address))
         return False
 
-    def note_reply(self, namespace: str, reply: Reply) -> None:
+    def note_reply(self, name: str, reply: Reply) -> None:
+        namespace = self._routes.namespace(name)
         group = reply.number("KV-Group")
         if group is not None and (leader := reply.headers.get("KV-Leader")):
             with suppress(ValueError):
                 self._routes.leaders[group] = self._settings.url(leader)
             self._leaders_follow_writers = "KV-Leader-Zone" in reply.headers
         if reply.ok and len(reply.call.keys) == 1 and reply.call.method != "POST":
-            self._routes.compare(self._routes.namespace(namespace), reply.call.keys[0], group)
+            self._routes.compare(namespace, reply.call.keys[0], group)
+        if reply.ok and namespace.home is not None and group is not None:
+            self._routes.compare_home(namespace, group)
         if not reply.ok and (pause := reply.number("Retry-After")):
             self.addresses[reply.address].retry_after = now() + min(pause, limits.CALL_MAX)
         # To the application, a missing key is a success too.
@@ -89,6 +103,10 @@ class Cluster:
         if self.addresses.all_endpoints_failed():
             for member in self.addresses.members:
                 self.may_use(member)
+
+    def skip_voter(self, name: str, address: str) -> None:
+        """Only a home's own calls count: in a region that is cut off, other namespaces fail at every voter."""
+        self._routes.skip_voter(self._routes.namespace(name), address)
 
     def need_members(self) -> None:
         if not self.addresses.members:
@@ -127,9 +145,14 @@ class Cluster:
             cluster.parse(lambda document: self._routes.update(document, self._settings.url))
             (await self._ask(f"/v1/namespaces/{segment(name)}")).parse(namespace.update)
         except TetrarchError as error:
-            if error.status and 400 <= error.status < 500:
-                namespace.refresh_after = now() + limits.ROUTES_PAUSE_REFUSED
+            # Other namespaces get their turn meanwhile.
+            is_refused = error.status is not None and 400 <= error.status < 500
+            pause = limits.ROUTES_PAUSE_REFUSED if is_refused else limits.ROUTES_PAUSE_FAILED
+            namespace.refresh_after = now() + pause
         self._refresh_after = now() + limits.ROUTES_PAUSE
+        for voter in self._routes.voters(namespace):
+            # Starts its check, which would come too late after a failure of the leader.
+            self.may_use(voter)
 
     async def _check(self, address: str) -> None:
         state = self.addresses[address]

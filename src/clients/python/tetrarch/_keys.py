@@ -27,7 +27,9 @@ class Found:
 
 
 async def read(view: View, key: bytes, **parameters: Parameter) -> Found | None:
-    reply = await send_unless("key_not_found", view, Call("GET", view.path(key_route(key), **parameters), keys=[key]))
+    is_weak = parameters.get("read") not in (None, "linearizable")
+    call = Call("GET", view.path(key_route(key), **parameters), keys=[key], is_weak_read=is_weak)
+    reply = await send_unless("key_not_found", view, call)
     if reply is None:
         return None
     entry = Entry(

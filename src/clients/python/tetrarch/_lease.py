@@ -5,6 +5,7 @@ later, so the holder always gives up first.
 """
 
 import asyncio
+import os
 from dataclasses import replace
 
 from . import _limits as limits
@@ -19,6 +20,8 @@ from ._retry import send
 from ._time import Scope, Stopwatch
 
 _GONE = ("lease_not_found", "lock_not_held", "namespace_not_found", "mode_unsupported")
+# The refusals of a `near`, after which a lease can still be of use in other namespaces.
+_NOT_NEAR = ("forbidden", "namespace_not_found", "mode_unsupported", "key_too_long")
 
 
 def read_holder(reply: Reply) -> Holder | None:
@@ -36,11 +39,26 @@ def _try_max(ttl: float) -> float:
     return max(ttl / 6, limits.RENEWAL_TRY_MIN)
 
 
-async def grant(view: View, ttl: float, near: str | None = None) -> "Keeper":
+async def grant_in_namespace(view: View, ttl: float) -> "Keeper":
+    """Keeps the lease with the keys of the namespace, since a home takes no other.
+
+    A random key works on nodes that require one, and spreads the leases of a namespace that has several groups.
+    """
+    started = Stopwatch()
+    try:
+        return await grant(view, ttl, near=os.urandom(2).hex())
+    except TetrarchError as error:
+        if error.code not in _NOT_NEAR:
+            raise
+    return await grant(view, ttl, timeout=view.timeout - started.elapsed())
+
+
+async def grant(view: View, ttl: float, near: str | None = None, timeout: float | None = None) -> "Keeper":
     view = replace(view, session=None)
     body = present(ttl=duration_text(ttl), near=near and {"ns": view.namespace, "key": near})
     asked = Stopwatch()
-    reply = await send(view, Call("POST", "/v1/leases", to_json(body), kind="write", try_max=_try_max(ttl)))
+    call = Call("POST", "/v1/leases", to_json(body), kind="write", timeout=timeout, try_max=_try_max(ttl))
+    reply = await send(view, call)
     lease, ttl = reply.parse(lambda granted: (segment(granted["id"]), granted["ttl_ms"] / 1000))
     if asked.elapsed() > ttl / 2:
         # After a failover, for example, the lease would count as lost almost from the start.

@@ -69,7 +69,7 @@ class _Tries:
         self._unreached: set[str] = set()
 
     async def run(self) -> Reply:
-        if self._call.keys:
+        if not self._call.is_watch:
             self._cluster.prepare_routes(self._view.namespace)
         backoff = Backoff()
         # Only a batch begins with earlier tries. It alternates between their first address and others.
@@ -152,7 +152,7 @@ class _Tries:
         for address in self._unreached:
             if self._view.connection.http.has_late_connection(address):
                 return address
-        return self._cluster.choose(self._view.namespace, call.keys, avoid, call.is_urgent)
+        return self._cluster.choose(self._view.namespace, call, avoid)
 
     def _is_elsewhere(self, address: str) -> bool:
         """Whether an eventual namespace must refuse this try, because it might apply the write a second time."""
@@ -177,6 +177,7 @@ class _Tries:
             self._unreached.add(address)
         if is_fault_of_address(error) and not is_left_to_first:
             self._cluster.note_failure(address, responded=responded)
+            self._cluster.skip_voter(self._view.namespace, address)
         if error.outcome == "unknown" and self._call.kind != "read":
             self._is_unknown = True
             if not is_left_to_first:

@@ -9,6 +9,7 @@ from xxhash import xxh3_64_intdigest
 
 from . import _limits as limits
 from ._encoding import Document
+from ._time import now
 
 SLOTS = 16384
 
@@ -28,6 +29,8 @@ class Namespace:
     id: int = 0
     layout: str | None = None
     is_eventual: bool = False
+    # The group that has all its keys and leases, if it has a home.
+    home: int | None = None
     is_outdated: bool = True
     refresh_after: float = -math.inf
 
@@ -35,15 +38,18 @@ class Namespace:
         self.id = int(document["id"])
         self.is_eventual = document["mode"] == "eventual"
         self.layout = None if self.is_eventual else document.get("layout")
+        self.home = int(document["group"]) if self.layout in ("home", "home-etcd") else None
         self.is_outdated = False
 
 
 class Routes:
-    """The slots and leaders of the groups."""
+    """The slots and leaders of the groups, and the voters of homes."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, str] = {}
         self._ranges: list[tuple[int, int, int]] = []
+        # The addresses of each home's voters, with the time until which each is skipped.
+        self._voters: dict[int, dict[str, float]] = {}
         self._namespaces: dict[str, Namespace] = {}
 
     def namespace(self, name: str) -> Namespace:
@@ -55,8 +61,10 @@ class Routes:
 
     def group(self, namespace: Namespace, keys: Sequence[bytes]) -> int | None:
         """Returns the group of the highest slot, which is the one that decides a transaction."""
+        if namespace.home is not None:
+            return namespace.home
         layout = namespace.layout
-        if layout is None or layout not in ("spread", "ordered", "etcd"):
+        if not keys or layout is None or layout not in ("spread", "ordered", "etcd"):
             return None
         slot = max(slot_of(namespace.id, layout, key) for key in keys)
         after = bisect_right(self._ranges, slot, key=lambda slots: slots[0])
@@ -70,6 +78,22 @@ class Routes:
         if namespace.is_eventual != (group is None) or self.group(namespace, [key]) not in (group, None):
             namespace.is_outdated = True
 
+    def compare_home(self, namespace: Namespace, group: int) -> None:
+        """Notes whether a home has been replaced, or has moved to other nodes."""
+        leader = self.leaders.get(group)
+        if group != namespace.home or (leader is not None and leader not in self._voters.get(group, ())):
+            namespace.is_outdated = True
+
+    def voters(self, namespace: Namespace) -> list[str]:
+        """Returns the voters of a home, except those at which it has just failed."""
+        if namespace.home is None:
+            return []
+        return [voter for voter, rests_until in self._voters.get(namespace.home, {}).items() if rests_until <= now()]
+
+    def skip_voter(self, namespace: Namespace, address: str) -> None:
+        if namespace.home is not None and address in self._voters.get(namespace.home, ()):
+            self._voters[namespace.home][address] = now() + limits.VOTER_REST
+
     def update(self, cluster: Document, url: Callable[[str], str]) -> None:
         urls = {node["id"]: url(node["address"]) for node in cluster["nodes"]}
         groups = cluster["groups"]
@@ -78,6 +102,11 @@ class Routes:
             raise ValueError("the node knows no groups yet")
         self._ranges = sorted(ranges)
         self.leaders = {group["id"]: urls[group["leader"]] for group in groups if group.get("leader") in urls}
+        homes = {group for first, _, group in ranges if first >= SLOTS}
+        self._voters = {
+            group["id"]: {urls[voter]: -math.inf for voter in group["voters"] if voter in urls}
+            for group in groups if group["id"] in homes
+        }
 
     def forget_leader(self, address: str) -> None:
         self.leaders = {group: leader for group, leader in self.leaders.items() if leader != address}

@@ -210,10 +210,13 @@ export class Client implements AsyncDisposable {
     return Mirror.open(this.#view, prefix, options);
   }
 
-  /** Creates a lease that renews itself. */
+  /**
+   * Creates a lease that renews itself. A namespace with a home takes only the leases that were created on it, and no
+   * other namespace takes those.
+   */
   async lease(options: LeaseOptions = {}): Promise<Lease> {
     checkOptions(options, OPTIONS.lease);
-    return Lease.grant(this.#view, options);
+    return Lease.grantInNamespace(this.#view, options);
   }
 
   /** Waits for a lock. Waiters get it in the order of their arrival, but queue anew every 45 seconds. */

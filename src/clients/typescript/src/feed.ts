@@ -47,6 +47,7 @@ export async function openFeed(view: View, query: Query, signal: AbortSignal, st
     path,
     headers: { accept: NDJSON },
     isStream: true,
+    mayUseCopy: true,
     skipsQueue: true,
     signal,
     onFailure: (error) => status?.noteFailure(error),

@@ -3,10 +3,11 @@
 // A lease counts its time from the start of the last successful renewal, never from the response. So it reports its
 // loss before the cluster lets another client act on it.
 
+import { randomBytes } from "node:crypto";
 import type { CallOptions } from "./abort.js";
 import { sleep, stopwatch } from "./clock.js";
 import { durationText, encodeJson } from "./encoding.js";
-import { isRefusal, notApplied, nullIf } from "./errors.js";
+import { isRefusal, notApplied, nullIf, TetrarchError } from "./errors.js";
 import { Warnings } from "./failures.js";
 import { JSON_HEADERS } from "./http.js";
 import { LEASE_CHECK_MS, LEASE_TTL_DEFAULT_MS, RENEWAL_TRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
@@ -15,6 +16,9 @@ import { idempotent, send, type Call } from "./retry.js";
 import type { View } from "./shared.js";
 import { required } from "./wire.js";
 import type * as wire from "./wire.js";
+
+/** The refusals of a `near`, after which a lease can still be of use in other namespaces. */
+const NOT_NEAR = ["forbidden", "namespace_not_found", "mode_unsupported", "key_too_long"];
 
 /** The options of `lease`. Its `signal` applies only until the call returns. */
 export interface LeaseOptions extends CallOptions {
@@ -50,20 +54,35 @@ export class Lease implements AsyncDisposable {
     this.#sinceRenewal = sinceGrant;
   }
 
+  /**
+   * @internal Keeps the lease with the keys of the namespace, since a home takes no other. A random key works on nodes
+   * that require one, and spreads the leases of a namespace that has several groups.
+   */
+  static async grantInNamespace(view: View, options: LeaseOptions): Promise<Lease> {
+    const elapsed = stopwatch(view.shared.clock);
+    try {
+      return await Lease.grant(view, options, randomBytes(2).toString("hex"));
+    } catch (error) {
+      if (!(error instanceof TetrarchError && NOT_NEAR.includes(error.code))) throw error;
+      return Lease.grant(view, options, undefined, view.timeoutMs - elapsed());
+    }
+  }
+
   /** @internal */
-  static async grant(owner: View, options: LeaseOptions, nearKey?: string): Promise<Lease> {
+  static async grant(owner: View, options: LeaseOptions, key?: string, timeoutMs = owner.timeoutMs): Promise<Lease> {
     const { ttlMs = LEASE_TTL_DEFAULT_MS, signal } = options;
     const view = { ...owner, session: null };
     const sinceGrant = stopwatch(view.shared.clock);
-    const reply = await send(view, {
+    const call = {
       method: "POST",
       path: "/v1/leases",
       headers: JSON_HEADERS,
-      body: encodeJson({ ttl: durationText("ttlMs", ttlMs), near: nearKey && { ns: view.namespace, key: nearKey } }),
+      body: encodeJson({ ttl: durationText("ttlMs", ttlMs), near: key && { ns: view.namespace, key } }),
       tryMaxMs: Math.max(ttlMs / 6, TRY_MIN_MS),
       signal,
       ...idempotent(),
-    });
+    } satisfies Call;
+    const reply = await send({ ...view, timeoutMs }, call);
     const lease = reply.parse((granted: wire.Lease) => new Lease(view, granted, sinceGrant));
     view.shared.closed.throwIfAborted();
     lease.check();

@@ -42,7 +42,10 @@ export const MEMBERS_FIRST_MS = 1_000;
 export const MEMBERS_EVERY_MS = 5_000;
 export const MEMBER_RETRY_MS = 2_000;
 export const ROUTES_REFRESH_MS = 1_000;
+export const ROUTES_FAILED_MS = 5_000;
 export const ROUTES_REFUSED_MS = 30_000;
+/** How long a voter is skipped after a call to its home has failed there. */
+export const VOTER_SKIP_MS = 30_000;
 export const CACHE_ENTRIES_MAX = 1_024;
 
 // Sizes.

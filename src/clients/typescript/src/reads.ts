@@ -47,7 +47,8 @@ export function readKey(view: View, key: Uint8Array, options: GetOptions): Promi
       ? { read, ...past }
       : { read: "bounded", max_staleness: durationText("maxStalenessMs", maxStalenessMs) };
   const path = keyPath(view.namespace, key, query);
-  return nullIf("key_not_found", send(view, { path, headers: { accept: "*/*" }, keys: [key], signal }));
+  const mayUseCopy = query.read !== undefined && query.read !== "linearizable";
+  return nullIf("key_not_found", send(view, { path, headers: { accept: "*/*" }, keys: [key], mayUseCopy, signal }));
 }
 
 export function entryOfReply(key: Uint8Array, reply: Reply): Entry {

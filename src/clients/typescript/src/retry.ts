@@ -19,18 +19,17 @@ import {
 import type { Reply, Request } from "./http.js";
 import { BACKOFF_MIN_MS, CALL_MAX_MS, OVERLOAD_PAUSE_MS, RETRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
 import { isBudgeted, isUrgent, withJitter } from "./overload.js";
+import type { Routing } from "./routes.js";
 import type { Shared, View } from "./shared.js";
 import { CertificateRefusal } from "./transport.js";
 
 /** A request with the rules for its tries. */
-export interface Call extends Request, CallOptions {
+export interface Call extends Request, CallOptions, Routing {
   idempotencyKey?: string;
   /** The writes that an idempotency key alone does not make safe to retry. */
   kind?: "patch" | "deletePrefix" | "rollback";
   /** Whether a retry gets the result after `unacknowledged`, as that of a transaction does. */
   canFetchResult?: boolean;
-  /** The keys to whose leader the request should go. */
-  keys?: readonly Uint8Array[];
   /** The time that the node may wait for a lock. It is added to the call and to each try. */
   waitMs?: number;
   tryMaxMs?: number;
@@ -122,7 +121,7 @@ export class Tries {
     const request = { ...call, headers, onSlowBody, onBadResponse };
     const reply = await http.send(this.#address, request, this.#tryMs(), this.#signals);
     this.view.session?.advance(session, reply.header("kv-session"));
-    if (call.keys) routes?.learn(this.view.namespace, call.keys, reply);
+    if (call.keys || !call.mayUseCopy) routes?.learn(this.view.namespace, call.keys ?? [], reply);
     const error = reply.error();
     if (!error || (error.problem !== null && !isTransient(error) && reply.status !== 401)) {
       addresses.noteWorking(reply.address);
@@ -174,8 +173,7 @@ export class Tries {
   }
 
   #choose(failed: string | null): string {
-    const leader = this.call.keys && this.#shared.routes?.leader(this.view.namespace, this.call.keys);
-    return leader && leader !== failed ? leader : this.#shared.addresses.current();
+    return this.#shared.routes?.choose(this.view.namespace, this.call, failed) ?? this.#shared.addresses.current();
   }
 
   async #waitForTurn(): Promise<(() => void) | undefined> {
@@ -214,6 +212,7 @@ export class Tries {
 
     if (isSilence(error)) this.#shared.noteSilence(this.#address);
     else addresses.noteFailure(this.#address);
+    this.#shared.routes?.skipVoter(this.view.namespace, this.#address);
     if (error.problem || error.cause instanceof CertificateRefusal) this.#nodeError = error;
     this.#needsAllTime ||= error.status === 408;
 

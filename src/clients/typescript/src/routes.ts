@@ -4,7 +4,7 @@ import type { Addresses } from "./addresses.js";
 import { Cache } from "./cache.js";
 import type { Hash } from "./hash.js";
 import type { Http, Reply } from "./http.js";
-import { ROUTES_REFRESH_MS, ROUTES_REFUSED_MS } from "./limits.js";
+import { ROUTES_FAILED_MS, ROUTES_REFRESH_MS, ROUTES_REFUSED_MS, VOTER_SKIP_MS } from "./limits.js";
 import { segment } from "./paths.js";
 import type * as wire from "./wire.js";
 
@@ -24,11 +24,21 @@ function tagOrKey(key: Uint8Array): Uint8Array {
   return open >= 0 && close > open + 1 ? key.subarray(open + 1, close) : key;
 }
 
-/** The groups and leaders of the cluster, as far as the client knows them. */
+/** What decides where a call goes. */
+export interface Routing {
+  /** The keys to whose leader the request should go. */
+  keys?: readonly Uint8Array[];
+  /** Whether any replica may answer, as for a watch or a stale read. */
+  mayUseCopy?: boolean;
+}
+
+/** The groups and leaders of the cluster and the voters of homes, as far as the client knows them. */
 export class Routes {
   readonly #namespaces = new Cache<wire.Namespace>();
-  readonly #refusedUntil = new Cache<number>();
+  readonly #pausedUntil = new Cache<number>();
   readonly #leaders = new Map<number, string>();
+  /** The addresses of each home's voters, with the time until which each is skipped. */
+  readonly #voters = new Map<number, Map<string, number>>();
   #ranges: { first: number; last: number; group: number }[] = [];
   #refreshAt = -Infinity;
   #successes = 0;
@@ -41,12 +51,25 @@ export class Routes {
     private readonly hash: Hash,
   ) {}
 
-  /** Returns the leader of the highest slot of these keys, if it is known and usable. */
-  leader(namespace: string, keys: readonly Uint8Array[]): string | null {
-    const group = this.#group(namespace, keys);
+  /** Prefers the leader, and then another voter of a home, since an endpoint may be in another region. */
+  choose(namespace: string, { keys = [], mayUseCopy = false }: Routing, failed: string | null): string {
+    const { addresses } = this;
+    // The region of the endpoints may have a copy of a home.
+    const prefersCopy = mayUseCopy && this.#home(namespace) !== null;
+    const needsEndpoint = prefersCopy || this.#leadersFollowWriters;
+    const group = prefersCopy ? null : this.#group(namespace, keys);
     const leader = group === null ? undefined : this.#leaders.get(group);
-    if (!leader || (this.#leadersFollowWriters && !this.addresses.endpoints.includes(leader))) return null;
-    return !this.addresses.isResting(leader) && this.addresses.mayUse(leader) ? leader : null;
+    if (leader && !addresses.isResting(leader) && this.#mayChoose(leader, failed, needsEndpoint)) return leader;
+    const usual = addresses.current();
+    const voters = this.#workingVoters(namespace).filter((voter) => this.#mayChoose(voter, failed, needsEndpoint));
+    const rested = voters.filter((voter) => !addresses.isResting(voter));
+    return rested.includes(usual) ? usual : (rested[0] ?? voters[0] ?? usual);
+  }
+
+  /** Only a home's own calls count: in a region that is cut off, other namespaces fail at every voter. */
+  skipVoter(namespace: string, address: string): void {
+    const voters = this.#votersOf(namespace);
+    if (voters?.has(address)) voters.set(address, this.http.clock.now() + VOTER_SKIP_MS);
   }
 
   /** Takes the leader from a response, and reads the routes in the background if they are missing or wrong. */
@@ -69,9 +92,36 @@ export class Routes {
     }
   }
 
+  #mayChoose(address: string, failed: string | null, needsEndpoint: boolean): boolean {
+    if (address === failed) return false;
+    return needsEndpoint ? this.addresses.endpoints.includes(address) : this.addresses.mayUse(address);
+  }
+
+  /** Returns the group of a namespace that has a home. */
+  #home(namespace: string): number | null {
+    const known = this.#namespaces.get(namespace);
+    return known?.layout === "home" || known?.layout === "home-etcd" ? (known.group ?? null) : null;
+  }
+
+  #votersOf(namespace: string): Map<string, number> | undefined {
+    const home = this.#home(namespace);
+    return home === null ? undefined : this.#voters.get(home);
+  }
+
+  #workingVoters(namespace: string): string[] {
+    const voters = [...(this.#votersOf(namespace) ?? [])];
+    return voters.filter(([, skipUntil]) => skipUntil <= this.http.clock.now()).map(([address]) => address);
+  }
+
   #isOutdated(namespace: string, keys: readonly Uint8Array[], group: number | null): boolean {
     const known = this.#namespaces.get(namespace);
     if (!known || this.#ranges.length === 0) return true;
+    const home = this.#home(namespace);
+    if (home !== null && group !== null) {
+      const leader = this.#leaders.get(home);
+      const hasMoved = leader !== undefined && !this.#voters.get(home)?.has(leader);
+      return group !== home || hasMoved;
+    }
     if (keys.length !== 1) return false;
     const expected = this.#group(namespace, keys);
     return expected === null ? (known.mode === "eventual") !== (group === null) : expected !== group;
@@ -79,14 +129,15 @@ export class Routes {
 
   #group(namespace: string, keys: readonly Uint8Array[]): number | null {
     const known = this.#namespaces.get(namespace);
-    if (!known) return null;
+    const home = this.#home(namespace);
+    if (!known || home !== null) return home;
     const slot = keys.reduce((highest, key) => Math.max(highest, slotOf(this.hash, known, key) ?? -1), -1);
     return this.#ranges.find(({ first, last }) => first <= slot && slot <= last)?.group ?? null;
   }
 
   async #refresh(namespace: string): Promise<void> {
     const { clock } = this.http;
-    if (clock.now() < Math.max(this.#refreshAt, this.#refusedUntil.get(namespace) ?? -Infinity)) return;
+    if (clock.now() < Math.max(this.#refreshAt, this.#pausedUntil.get(namespace) ?? -Infinity)) return;
     this.#refreshAt = Infinity;
     const read = async (path: string): Promise<Reply | null> => {
       const address = this.addresses.current();
@@ -96,24 +147,35 @@ export class Routes {
     };
     try {
       (await read("/v1/cluster"))?.parse((view: wire.Cluster) => this.#takeCluster(view));
-      (await read(`/v1/namespaces/${segment(namespace)}`))?.parse(({ id, mode, layout }: wire.Namespace) => {
+      const description = await read(`/v1/namespaces/${segment(namespace)}`);
+      // Other namespaces get their turn meanwhile.
+      if (!description) this.#pausedUntil.set(namespace, clock.now() + ROUTES_FAILED_MS);
+      description?.parse(({ id, mode, layout, group }: wire.Namespace) => {
         if (!Number.isSafeInteger(id) || id < 0) throw new TypeError("the namespace has no id");
-        this.#namespaces.set(namespace, { id, mode, layout });
+        this.#namespaces.set(namespace, { id, mode, layout, group });
       });
     } catch {
       // The body is that of a refusal, or of a proxy.
-      this.#refusedUntil.set(namespace, clock.now() + ROUTES_REFUSED_MS);
+      this.#pausedUntil.set(namespace, clock.now() + ROUTES_REFUSED_MS);
     }
     this.#refreshAt = clock.now() + ROUTES_REFRESH_MS;
+    // Starts their checks, which would come too late after a failure of the leader.
+    for (const voter of this.#workingVoters(namespace)) this.addresses.mayUse(voter);
   }
 
   #takeCluster({ cluster, groups, nodes }: wire.Cluster): void {
     this.#ranges = groups.flatMap(({ id, slots }) => slots.map(([first, last]) => ({ first, last, group: id })));
     this.addresses.setCluster(cluster);
     this.#leaders.clear();
+    this.#voters.clear();
     for (const group of groups) {
       const leader = nodes.find((node) => node.id === group.leader);
       if (leader) this.#setLeader(group.id, leader.address);
+      if (group.slots.some(([first]) => first >= SLOTS)) {
+        const voters = nodes.filter((node) => group.voters.includes(node.id));
+        const urls = voters.flatMap((voter) => this.addresses.advertised(voter.address) ?? []);
+        this.#voters.set(group.id, new Map(urls.map((url) => [url, -Infinity])));
+      }
     }
   }
 

@@ -111,7 +111,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   async #startNow(): Promise<void> {
     const { signal } = this.#scope;
     const path = namespacePath(this.#view.namespace, "watch", this.#query);
-    const reply = await send(this.#view, { path, headers: { prefer: "wait=0" }, signal });
+    const reply = await send(this.#view, { path, headers: { prefer: "wait=0" }, mayUseCopy: true, signal });
     if (reply.status === 204) {
       this.#cursor = reply.header("kv-cursor");
       if (this.#cursor === null) throw reply.unusable("bad_response", "no cursor; does a proxy remove headers?");

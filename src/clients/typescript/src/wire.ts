@@ -71,10 +71,12 @@ export interface Namespace {
   id: number;
   mode: string;
   layout?: string;
+  /** Only for a home: the group that has all its keys and leases. */
+  group?: number;
 }
 
 export interface Cluster {
   cluster: string | null;
   nodes: { id: number; address: string }[];
-  groups: { id: number; leader: number | null; slots: [number, number][] }[];
+  groups: { id: number; leader: number | null; voters: number[]; slots: [number, number][] }[];
 }

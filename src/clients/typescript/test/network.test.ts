@@ -52,7 +52,8 @@ test("a member replaces the endpoint until that is ready again", async (t) => {
 test("polling pauses after a 401 until a call succeeds", async (t) => {
   const { kv, asked, pass } = await simulate(t, inTurn({ json: { count: 0 } }), { background: () => problem(401, "") });
   for (let n = 0; n < 2; n++) await Promise.all([kv.count(), pass(20_000)]);
-  assert.deepEqual(asked.map(({ at }) => at), [1000, 21_000]);
+  const polls = asked.filter(({ path }) => path === "/v1/cluster/members");
+  assert.deepEqual(polls.map(({ at }) => at), [1000, 21_000]);
 });
 
 const HANG_MS = 60_000;

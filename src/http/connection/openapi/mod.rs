@@ -35,6 +35,7 @@ use tetrarch_wire as wire;
     components(schemas(
         wire::Problem,
         crate::handlers::batch::BatchEnd,
+        wire::HomeSettings,
         wire::ScanEnd,
         wire::StreamError,
         wire::TraceHead,
@@ -80,6 +81,7 @@ pub(crate) fn document() -> Value {
     with_sets(&mut document);
     with_added_fields(&mut document);
     with_eventual_events(&mut document);
+    with_homes(&mut document);
     if let Some(fields) = document.pointer_mut("/components/schemas/Problem/properties") {
         let what = "The earliest time of the history, if a request names an older state (`history_trimmed`).";
         fields["earliest"] = json!({ "type": "string", "description": what });
@@ -167,6 +169,20 @@ fn with_added_fields(document: &mut Value) {
         {
             fields[name] = field;
         }
+    }
+}
+
+/// Adds the fields of a home to the bodies about namespaces.
+fn with_homes(document: &mut Value) {
+    let path_of = |schema: &str| format!("/components/schemas/{schema}/properties");
+    for (schema, part) in [
+        ("NamespaceCreate", "HomeSettings"),
+        ("NamespaceChange", "HomeSettings"),
+        ("NamespaceView", "HomeDetails"),
+    ] {
+        let added = document.pointer(&path_of(part)).and_then(Value::as_object).cloned();
+        let fields = document.pointer_mut(&path_of(schema)).and_then(Value::as_object_mut);
+        fields.expect("a handler has this body").extend(added.expect("the part has a schema"));
     }
 }
 

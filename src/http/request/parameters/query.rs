@@ -165,6 +165,8 @@ pub(crate) const EXTENDED: QueryParameter<bool> = flag("extended").describe(
 );
 pub(crate) const KNOWN_TIME: QueryParameter<bool> = flag("known_time")
     .describe("`1`: a node that does not know the cluster time responds with 503.");
+pub(crate) const MISSING_HOMES: QueryParameter<bool> = flag("missing_homes")
+    .describe("`1`: a home that does not respond is named in the response, instead of a 503.");
 pub(crate) const AFTER: QueryParameter<u64> =
     number("after").describe("The last index that is known; 0 if omitted");
 pub(crate) const NODE: QueryParameter<u64> = number("node")
@@ -175,6 +177,9 @@ pub(crate) const SERVES: QueryParameter<Mode> = custom("serves", parse_serves)
      omitted.",
     )
     .pattern("^(linearizable|eventual)$");
+pub(crate) const SERVED_NAMESPACE: QueryParameter<String> = text("ns")
+    .describe("The one namespace that the node must be able to serve, whatever else it cannot.")
+    .pattern(NAMESPACE_PATTERN);
 
 // The timeline.
 pub(crate) const RANGE: QueryParameter<TimeRange> = custom("range", parse_range)

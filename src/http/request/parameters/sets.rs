@@ -162,10 +162,10 @@ sets! {
     ];
     TIMELINE for "get_timeline" => [query::RANGE];
     GROUP_ROWS for "get_group_rows" => [query::NODE];
-    CUT for "cut" => [query::KNOWN_TIME];
+    CUT for "cut" => [query::KNOWN_TIME, query::MISSING_HOMES];
     GROUP_CHANGES for "get_group_changes" => [query::AFTER, query::NODE];
     // The handler ignores other parameters.
-    READYZ for "readyz" => [query::SERVES];
+    READYZ for "readyz" => [query::SERVES, query::SERVED_NAMESPACE];
     IDEMPOTENT for
         "acquire_lock", "grant_lease", "end_lease", "create_namespace",
         "change_namespace", "delete_namespace", "begin_switch", "cancel_switch", "finish_restore",

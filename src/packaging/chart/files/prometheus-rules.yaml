@@ -11,6 +11,7 @@ groups:
       - alert: TetrarchClusterUnavailable
         # One alert for all causes, so that it stays while one turns into another: nodes are dead, frozen, starting,
         # without a majority, or no longer targets. A node of release 0.2.0 counts as serving if it answers.
+        # Homes do not count: they have an alert of their own.
         expr: >-
           count by (job) (last_over_time(up{job=~"tetrarch.*"}[1d]))
           unless count by (job) (
@@ -105,6 +106,21 @@ groups:
             Their keys cannot be read or written, because a majority of their replicas is down or unreachable. Start the
             missing nodes or restore the network between them.
           runbook: docs/guides/troubleshooting.md#tetrarchgroupwithoutleader
+
+      - alert: TetrarchHomeUnavailable
+        # A region that is cut off serves its homes. A node that is cut off may not know that a home has moved.
+        expr: >-
+          max by (job, namespace, zone) (tetrarch_home_served) == 0
+          unless on (job, namespace) tetrarch_home_served == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} in zone {{ $labels.zone }} is unavailable"
+          description: >-
+            No node that Prometheus reaches can serve this home. Start the nodes of its zone, or restore the network. No
+            other namespace depends on it.
+          runbook: docs/guides/troubleshooting.md#tetrarchhomeunavailable
 
       - alert: TetrarchZoneHoldsMajority
         # Replicas need a while to move after nodes have joined.

@@ -14,6 +14,14 @@
 {{- fail (printf "the chart sets %s: remove settings.%s%s" $setting $setting (ternary "" (printf ", and use %s" $value) (empty $value))) }}
 {{- end }}
 {{- end }}
+{{- if and .Values.zones.regions .Values.zones.name }}
+{{- fail "zones.name puts all pods into one zone: remove it, or zones.regions" }}
+{{- end }}
+{{- range .Values.zones.regions }}
+{{- if gt (len (printf "%s-%s" $name .)) 63 }}
+{{- fail (printf "the name of the Service %s-%s has more than 63 characters: set a shorter fullnameOverride" $name .) }}
+{{- end }}
+{{- end }}
 {{- if and .Values.tokens.adminSha256 (not .Values.tokens.enabled) }}
 {{- fail "tokens.adminSha256 needs tokens.enabled" }}
 {{- end }}

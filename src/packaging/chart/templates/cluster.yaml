@@ -42,6 +42,19 @@ metadata:
 spec:
   selector: {app: {{ $name }}}
   ports: [{name: etcd, port: 2379, appProtocol: {{ ternary "https" "tcp" .Values.tls.enabled }}}] # both gRPC and HTTP/1.1
+{{- range .Values.zones.regions }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-{{ . }} # for the clients of the homes in one region
+  labels: {app: {{ $name }}}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # in a cut-off region no pod is ready, and all serve its homes
+  selector: {app: {{ $name }}, topology.kubernetes.io/region: {{ quote . }}}
+  ports: [{name: http, port: 7101, appProtocol: {{ include "tetrarch.scheme" $ }}}]
+{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -98,6 +111,12 @@ spec:
         {{- range .Values.topologySpreadConstraints }}
         - {{ toJson . }}
         {{- else }}
+        {{- if .Values.zones.regions }}
+        - topologyKey: topology.kubernetes.io/region
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector: {matchLabels: {app: {{ $name }}}}
+        {{- end }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.zones.required }}
@@ -125,8 +144,13 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: CONFIGURED_ZONE, value: "$(TETRARCH_ZONE)"} # must precede the next entry, which replaces the variable
             # From 1.35 on, Kubernetes copies this label from the pod's machine.
-            - name: TETRARCH_ZONE
+            - name: {{ if .Values.zones.regions }}POD_ZONE{{ else }}TETRARCH_ZONE{{ end }}
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- if .Values.zones.regions }}
+            - name: POD_REGION
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/region']"}}
+            - {name: TETRARCH_ZONE, value: "$(POD_REGION)/$(POD_ZONE)"} # without the labels, the node refuses to start
+            {{- end }}
             # Node 1 is the pod {{ $name }}-0, and so on. A volume that belongs to a node keeps its id.
             - {name: TETRARCH_NODE, value: "from-hostname+$(NODE_ID_OFFSET)"}
             - {name: TETRARCH_DATA_DIR, value: /data}

@@ -65,10 +65,23 @@ fn a_lost_voter_is_replaced_only_within_the_zone() {
     cluster.settle();
     assert_eq!(cluster.voters(group), nodes([1, 2, 3]));
     assert!(cluster.next(group).contains("node 1 does not answer"), "{}", cluster.next(group));
+    let waiting = waits(&cluster.catalog, &cluster.facts)[0].to_string();
+    assert!(waiting.ends_with("start it, or add a node in the home zone eu"), "{waiting}");
     cluster.join(10);
     cluster.zone(10, "eu/a");
     cluster.settle();
     assert_eq!(cluster.voters(group), nodes([2, 3, 10]));
+}
+
+#[test]
+fn a_move_that_is_stuck_keeps_no_other_node_from_joining() {
+    let (mut cluster, group) = with_home(THREE_REGIONS);
+    cluster.apply(&move_home("orders", "us"));
+    cluster.record_plan();
+    assert!(cluster.planned().contains_key(&group));
+    cluster.join(10);
+    cluster.zone(10, "ap/a");
+    assert!(estimate::may_be_spare(&cluster.catalog, NodeId(10)));
 }
 
 #[test]

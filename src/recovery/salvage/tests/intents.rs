@@ -73,7 +73,17 @@ fn keys_that_are_not_named_are_right_beside_intents() {
 
 fn loss_of(missing: Missing, kept_to: Option<u64>) -> GroupLoss {
     let (complete_to, node, reason) = (None, None, String::new());
-    GroupLoss { group: GROUP.0, missing, complete_to, kept_to, node, keys: 5, reason, lost: None }
+    GroupLoss {
+        group: GROUP.0,
+        home: None,
+        missing,
+        complete_to,
+        kept_to,
+        node,
+        keys: 5,
+        reason,
+        lost: None,
+    }
 }
 
 #[test]

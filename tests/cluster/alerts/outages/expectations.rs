@@ -6,10 +6,14 @@ use super::super::{DASHBOARD, text};
 use super::{JOB, MINUTES, State};
 
 /// The alerts on the state of nodes, with the states in which each fires.
-const ALERTS: [(&str, &[State]); 4] = [
+const ALERTS: [(&str, &[State]); 5] = [
     ("TetrarchClusterDown", &[State::AllDead, State::AllFrozen]),
     (
         "TetrarchGroupWithoutLeader",
+        &[State::ObserverCutOff, State::MajorityDead, State::MinorityRestarted],
+    ),
+    (
+        "TetrarchHomeUnavailable",
         &[State::ObserverCutOff, State::MajorityDead, State::MinorityRestarted],
     ),
     (

@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde_json::json;
 use tetrarch_backup::{
-    BackupError, Change, CutPolicy, Location, Manifest, Part, Repository, Source,
+    BackupError, Change, CutPolicy, HomeError, Location, Manifest, Part, Repository, Source,
 };
 
 use super::{CHUNKS_OF_FAILED_BACKUPS, Feature, Step, access};
@@ -106,8 +106,10 @@ pub(super) async fn restore(user: &User, repository: &Repository, parts: &[Part<
         let (client, env) = (user.client(false), user.env());
         match Box::pin(tetrarch_backup::restore(repository, parts, &client, &|_, _| {}, &env)).await
         {
-            // The target has keys if only the last response of an earlier run was lost.
-            Ok(_) | Err(BackupError::NotEmpty(_)) => Ok(()),
+            // The target exists if only the last response of an earlier run was lost.
+            Ok(_) | Err(BackupError::NotEmpty(_) | BackupError::Home(HomeError::Exists(_))) => {
+                Ok(())
+            }
             Err(error) => {
                 Err(format!("the restore of {:?} fails: {}", parts[0].selection, chain(&error)))
             }
@@ -136,6 +138,13 @@ impl Feature for Backups {
         if let Some(gap) = gap.filter(|gap| gap.node.is_none()) {
             return Ok(Step::Failed(gap.text.clone()));
         }
+        if manifest.missing_homes().contains(&name) {
+            return Ok(Step::Failed(format!("the backup lacks the home {name}")));
+        }
+        ensure!(
+            manifest.namespaces.iter().any(|saved| saved.name == name),
+            "a backup omits {name} in silence"
+        );
         self.meet_full_bucket(user).await?;
         let lost_before = given_up(&user.world);
         let selection = [(name.to_owned(), target.clone())].into();

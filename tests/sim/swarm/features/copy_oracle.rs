@@ -21,13 +21,19 @@ use async_trait::async_trait;
 use self::archive::Archiver;
 use self::model::Tolerance;
 use self::writer::Writer;
-use super::{Feature, Step};
+use super::{Feature, HOMES, Step};
 use crate::simulation::call::Call;
 use crate::simulation::plan::pick;
 use crate::simulation::swarm::user::{User, Verdict};
 
 /// The layouts of linearizable namespaces.
 pub const LAYOUTS: [&str; 4] = ["spread", "ordered", "etcd", "kubernetes"];
+
+/// The layouts of namespaces with a home.
+pub const HOME_LAYOUTS: [&str; 2] = ["home", "home-etcd"];
+
+/// The counter of the backups and restore points of homes that were compared with the model.
+pub const CHECKED_HOMES: &str = "checked_homes";
 
 /// The counters of the copies that were compared with the model.
 pub const CHECKED: [&str; 6] = [BACKUPS, RESTORE_POINTS, EXPORTS, ROLLBACKS, SWITCHES, IMPORTS];
@@ -73,17 +79,26 @@ impl Variant {
     fn draw(user: &User) -> Self {
         let mut rng = user.rng();
         let layouts = if rng.u8(..4) > 0 { &LAYOUTS[..2] } else { &LAYOUTS[2..] };
-        Self {
+        let mut variant = Self {
             layout: *pick(&mut rng, layouts),
             points: rng.u8(..3),
             erases: rng.bool(),
             switches: rng.u8(..3) == 0,
             imports: rng.bool(),
+        };
+        if user.world.plan.features.contains(&HOMES) && rng.u8(..4) > 0 {
+            variant.layout = HOME_LAYOUTS[usize::from(variant.is_for_etcd())];
+            variant.switches = false;
         }
+        variant
     }
 
     fn is_for_etcd(self) -> bool {
-        LAYOUTS[2..].contains(&self.layout)
+        LAYOUTS[2..].contains(&self.layout) || self.layout == HOME_LAYOUTS[1]
+    }
+
+    fn has_home(self) -> bool {
+        HOME_LAYOUTS.contains(&self.layout)
     }
 }
 
@@ -114,8 +129,11 @@ async fn copy_and_check(user: &User, writer: &Writer<'_>, variant: Variant) -> R
     // After a failed write the states are unknown.
     written?;
     writer.model.borrow().check(&exported?, Tolerance::of(user))?;
-    count(user, EXPORTS);
+    user.count(EXPORTS);
     archiver.restore_and_check(archived?).await?;
+    if variant.has_home() {
+        user.count(CHECKED_HOMES);
+    }
     if variant.is_for_etcd() {
         Ok(())
     } else if variant.switches {
@@ -127,10 +145,6 @@ async fn copy_and_check(user: &User, writer: &Writer<'_>, variant: Variant) -> R
 
 async fn delete_namespace(user: &User, name: &str) {
     user.send(user.node(), &Call::delete(&format!("/v1/namespaces/{name}"))).await;
-}
-
-fn count(user: &User, counter: &str) {
-    *user.world.activity.lock().counters.entry(counter.to_owned()).or_default() += 1;
 }
 
 #[async_trait(?Send)]

@@ -128,15 +128,14 @@ impl Feature for FullDisks {
         let (world, name) = (&user.world, user.fresh("junk"));
         let history = *pick(&mut user.rng(), &["0s", "1h"]);
         user.create(&json!({"name": name, "history": history})).await?;
-        let grant = Call::post("/v1/leases", &json!({"ttl": duration_text(TTL / 5 * 3)}));
-        let lease = user.decide(&grant).await?.json();
+        let lease = user.grant("tenant", TTL / 5 * 3).await?;
         let used = world.used().into_iter().map(|id| world.disk(id).used_bytes()).max().unwrap();
         let capacity = used + FREE_SEGMENTS * world.plan.segment_bytes;
         user.filled_until.set(Some(Duration::MAX));
         let ended = tokio::select! {
             ended = fill_and_free(user, &name, capacity) => ended,
             () = exhausted_beside_lost_disk(user) => Ok(Step::Failed("a disk is enlarged".into())),
-            why = keep_alive(user, lease["id"].as_str().unwrap()) => Err(why),
+            why = keep_alive(user, &lease) => Err(why),
         };
         set_capacity(user, None);
         user.filled_until.set(Some(user.now()));

@@ -14,6 +14,7 @@ mod exports;
 pub mod feeds;
 mod full_disks;
 mod history;
+pub mod homes;
 mod hot_keys;
 mod large_keys;
 mod locks;
@@ -39,6 +40,8 @@ use super::user::{User, Verdict};
 
 /// The feature whose runs have distant sites.
 pub const SITES: &str = "sites";
+/// The feature whose runs have two regions, and homes for the namespaces of most other features.
+pub const HOMES: &str = "homes";
 /// The feature with contended transactions.
 pub const HOT_KEYS: &str = "hot_keys";
 /// The feature with TTLs in an eventual namespace, which needs a majority of right clocks.
@@ -113,7 +116,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     overload,
     copies,
     copy_oracle,
-    quotas
+    quotas,
+    homes
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

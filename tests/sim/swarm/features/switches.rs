@@ -28,7 +28,7 @@ struct Switches {
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     // The writes of these types are the same requests in both modes.
     let data_type = *pick(&mut user.rng(), &["lww", "counter"]);
-    let ledger = Ledger::create(user, json!({"name": NAME}), data_type).await?;
+    let ledger = Ledger::create(user, json!({"name": NAME, "layout": "spread"}), data_type).await?;
     Ok(Rc::new(Switches { ledger, context: RefCell::default() }))
 }
 

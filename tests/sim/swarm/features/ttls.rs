@@ -83,7 +83,7 @@ impl Feature for Ttls {
         let key_is_long = ttl == LONG;
         let key = user.fresh(if key_is_long { "long" } else { "short" });
         let (path, end) = (format!("/v1/ns/sessions/keys/{key}"), user.now() + ttl);
-        let ttl = duration_text(ttl);
+        let (lasts, ttl) = (ttl, duration_text(ttl));
         let began = user.now();
         let kind = user.rng().u8(..4);
         let put = if kind == 0 {
@@ -97,8 +97,7 @@ impl Feature for Ttls {
             user.decide(&Call::put(&format!("{path}?ttl={first}"), "v")).await?;
             Call::new(Method::PATCH, &format!("{path}?ttl={ttl}"), "")
         } else {
-            let lease = user.decide(&Call::post("/v1/leases", &json!({"ttl": ttl}))).await?.json();
-            Call::put(&path, "v").header("kv-lease", lease["id"].as_str().unwrap())
+            Call::put(&path, "v").header("kv-lease", &user.grant("sessions", lasts).await?)
         };
         match user.decide(&put).await {
             Err(why) if why.contains("lease_not_found") && user.now() >= end => {

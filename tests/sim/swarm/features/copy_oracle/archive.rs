@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::model::{Copy, Promise, Tolerance};
 use super::writer::Writer;
-use super::{BACKUPS, RESTORE_POINTS, Stop, count, delete_namespace, read};
+use super::{BACKUPS, RESTORE_POINTS, Stop, delete_namespace, read};
 use crate::simulation::node_run::chain;
 use crate::simulation::swarm::features::backups::restore;
 use crate::simulation::swarm::user::User;
@@ -70,6 +70,9 @@ impl<'a> Archiver<'a> {
         };
         let step = Box::pin(Archive::step(last, &self.repository, source, &env));
         let (archive, archived) = step.await.map_err(|error| chain(&error))?;
+        if archive.missing_homes().contains(&self.writer.namespace.as_str()) {
+            return Err(Stop::Interrupted("the archive lacks the home".to_owned()));
+        }
         Ok((archive, began..=user.now(), archived))
     }
 
@@ -105,7 +108,7 @@ impl<'a> Archiver<'a> {
         let promise = if has_own_moment { Promise::ValuesOnly } else { Promise::OneState };
         let copy = Copy { what, keys: keys?, promise, period, paused, read };
         self.writer.model.borrow().check(&copy, Tolerance::of(user))?;
-        count(user, counter);
+        user.count(counter);
         Ok(())
     }
 }

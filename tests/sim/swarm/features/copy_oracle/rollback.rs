@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::model::{Copy, Model, Promise, State, Tolerance};
 use super::writer::Writer;
-use super::{ROLLBACKS, Stop, count, read};
+use super::{ROLLBACKS, Stop, read};
 use crate::simulation::call::Call;
 use crate::simulation::swarm::user::{User, Verdict};
 
@@ -60,7 +60,7 @@ pub(super) async fn write_and_undo(user: &User, writer: &Writer<'_>) -> Result<(
     let (promise, period) = (Promise::OneState, read..=read);
     let copy = Copy { what: "a rollback", keys, promise, period, paused: Duration::ZERO, read };
     model.check(&copy, Tolerance::of(user))?;
-    count(user, ROLLBACKS);
+    user.count(ROLLBACKS);
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::model::{Copy, Promise, Tolerance};
 use super::rollback::newest_version;
 use super::writer::Writer;
-use super::{IMPORTS, SWITCHES, Stop, count, delete_namespace, read};
+use super::{IMPORTS, SWITCHES, Stop, delete_namespace, read};
 use crate::simulation::call::Call;
 use crate::simulation::node_run::chain;
 use crate::simulation::swarm::user::{User, Verdict, ensure};
@@ -41,7 +41,7 @@ pub(super) async fn there_and_back(
     writer.put_with_ttl(&key).await?;
     let old = Call::get(&format!("{}?version={version}", writer.path(&key)));
     match user.decide(&old).await {
-        Err(why) if why.contains("history_trimmed") => count(user, SWITCHES),
+        Err(why) if why.contains("history_trimmed") => user.count(SWITCHES),
         other => {
             return Err(Stop::Violation(format!("a version from before a switch gets {other:?}")));
         }
@@ -65,7 +65,7 @@ async fn import_and_switch(user: &User, writer: &Writer<'_>, target: &str) -> Re
     let export = export.map_err(|error| chain(&error))?;
     client.import_copy_as_new(target, export.into_stream()).await.map_err(|error| chain(&error))?;
     switch_back_and_check(user, writer, target, "an import and a mode switch").await?;
-    count(user, IMPORTS);
+    user.count(IMPORTS);
     Ok(())
 }
 

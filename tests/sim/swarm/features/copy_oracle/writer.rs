@@ -13,6 +13,7 @@ use crate::simulation::call::{Call, duration_text};
 use crate::simulation::plan::pick;
 use crate::simulation::request::ETCD_NAMESPACE_HEADER;
 use crate::simulation::swarm::features::etcd::{encode, number};
+use crate::simulation::swarm::features::homes;
 use crate::simulation::swarm::user::{User, Verdict};
 
 const KEYS: usize = 5;
@@ -54,13 +55,16 @@ impl<'a> Writer<'a> {
         if !variant.is_for_etcd() {
             settings["history"] = json!("1h");
         }
-        user.create(&settings).await?;
+        if variant.has_home() {
+            settings["home"] = json!(homes::random_zone(user));
+        }
+        user.create_exactly(&settings).await?;
         let (model, ids, erasure) = Default::default();
         Ok(Self { user, variant, namespace, model, ids, erasure })
     }
 
     pub(super) fn is_in_one_group(&self) -> bool {
-        self.variant.layout == "ordered"
+        ["ordered", "home"].contains(&self.variant.layout)
     }
 
     fn key(&self, number: usize) -> String {
@@ -272,8 +276,7 @@ impl<'a> Writer<'a> {
             let granted = self.etcd("lease/grant", &json!({"TTL": ttl.as_secs()})).await?;
             number(&granted, "ID").to_string()
         } else {
-            let grant = Call::post("/v1/leases", &json!({"ttl": duration_text(ttl)}));
-            self.user.decide(&grant).await?.json()["id"].as_str().unwrap().to_owned()
+            self.user.grant(&self.namespace, ttl).await?
         };
         self.ids.borrow_mut().push(Some(id));
         let lease = Lease { ttl, given: ttl, started: sent, is_revoked: false };

@@ -1,0 +1,138 @@
+//! Problems of homes, the namespaces with a group of their own in one zone: unavailable, outside their zone, or deleted
+//! and not dropped.
+//!
+//! Promises: each problem is about one namespace, so that only its users see the name. None advises a recovery of the
+//! cluster, which a lost home never needs.
+
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::Home;
+
+use super::groups::{Assessed, Assessment, Availability, since, start_voters};
+use super::text::{capitalized, nodes};
+use super::{Facts, Problem, Severity, Subject};
+use crate::cluster::HomeInfo;
+
+pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
+    let is_system_stopped =
+        groups.groups.iter().any(|group| group.info.id == GroupId::SYSTEM && group.is_stopped());
+    let mut found = Vec::new();
+    for group in &groups.groups {
+        let Some(info) = group.home else { continue };
+        found.extend(match (info.is_deleted, group.is_stopped()) {
+            (false, true) => Some(unavailable(facts, &info.home, group, is_system_stopped)),
+            (false, false) => outside(facts, info, is_system_stopped),
+            (true, true) => Some(deletion_waits(facts, &info.home, group)),
+            (true, false) => None,
+        });
+    }
+    found
+}
+
+pub(super) fn subject(home: &Home) -> Subject {
+    Subject { node: None, group: Some(home.group), namespace: Some(home.name.clone()) }
+}
+
+fn silent_voters(facts: &Facts, group: &Assessed<'_>) -> Vec<NodeId> {
+    group.info.voters.iter().copied().filter(|node| !facts.runs(*node)).collect()
+}
+
+fn unavailable(
+    facts: &Facts,
+    home: &Home,
+    group: &Assessed<'_>,
+    is_system_stopped: bool,
+) -> Problem {
+    let Home { name, zone, .. } = home;
+    let lacks = if group.availability == Availability::NoLeader { "leader" } else { "majority" };
+    let (start, silent) = (start_voters(facts, &[group]), silent_voters(facts, group));
+    let remedy = if group.availability == Availability::NoLeader {
+        super::groups::ELECTION_ADVICE.to_owned()
+    } else if is_system_stopped {
+        // Nothing can be deleted or removed from here, and the home may be well.
+        format!(
+            "{start} again, or restore the network. Node {} may be the one that is cut off: ask a node in zone {zone}.",
+            facts.view.answered_by
+        )
+    } else if silent.is_empty() {
+        format!("{start} again: see the other problems of its nodes.")
+    } else {
+        format!(
+            "{start} again, or restore the network. If they are lost for good, run `tetrarch ns delete {name}`, and \
+             the same for the other homes there; then `tetrarch cluster remove NODE --drop-writes` for {}; then \
+             `tetrarch backup restore --ns {name} --home ZONE LOCATION`. Writes since that backup are lost.",
+            nodes(silent)
+        )
+    };
+    Problem {
+        code: "home_unavailable",
+        severity: Severity::Critical,
+        subject: subject(home),
+        title: format!("Namespace {name} in zone {zone} is unavailable"),
+        since_ms: since(facts, &[group]),
+        effect: format!(
+            "Its group {} has no {lacks}, so its keys, leases and locks can be neither read nor written, except with \
+             `read=stale` where a copy runs. A zone that is only cut off goes on serving its own clients. No other \
+             namespace depends on this group.",
+            home.group
+        ),
+        remedy,
+        command: None,
+    }
+}
+
+/// Returns the problem that voters are in other zones, unless they are on their way.
+fn outside(facts: &Facts, info: &HomeInfo, is_system_stopped: bool) -> Option<Problem> {
+    info.voters_outside.first()?;
+    let Home { name, zone, group, .. } = &info.home;
+    let mut waits = facts.view.placement.iter().flat_map(|placement| &placement.waits);
+    let reason = match waits.find(|wait| wait.holds_up(*group)) {
+        Some(wait) => capitalized(&wait.text),
+        None if is_system_stopped => {
+            "Restore the system group, without which nothing moves".to_owned()
+        }
+        None => return None,
+    };
+    Some(Problem {
+        code: "home_outside_zone",
+        severity: Severity::Warning,
+        subject: subject(&info.home),
+        title: format!("Namespace {name} has voters outside its home zone {zone}"),
+        since_ms: None,
+        effect: format!(
+            "It is served, but has voters on {}. Its requests may wait for another zone, and fail while {zone} is \
+             cut off.",
+            nodes(info.voters_outside.iter().copied())
+        ),
+        remedy: format!("{reason}. The voters then move automatically. Or choose another home."),
+        command: Some(format!("tetrarch ns set {name} --home ZONE")),
+    })
+}
+
+/// Returns the problem of a deleted home that cannot confirm its deletion.
+fn deletion_waits(facts: &Facts, home: &Home, group: &Assessed<'_>) -> Problem {
+    let Home { name, zone, .. } = home;
+    let silent = silent_voters(facts, group);
+    let command = silent.first().map(|_| "tetrarch cluster remove NODE --drop-writes".to_owned());
+    let remedy = match silent.is_empty() {
+        true => super::groups::ELECTION_ADVICE.to_owned(),
+        false => format!(
+            "{} again, or restore the network. If they are lost for good, remove {}.",
+            start_voters(facts, &[group]),
+            nodes(silent)
+        ),
+    };
+    Problem {
+        code: "home_deletion_waits",
+        severity: Severity::Warning,
+        subject: subject(home),
+        title: format!("The deletion of namespace {name} waits for zone {zone}"),
+        since_ms: None,
+        effect: format!(
+            "Its group {} has not confirmed the deletion, and may still serve the namespace in that zone. Until then \
+             no namespace can get this name.",
+            home.group
+        ),
+        remedy,
+        command,
+    }
+}

@@ -1,0 +1,20 @@
+//! Homes: namespaces with a group of their own, whose voters are all in one zone.
+
+mod api;
+mod backups;
+pub(crate) mod health;
+mod members;
+
+use crate::support::cluster::{Cluster, Shape};
+
+/// Starts a cluster with one founding member for each item, which is its zone.
+pub(crate) async fn start(zones: &[&str]) -> Cluster {
+    start_with(zones, Shape::default()).await
+}
+
+/// Does the same with further options.
+pub(crate) async fn start_with(zones: &[&str], shape: Shape) -> Cluster {
+    let founders = zones.len() as u64;
+    let zones = zones.iter().map(|zone| (*zone).to_owned()).collect();
+    Cluster::start(&Shape { founders, zones, ..shape }).await
+}
