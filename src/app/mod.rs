@@ -51,7 +51,7 @@ use tetrarch_jobs::mode_switch;
 use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_runtime::{Clock, Env, Tasks, boxed};
-use tetrarch_service::usage;
+use tetrarch_service::{Homes, usage};
 use tetrarch_storage::engine::{SledSideStore, is_panic_tolerated};
 
 pub use administrator::AdminToken;
@@ -271,7 +271,8 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("etcd deletions", node.etcd.clone().finish_deletions());
     tasks.spawn("history starts", node.jobs.clone().maintain_history_starts());
-    tasks.spawn("first confirmation", node.service.clone().confirm_access_for_homes());
+    let service = node.service.clone();
+    tasks.spawn("first confirmation", async move { Homes(&service).confirm_access().await });
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks
         .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));

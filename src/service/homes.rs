@@ -18,7 +18,7 @@ use crate::response::HomeView;
 use crate::routing::forward::{RowRead, StalenessBound};
 use crate::routing::route::RoutingTable;
 use crate::{Context, Service};
-use tetrarch_model::{NamespaceId, OWNED_KEY};
+use tetrarch_model::{LeaseId, NamespaceId, OWNED_KEY};
 use tetrarch_placement::{Catalog, CatalogCommand, HomeChange, slot_of};
 use tetrarch_runtime::{CollectBTree, boxed};
 
@@ -97,6 +97,20 @@ impl Homes<'_> {
         let by_system_group = self.0.newest_routes(context).boxed();
         let (routes, _slower) = select_ok([by_home, by_system_group]).await?;
         Ok(routes)
+    }
+
+    /// Returns a routing table with all namespaces and groups that may have keys or locks of a lease.
+    pub(crate) async fn routes_of_dependents(
+        self,
+        id: LeaseId,
+        context: &Context,
+    ) -> Result<Arc<RoutingTable>, ServiceError> {
+        let known = self.0.coordinator.wait_for_catalog(context).await?;
+        // A home has one namespace and one group for ever, and must not wait for other regions.
+        if id.is_of_home() && known.lease_slot(id).is_ok() {
+            return Ok(known);
+        }
+        self.0.newest_routes(context).await
     }
 
     async fn is_home(&self, name: &str, context: &Context) -> Result<bool, ServiceError> {

@@ -14,10 +14,10 @@ use tetrarch_model::GroupId;
 use tetrarch_runtime::Instant;
 
 use super::limits::{ACCESS_FIRST_CONFIRM_CUT_OFF_MAX, ACCESS_FIRST_CONFIRM_MAX};
-use crate::Service;
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{ACCESS_CONFIRM_MAX, ACCESS_CONFIRM_PAUSE};
 use crate::request::Context;
+use crate::{Homes, Service};
 
 /// Whether this node has had the newest users and tokens, and when it tried to get them.
 #[derive(Debug, Default)]
@@ -114,32 +114,6 @@ impl Service {
         Ok(())
     }
 
-    /// Has the catalog confirmed without a request, once the cluster has a home. By the first request the region may
-    /// be cut off, and its homes must not wait for the system group. While these attempts fail, requests make none.
-    pub async fn confirm_access_for_homes(self) {
-        let coordinator = &self.coordinator;
-        let (clock, confirmation) = (&coordinator.env.clock, &coordinator.access_confirmation);
-        let mut catalog = coordinator.groups.catalog();
-        let with_home =
-            catalog.wait_for(|known| known.as_ref().is_some_and(|known| !known.homes.is_empty()));
-        if with_home.await.is_err() {
-            return;
-        }
-        confirmation.first_tried_at.get_or_init(|| clock.now());
-        while !self.has_confirmed_access() {
-            let deadline = clock.now() + self.confirmation_limit();
-            match coordinator.catalog_refresher.catalog(deadline).await {
-                Ok(_) => confirmation.is_done.store(true, Ordering::Relaxed),
-                // An attempt that ends early proves nothing.
-                Err(_) if clock.now() < deadline => {
-                    tokio::time::sleep(deadline.since(clock.now())).await;
-                }
-                Err(_) => *confirmation.failed_at.lock() = Some(clock.now()),
-            }
-        }
-        *confirmation.failed_at.lock() = None;
-    }
-
     /// Makes one attempt that no client's timeout ends. On slow links, every request would otherwise spend half of
     /// its time on an attempt that cannot succeed.
     fn confirm_in_background(&self) {
@@ -156,5 +130,34 @@ impl Service {
             }
             confirmation.is_trying_in_background.store(false, Ordering::Relaxed);
         });
+    }
+}
+
+impl Homes<'_> {
+    /// Has the catalog confirmed without a request, once the cluster has a home. By the first request the region may
+    /// be cut off, and its homes must not wait for the system group. While these attempts fail, requests make none.
+    pub async fn confirm_access(self) {
+        let service = self.0;
+        let coordinator = &service.coordinator;
+        let (clock, confirmation) = (&coordinator.env.clock, &coordinator.access_confirmation);
+        let mut catalog = coordinator.groups.catalog();
+        let with_home =
+            catalog.wait_for(|known| known.as_ref().is_some_and(|known| !known.homes.is_empty()));
+        if with_home.await.is_err() {
+            return;
+        }
+        confirmation.first_tried_at.get_or_init(|| clock.now());
+        while !service.has_confirmed_access() {
+            let deadline = clock.now() + service.confirmation_limit();
+            match coordinator.catalog_refresher.catalog(deadline).await {
+                Ok(_) => confirmation.is_done.store(true, Ordering::Relaxed),
+                // An attempt that ends early proves nothing.
+                Err(_) if clock.now() < deadline => {
+                    tokio::time::sleep(deadline.since(clock.now())).await;
+                }
+                Err(_) => *confirmation.failed_at.lock() = Some(clock.now()),
+            }
+        }
+        *confirmation.failed_at.lock() = None;
     }
 }

@@ -34,7 +34,7 @@ use crate::replica_read::{Pages, read_index, scan_error};
 use crate::request::Context;
 use crate::routing::forward::{GroupResponse, RowRead, StalenessBound};
 use crate::routing::route::RoutingTable;
-use crate::{Service, across_resharding, internal};
+use crate::{Homes, Service, across_resharding, internal};
 use tetrarch_model::rows::{lease_user_key, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
 use tetrarch_placement::Right;
@@ -253,7 +253,8 @@ impl Service {
             }
             let epoch = known.catalog.epoch;
             let (newest, mut found) =
-                try_join(self.routes_of_dependents(id, context), attached(known, true)).await?;
+                try_join(Homes(self).routes_of_dependents(id, context), attached(known, true))
+                    .await?;
             if newest.catalog.epoch != epoch {
                 // The test may have lacked a namespace or a group.
                 found = attached(newest, true).await?;

@@ -4,7 +4,6 @@
 //! names a key or lock that the client may not read.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -13,7 +12,7 @@ use crate::error::ServiceError;
 use crate::limits::{LEASE_COUNT_MAX, LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX};
 use crate::replica_read::{PageQuery, Pages, read_index, scan_error};
 use crate::routing::route::RoutingTable;
-use crate::{Context, Service, across_resharding};
+use crate::{Context, Homes, Service, across_resharding};
 use tetrarch_model::limits::LEASE_KEYS_MAX;
 use tetrarch_model::rows::{attached_rows, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, split_data_key};
@@ -67,7 +66,7 @@ impl Service {
         self.lease_get(id, context.clone()).await?;
         let limit = limit.min(LIST_ITEMS_MAX);
         let attempt = async || {
-            let routes = self.routes_of_dependents(id, context).await?;
+            let routes = Homes(self).routes_of_dependents(id, context).await?;
             let names: BTreeMap<NamespaceId, &String> = routes
                 .catalog
                 .namespaces
@@ -101,20 +100,6 @@ impl Service {
             Ok::<_, ServiceError>(page)
         };
         across_resharding!(self.coordinator, context, attempt().await)
-    }
-
-    /// Returns a routing table with all namespaces and groups that may have dependents of a lease.
-    pub(super) async fn routes_of_dependents(
-        &self,
-        id: LeaseId,
-        context: &Context,
-    ) -> Result<Arc<RoutingTable>, ServiceError> {
-        let known = self.coordinator.wait_for_catalog(context).await?;
-        // A home has one namespace and one group for ever, and must not wait for other regions.
-        if id.is_of_home() && known.lease_slot(id).is_ok() {
-            return Ok(known);
-        }
-        self.newest_routes(context).await
     }
 
     /// Counts the dependents of a lease outside its owner group. It leaves out the groups that do not respond within
