@@ -5,6 +5,10 @@ use std::time::Duration;
 /// How long `dev` waits for its children to become ready, in seconds.
 pub const DEV_READY_SECONDS: u64 = 120;
 
+/// How long `dev` retries a request to its new cluster. Many nodes on a busy machine are slow at first, and a failure
+/// stops them all.
+pub const DEV_REQUEST_WITHIN: Duration = Duration::from_secs(60);
+
 /// How long `dev` waits for a child to stop before it kills the child, in seconds.
 pub const DEV_STOP_SECONDS: u64 = 20;
 

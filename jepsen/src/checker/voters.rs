@@ -182,21 +182,25 @@ impl Voters {
     }
 }
 
-/// Returns the voters of homes whose nodes are in another zone, as text. It does not use the server's own count.
+/// Returns the voters of homes that are not known to be in its zone, as text. It does not use the server's own count.
 fn voters_away_from_home(view: &Json, groups: &BTreeMap<u64, BTreeSet<u64>>) -> Vec<String> {
-    let list = |name: &str| view.get(name).and_then(Json::as_array).into_iter().flatten();
-    let zone_path =
-        |entry: &Json| format!("{}/", entry.get("zone").and_then(Json::as_str).unwrap_or_default());
+    let list = |path: &str| view.pointer(path).and_then(Json::as_array).into_iter().flatten();
     let mut found = Vec::new();
-    for home in list("homes") {
+    for home in list("/homes") {
         let group = home.get("group").and_then(Json::as_u64);
         let Some(voters) = group.and_then(|group| groups.get(&group)) else { continue };
-        for node in list("nodes").filter(|node| !zone_path(node).starts_with(&zone_path(home))) {
-            let voter = node.get("id").and_then(Json::as_u64).filter(|id| voters.contains(id));
-            found.extend(voter.map(|id| format!("node {id} votes outside the zone of {home}")));
-        }
+        let zone = zone_path(home);
+        let at_home = list("/placement/nodes").filter(|node| zone_path(node).starts_with(&zone));
+        let at_home: BTreeSet<u64> = at_home.filter_map(|node| node.get("id")?.as_u64()).collect();
+        let away = voters.difference(&at_home);
+        found.extend(away.map(|id| format!("node {id} votes outside the zone of {home}")));
     }
     found
+}
+
+/// Returns the zone of a node or a home with a final slash, so that `eu` is no prefix of `europe`.
+fn zone_path(entry: &Json) -> String {
+    format!("{}/", entry.get("zone").and_then(Json::as_str).unwrap_or_default())
 }
 
 /// Returns the moves of replicas that are not complete, as text.
@@ -277,10 +281,12 @@ mod tests {
     #[test]
     fn a_voter_outside_the_zone_of_its_home_is_found() {
         let nodes = json!([{ "id": 1, "zone": "eu/a" }, { "id": 2, "zone": "europe" }]);
-        let view = json!({ "nodes": nodes, "homes": [{ "group": 7, "zone": "eu" }] });
+        let homes = json!([{ "group": 7, "zone": "eu" }]);
+        let view = json!({ "placement": { "nodes": nodes }, "homes": homes });
         let away = |voter| voters_away_from_home(&view, &[(7, BTreeSet::from([voter]))].into());
         assert!(away(1).is_empty());
         assert!(away(2)[0].starts_with("node 2 votes outside"));
+        assert_eq!(away(3).len(), 1, "a node without a zone is in no home");
     }
 
     #[test]

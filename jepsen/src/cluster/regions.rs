@@ -13,6 +13,8 @@ use super::{Cluster, InjectError};
 
 /// The time limit for the first voter of a home to arrive in its new region.
 const ARRIVED_WITHIN: Duration = Duration::from_secs(20);
+/// The time limit for a view of the cluster, which on a busy machine can take several tries.
+const VIEW_WITHIN: Duration = Duration::from_secs(10);
 /// How often a node is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,10 +40,8 @@ fn region_of(zone: &str) -> &str {
 impl HomeMove {
     /// Returns the voters of the home: those in the new region, and the others.
     fn voters(&self, view: &View) -> (BTreeSet<u64>, BTreeSet<u64>) {
-        let has_arrived = |voter: &u64| {
-            let node = view.nodes.iter().find(|node| node.id == *voter);
-            node.and_then(|node| node.zone.as_deref()).map(region_of) == Some(&self.to)
-        };
+        let region = view.regions.iter().find(|region| region.name == self.to);
+        let has_arrived = |voter: &u64| region.is_some_and(|region| region.nodes.contains(voter));
         let group = view.groups.iter().find(|group| group.id == self.group);
         group.into_iter().flat_map(|group| group.voters.iter().copied()).partition(has_arrived)
     }
@@ -67,7 +67,8 @@ impl Cluster {
     /// When there is no home, the cluster does not take the order, or no voter arrives.
     pub async fn move_home(&self, rng: &mut Rng) -> Result<HomeMove, InjectError> {
         let url = rng.choice(self.running_urls().await);
-        let Some((before, url)) = self.newest_view().await.zip(url) else {
+        let before = timeout(VIEW_WITHIN, self.wait_for_view()).await.ok();
+        let Some((before, url)) = before.zip(url) else {
             return InjectError::skipped("no node answers");
         };
         let homes: Vec<_> = before.homes.iter().filter(|home| !home.deleted).collect();
@@ -93,6 +94,15 @@ impl Cluster {
             Ok(true) => Ok(order),
             Ok(false) => InjectError::skipped("the namespace was deleted"),
             Err(_late) => InjectError::failed(format!("no voter of the home has arrived in {to}")),
+        }
+    }
+
+    async fn wait_for_view(&self) -> View {
+        loop {
+            if let Some(view) = self.newest_view().await {
+                return view;
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 

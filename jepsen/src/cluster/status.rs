@@ -3,7 +3,7 @@
 //! Why it exists: faults are aimed at leaders, and the cluster has recovered only when all nodes
 //! are ready. Of the checkers only `moves` uses these requests. Relies on: `/readyz`, `/metrics` and `/v1/cluster`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use reqwest::Method;
@@ -38,6 +38,15 @@ pub(super) struct View {
     pub(super) groups: Vec<GroupView>,
     #[serde(default)]
     pub(super) homes: Vec<HomeView>,
+    #[serde(default)]
+    pub(super) regions: Vec<RegionView>,
+}
+
+/// The nodes whose zones begin with the same name.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct RegionView {
+    pub(super) name: String,
+    pub(super) nodes: BTreeSet<u64>,
 }
 
 /// A namespace with a group of its own.
@@ -84,8 +93,6 @@ pub(super) struct ChangeView {
 pub(super) struct NodeView {
     pub(super) id: u64,
     pub(super) state: String,
-    #[serde(default)]
-    pub(super) zone: Option<String>,
     /// How long it has been running; `None` if it did not answer.
     #[serde(default)]
     pub(super) uptime_ms: Option<u64>,
@@ -292,6 +299,7 @@ mod tests {
             placement: None,
             resharding: None,
             homes: Vec::new(),
+            regions: Vec::new(),
             nodes: Vec::new(),
             groups: vec![GroupView {
                 id: 3,

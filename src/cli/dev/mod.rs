@@ -17,7 +17,6 @@ mod settings;
 mod table;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::{join_all, select_all};
@@ -150,7 +149,7 @@ impl Stop {
 fn client(settings: &DevSettings, files: &SecureFiles, env: &Env) -> Result<Client, CommandError> {
     let options = ClientOptions {
         endpoints: (1..=settings.nodes).map(|node| files.url(&settings.address(node))).collect(),
-        timeout: Duration::from_secs(5),
+        timeout: limits::DEV_REQUEST_WITHIN,
         pinned: false,
     };
     client_with(options, files, env)
