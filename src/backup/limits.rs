@@ -244,6 +244,9 @@ pub const AT_GAP_QUIET_MAX_MS: u64 = 5 * 60 * 1_000;
 /// Longest pause of an archive after another process had the lock of the location.
 pub const ARCHIVE_LOCKED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// Shortest pause of an archive after a restore point that lacks a home, during which it leaves the lock to others.
+pub const ARCHIVE_MISSING_HOME_PAUSE: Duration = Duration::from_secs(3);
+
 /// How long a restored key lives, in milliseconds, if the backup does not know its lease.
 pub const UNKNOWN_TTL_MS: u64 = 60 * 60 * 1_000;
 

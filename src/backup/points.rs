@@ -321,6 +321,7 @@ impl Archive {
         }
         // The endpoint may not know yet that the upgrade is finalized.
         reader.has_lease_log = self.has_lease_log;
+        reader.note_earlier_homes(&self.homes);
         let moment = reader.moment(&self.indexes).await?;
         let Listing { namespaces, homes } = reader.mark_missing(moment.listing);
         // After a point from a clock that was ahead, all further points would be dated in the future.

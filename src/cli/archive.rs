@@ -14,7 +14,9 @@ use serde_json::json;
 use super::backup::{clean_up_after_failure, failed, open_to_change, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
-use tetrarch_backup::limits::{ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX};
+use tetrarch_backup::limits::{
+    ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX, ARCHIVE_MISSING_HOME_PAUSE,
+};
 use tetrarch_backup::{
     Archive, Archived, BackupError, Change, CutPolicy, Location, Recorder, Repository, Source,
 };
@@ -105,6 +107,10 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
                 }
             }
         };
+        if progress.last.as_ref().is_some_and(|last| !last.missing_homes().is_empty()) {
+            // Each step now waits for these homes, and others must get the lock in between.
+            next = next.max(env.clock.now() + ARCHIVE_MISSING_HOME_PAUSE);
+        }
         if error.as_ref().is_some_and(BackupError::is_locked) {
             // The archive of another cluster with the same interval would hold the place at each step.
             let pause = args.every.min(ARCHIVE_LOCKED_PAUSE_MAX);

@@ -28,14 +28,20 @@ pub(super) struct HomeGroups {
     /// The name of the namespace of each one that was listed.
     names: BTreeMap<u64, String>,
     given_up: BTreeSet<u64>,
+    /// Those of which the user knows why they are missing.
+    explained: BTreeSet<u64>,
     /// The time that is left to wait for majorities.
     budget: RetryBudget,
 }
 
 impl HomeGroups {
     pub(super) fn new(env: &Env) -> Self {
-        let budget = RetryBudget::for_home(env);
-        Self { names: BTreeMap::new(), given_up: BTreeSet::new(), budget }
+        Self {
+            names: BTreeMap::new(),
+            given_up: BTreeSet::new(),
+            explained: BTreeSet::new(),
+            budget: RetryBudget::for_home(env),
+        }
     }
 }
 
@@ -74,9 +80,16 @@ impl BackupReader<'_> {
         self.homes.given_up.contains(&group)
     }
 
+    /// Notes the homes of the restore point before, so that no warning is repeated for those that stay missing.
+    pub(crate) fn note_earlier_homes(&mut self, homes: &[SavedHome]) {
+        let missing = homes.iter().filter(|home| home.is_missing);
+        self.homes.explained.extend(missing.map(|home| home.group));
+    }
+
     /// Goes on without the home of a group, and tells the user why.
     pub(crate) fn give_up(&mut self, group: u64, reason: &str) {
-        if self.homes.given_up.insert(group)
+        self.homes.given_up.insert(group);
+        if self.homes.explained.insert(group)
             && !planted::active(Bug::BackupOmitsHome)
             && let Some(name) = self.homes.names.get(&group)
         {

@@ -24,6 +24,9 @@ const ONE_FULL_REGION: [&str; 5] = ["eu", "eu", "eu", "us", "ap"];
 /// The nodes without which only the homes in `eu` stop.
 const MOST_OF_EU: [u64; 2] = [1, 2];
 
+/// The commands that need no cluster, and take no timeout.
+const OFFLINE_COMMANDS: [&str; 4] = ["backup list", "backup prune", "backup verify", "recover"];
+
 /// A cluster with the home `orders` in `eu`, and a backup location.
 struct Fixture {
     cluster: Cluster,
@@ -49,7 +52,13 @@ impl Fixture {
     /// Returns the words of a command, with the path of the backups in place of `LOCATION`.
     fn arguments<'a>(&'a self, command: &'a str) -> Vec<&'a str> {
         let location = self.location.path().to_str().unwrap();
-        command.split(' ').map(|word| if word == "LOCATION" { location } else { word }).collect()
+        let words = command.split(' ').map(|word| if word == "LOCATION" { location } else { word });
+        let mut words: Vec<&str> = words.collect();
+        let is_offline = OFFLINE_COMMANDS.iter().any(|offline| command.starts_with(offline));
+        if !is_offline && !words.contains(&"--timeout") {
+            words.extend(["--timeout", "30s"]);
+        }
+        words
     }
 
     fn variables(&self) -> [(&'static str, String); 1] {
@@ -118,7 +127,7 @@ impl Fixture {
     async fn wait_for_majorities_without(&self, nodes: &[u64]) {
         let survives = |group: &GroupView| {
             let lost = group.voters.iter().filter(|node| nodes.contains(node)).count();
-            2 * lost < group.voters.len() && group.learners.is_empty()
+            2 * lost < group.voters.len()
         };
         let wait = self.cluster.wait_view(self.endpoint, "the groups are spread", |view| {
             let is_spread = view.groups.iter().take(2).all(survives);
@@ -185,7 +194,6 @@ async fn home_that_is_down_is_missing_and_comes_from_its_last_copy() {
     fixture.wait_for_point(&["orders"]).await;
     let said = std::fs::read_to_string(messages.path()).unwrap();
     assert!(said.contains("error: the restore point lacks the home orders"), "{said}");
-    archive.kill().await.unwrap();
     fixture.run("backup restore --ns default=from-point LOCATION").await;
     assert_eq!(fixture.value("from-point").await, "second");
 
@@ -194,6 +202,7 @@ async fn home_that_is_down_is_missing_and_comes_from_its_last_copy() {
         let command = format!("backup create LOCATION{flags}");
         fixture.refused(&command, "lacks the home orders").await;
     }
+    archive.kill().await.unwrap();
     let listed = fixture.backups().await;
     assert_eq!(listed.last().unwrap()["missing_homes"], json!(["orders"]));
     fixture.run("backup prune --keep 1 LOCATION").await;

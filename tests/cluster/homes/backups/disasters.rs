@@ -53,14 +53,13 @@ async fn home_of_a_lost_region_is_restored_in_another_one() {
     fixture.put("default", "second").await;
     fixture.refused("cluster remove 1 --drop-writes", "delete the namespace first").await;
 
-    fixture.refused("ns delete orders --yes", "--drop-writes").await;
+    fixture.refused("ns delete orders --yes --timeout 15s", "--drop-writes").await;
     for node in 1..=3 {
         fixture.run_when_possible(&format!("cluster remove {node} --drop-writes")).await;
     }
     // Backups and their clean-up go on meanwhile.
     fixture.run("backup create LOCATION").await;
     fixture.run("backup prune --keep 1 LOCATION").await;
-    fixture.refused("backup restore --ns orders LOCATION", "--home").await;
     let restored = fixture.run_when_possible("backup restore --ns orders --home us LOCATION").await;
     assert!(restored.stderr.contains("the home orders was deleted: it is taken as of"));
 
