@@ -29,9 +29,11 @@ pub(crate) fn of_reports(catalog: &Catalog, groups: &[GroupInfo]) -> Vec<HomeInf
         let has_majority = alone.nodes.is_some();
         let critical =
             alone.zones.into_iter().filter(|(_, zone)| has_majority && !zone.can_be_lost);
+        let mut voters_outside = catalog.voters_outside(home);
+        voters_outside.sort_unstable();
         homes.push(HomeInfo {
             home: home.clone(),
-            voters_outside: catalog.voters_outside(home),
+            voters_outside,
             is_deleted: catalog.is_deleted_home(home),
             critical_zones: critical.map(|(name, _)| name).collect(),
         });

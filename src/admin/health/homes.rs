@@ -4,10 +4,13 @@
 //! Promises: each problem is about one namespace, so that only its users see the name. None advises a recovery of the
 //! cluster, which a lost home never needs.
 
+use std::collections::BTreeSet;
+
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::Home;
+use tetrarch_runtime::CollectBTree;
 
-use super::groups::{Assessed, Assessment, Availability, since, start_voters};
+use super::groups::{Assessed, Assessment, Availability, ELECTION_ADVICE, since, start_voters};
 use super::text::{capitalized, nodes};
 use super::{Facts, Problem, Severity, Subject};
 use crate::cluster::HomeInfo;
@@ -32,8 +35,8 @@ pub(super) fn subject(home: &Home) -> Subject {
     Subject { node: None, group: Some(home.group), namespace: Some(home.name.clone()) }
 }
 
-fn silent_voters(facts: &Facts, group: &Assessed<'_>) -> Vec<NodeId> {
-    group.info.voters.iter().copied().filter(|node| !facts.runs(*node)).collect()
+fn silent_voters(facts: &Facts, group: &Assessed<'_>) -> BTreeSet<NodeId> {
+    group.info.voters.iter().copied().filter(|node| !facts.runs(*node)).collect_btree()
 }
 
 fn unavailable(
@@ -46,7 +49,7 @@ fn unavailable(
     let lacks = if group.availability == Availability::NoLeader { "leader" } else { "majority" };
     let (start, silent) = (start_voters(facts, &[group]), silent_voters(facts, group));
     let remedy = if group.availability == Availability::NoLeader {
-        super::groups::ELECTION_ADVICE.to_owned()
+        ELECTION_ADVICE.to_owned()
     } else if is_system_stopped {
         // Nothing can be deleted or removed from here, and the home may be well.
         format!(
@@ -114,7 +117,7 @@ fn deletion_waits(facts: &Facts, home: &Home, group: &Assessed<'_>) -> Problem {
     let silent = silent_voters(facts, group);
     let command = silent.first().map(|_| "tetrarch cluster remove NODE --drop-writes".to_owned());
     let remedy = match silent.is_empty() {
-        true => super::groups::ELECTION_ADVICE.to_owned(),
+        true => ELECTION_ADVICE.to_owned(),
         false => format!(
             "{} again, or restore the network. If they are lost for good, remove {}.",
             start_voters(facts, &[group]),

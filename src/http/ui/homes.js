@@ -82,7 +82,7 @@ function homeTable(doc, homes) {
     el("tr", { key: `h${home.group}` },
       el("td", {}, home.deleted ? home.namespace : el("a", { href: address("keys", home.namespace) }, home.namespace)),
       el("td", {}, isOld() ? "not known" : el(style, {}, text)),
-      labelled(columns, home.zone, home.read_zones.join(", ") || "–", home.group, group?.leader ? `node ${group.leader}` : "none", group?.voters.join(", "))));
+      labelled(columns, home.zone, home.read_zones.join(", ") || "–", home.group, group?.leader ? `node ${group.leader}` : "none", group?.voters.toSorted((one, other) => one - other).join(", "))));
   return [
     el("div.table.wraps", {}, el("table", {},
       el("tr", {}, el("th", { scope: "col" }, "home"), el("th", { scope: "col" }, "state"), columns.map((name) => el("th.number", { scope: "col" }, name))),

@@ -66,9 +66,11 @@ function canLose({ fault_tolerance: tolerance, homes = [] }) {
   if (!tolerance) return null;
   const { nodes, zones, critical_zones: needed } = tolerance;
   if (nodes === null) return "nothing: no quorum";
+  // Whoever can lose a region can lose each of its zones.
+  const widest = zones.filter((/** @type {string} */ zone) => !zones.some((/** @type {string} */ outer) => zone.startsWith(`${outer}/`)));
   return [
     nodes > 0 ? `any ${plural(nodes, "node")}` : "0 nodes",
-    zones.length > 0 && el("div.small", {}, `or zone ${zones.join(" or ")}`, homes.length > 0 && ", apart from its homes"),
+    zones.length > 0 && el("div.small", {}, `or zone ${widest.join(" or ")}`, homes.length > 0 && ", apart from its homes"),
     needed.length > 0 && el("div.small.faint", {}, `not zone ${needed.join(", ")}`),
   ];
 }

@@ -17,7 +17,7 @@ pub(super) async fn try_run(cluster: &Cluster, node: u64, command: &str) -> Prog
 }
 
 pub(crate) async fn run(cluster: &Cluster, node: u64, command: &str) {
-    let ran = try_run(cluster, node, command).await;
+    let ran = try_run(cluster, node, &format!("{command} --timeout 60s")).await;
     assert!(ran.success, "{command}: {ran:?}");
 }
 
@@ -95,7 +95,7 @@ async fn home_that_is_down_is_named_and_holds_up_no_other_node() {
     assert!(!shown.contains("recover"), "{shown}");
 
     run(&cluster, 4, "cluster drain 5").await;
-    let of_voter = try_run(&cluster, 4, "cluster drain 3 --wait 1h").await;
+    let of_voter = try_run(&cluster, 4, "cluster drain 3 --wait 1h --timeout 60s").await;
     assert_eq!(of_voter.code, Some(5), "{of_voter:?}");
     assert!(of_voter.stderr.contains("node 1 does not respond"), "{of_voter:?}");
 }

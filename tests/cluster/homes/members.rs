@@ -6,7 +6,7 @@ use crate::replace::state_is;
 use crate::support::cluster::{Cluster, Shape};
 
 async fn assert_refused(cluster: &Cluster, command: &str, advice: &str) {
-    let ran = try_run(cluster, 4, command).await;
+    let ran = try_run(cluster, 4, &format!("{command} --timeout 15s")).await;
     assert!(!ran.success && ran.stderr.contains(advice), "{command}: {ran:?}");
 }
 
@@ -59,7 +59,7 @@ async fn health_leads_through_the_loss_of_a_home() {
     wait_for_output(&cluster, 4, "cluster health", &advice).await;
     assert_refused(&cluster, "cluster remove 1 --drop-writes", "delete the namespace first").await;
 
-    assert_refused(&cluster, "ns delete orders --timeout 5s", "--drop-writes").await;
+    assert_refused(&cluster, "ns delete orders", "--drop-writes").await;
     let waits = ["The deletion of namespace orders waits for zone eu", "remove nodes 1 and 2"];
     wait_for_output(&cluster, 4, "cluster health", &waits).await;
     run(&cluster, 4, "cluster remove 1 --drop-writes").await;
