@@ -55,7 +55,14 @@ pub(super) async fn create_home(cluster: &Cluster, name: &str, zone: &str) -> u6
     cluster.wait_until("the history has begun", has_history).await;
     wait_for_catalog(cluster).await;
     cluster.wait_for_preferred_leaders().await;
-    created["group"].as_u64().expect("the description of a home names its group")
+    let group = created["group"].as_u64().expect("the description of a home names its group");
+    // The first watch of a new group waits for this, for up to half a second.
+    let is_reported = || {
+        let mut nodes = cluster.world.node_runs().into_iter().filter_map(|run| run.up());
+        nodes.all(|node| node.groups().newest_commits().of(GroupId(group)).is_some())
+    };
+    cluster.wait_until("all nodes have a commit report of the home", is_reported).await;
+    group
 }
 
 /// Waits until all running nodes have the newest catalog.
@@ -132,10 +139,14 @@ struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
+    fn new(cluster: &'a Cluster, node: u64) -> Self {
+        let prefix = format!("{}-", cluster.idempotency_key());
+        Self { cluster, node, prefix, round_trips: Vec::new() }
+    }
+
     /// Uses all that a home offers, and returns the round trips of each request.
     async fn use_home(cluster: &'a Cluster, node: u64) -> Vec<(&'static str, f64)> {
-        let prefix = format!("{}-", cluster.idempotency_key());
-        let mut client = Self { cluster, node, prefix, round_trips: Vec::new() };
+        let mut client = Self::new(cluster, node);
         client.use_keys().await;
         client.use_leases().await;
         client.use_history().await;
@@ -190,14 +201,22 @@ impl<'a> Client<'a> {
         assert_eq!(self.send("revocation", Call::delete(&path)).await.json()["keys"], 1);
     }
 
+    /// Returns the next events of a watch, which must have some.
+    async fn poll(&mut self, query: &str) -> Value {
+        let poll = Call::get(&format!("/v1/ns/{ORDERS}/watch?{query}"));
+        self.send("watch", poll.header("prefer", "wait=1")).await.json()
+    }
+
     async fn use_history(&mut self) {
         let (base, key) = (format!("/v1/ns/{ORDERS}"), format!("{}undone", self.prefix));
-        for value in ["good", "bad"] {
-            self.send("write", Call::put(&order_path(&key), value)).await;
-        }
-        let watch = Call::get(&format!("{base}/watch?prefix={key}&since=start"));
-        let changes = self.send("watch", watch.header("prefer", "wait=1")).await.json();
+        self.send("write", Call::put(&order_path(&key), "good")).await;
+        let mut changes = self.poll(&format!("prefix={key}&initial=1")).await;
         assert_eq!(changes["events"][0]["value"], "good", "{changes}");
+        self.send("write", Call::put(&order_path(&key), "bad")).await;
+        while !changes["events"].as_array().unwrap().iter().any(|event| event["value"] == "bad") {
+            changes =
+                self.poll(&format!("prefix={key}&since={}", text_of(&changes["cursor"]))).await;
+        }
         let page = self.send("history", Call::get(&format!("{base}/history?key={key}"))).await;
         let plan = json!({"version": page.json()["versions"][1]["id"], "dry_run": true});
         let rollback = format!("{base}/rollback?key={key}");

@@ -86,8 +86,9 @@ fn bytes_across(cluster: &Cluster) -> u64 {
     bytes
 }
 
-/// Sends a request at a fixed rate, and returns the bytes across the border of the home's zone in each interval.
-async fn bytes_across_for(cluster: &Cluster, node: u64, call: Option<&Call>) -> Vec<u64> {
+/// Sends a request at a fixed rate, and returns the bytes across the border of the home's zone, and the number of
+/// intervals without any.
+async fn bytes_across_for(cluster: &Cluster, node: u64, call: Option<&Call>) -> (u64, usize) {
     const INTERVAL: Duration = Duration::from_millis(15);
     let mut counts = Vec::new();
     for _ in 0..200 {
@@ -98,7 +99,7 @@ async fn bytes_across_for(cluster: &Cluster, node: u64, call: Option<&Call>) -> 
         sleep(INTERVAL.saturating_sub(began.elapsed())).await;
         counts.push(bytes_across(cluster) - before);
     }
-    counts
+    (counts.iter().sum(), counts.iter().filter(|bytes| **bytes == 0).count())
 }
 
 #[test]
@@ -106,15 +107,13 @@ fn write_at_home_sends_nothing_to_another_site() {
     run_with(regions(7), async |cluster| {
         create_home(cluster, ORDERS, HOME).await;
         sleep(Duration::from_secs(5)).await;
-        let idle: u64 = bytes_across_for(cluster, 1, None).await.iter().sum();
+        let (idle, silent_when_idle) = bytes_across_for(cluster, 1, None).await;
         let put = Call::put(&format!("/v1/ns/{ORDERS}/keys/k"), &"v".repeat(1_000));
         for node in nodes_in(cluster, HOME) {
-            let counts = bytes_across_for(cluster, node, Some(&put)).await;
-            let silent = counts.iter().filter(|bytes| **bytes == 0).count();
-            let busy: u64 = counts.iter().sum();
+            let (busy, silent) = bytes_across_for(cluster, node, Some(&put)).await;
             println!("node {node}: {silent} writes in silence; {busy} bytes, and {idle} when idle");
             // Heartbeats and reports go on, so some intervals have messages.
-            assert!(silent > 0, "each write at node {node} sends to another site");
+            assert!(2 * silent > silent_when_idle, "writes at node {node} send to another site");
             assert!(busy <= idle + idle / 2, "{busy} bytes cross the border, and {idle} when idle");
         }
         let before = bytes_across(cluster);

@@ -44,8 +44,8 @@ async fn requests_to(cluster: &Cluster, namespace: &str) -> Vec<(&'static str, C
         ("transaction in one group", Call::post(&format!("/v1/ns/{namespace}/txn"), &transaction)),
         ("etcd: put, or compare and update", etcd("kv/put", put)),
         ("etcd: put, or compare and update", etcd("kv/txn", update)),
-        ("etcd: get, or short list", etcd("kv/range", key)),
-        ("etcd: get, or short list", etcd("kv/range", json!({"key": "YQ==", "range_end": "eg=="}))),
+        ("etcd: get", etcd("kv/range", key)),
+        ("etcd: short list", etcd("kv/range", json!({"key": "YQ==", "range_end": "eg=="}))),
         ("etcd: keepalive", etcd("lease/keepalive", json!({"ID": granted["ID"]}))),
     ]
 }

@@ -156,7 +156,10 @@ async fn recover(cluster: &Cluster) -> Cluster {
     RecoveryPlan::new(request, &Env::system()).unwrap().write().unwrap();
     let world = World::new(Plan { nodes: 1, replicas: 1, ..one_region() }, Trace::begin(None));
     copy_from_directory(new.path(), world.disk(1));
-    Cluster::start(world).await
+    let (recovered, unused_key) = (Cluster::start(world).await, cluster.idempotency_key());
+    // The recovered groups remember the keys of the earlier requests.
+    while recovered.idempotency_key() != unused_key {}
+    recovered
 }
 
 #[test]

@@ -8,8 +8,8 @@ use tetrarch::model::GroupId;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Client, HOME, ORDERS, back_up, change, create_home, nodes_in, order_path, regions, restore,
-    text_of, use_home_locally, wait_for_catalog,
+    Client, HOME, LOCAL, ORDERS, back_up, change, create_home, nodes_in, order_path, regions,
+    restore, text_of, use_home_locally, wait_for_catalog,
 };
 use crate::scenarios::call::{Call, Read, duration_text, key_path};
 use crate::scenarios::cluster::{Cluster, Failure};
@@ -92,7 +92,12 @@ fn cut_off_home_notices_neither_loss_nor_restart_of_a_follower() {
             // Unlike `Cluster::end`, this heals no link.
             cluster.world.start_node(outage.node);
             sleep(NOTICED).await;
-            use_home_for(cluster, &[follower], NOTICED).await;
+            // It has no replica before the region is back, and so serves no watch.
+            let mut client = Client::new(cluster, follower);
+            client.use_keys().await;
+            client.use_leases().await;
+            client.round_trips.retain(|(_, round_trips)| *round_trips >= LOCAL);
+            assert!(client.round_trips.is_empty(), "after a restart: {:.2?}", client.round_trips);
         };
         let inside = async { tokio::join!(restart, use_home_for(cluster, &others, 3 * NOTICED)) };
         cut_off_zone(&cluster.world, HOME, inside).await;
@@ -222,5 +227,26 @@ fn name_of_a_cut_off_home_is_free_only_after_the_partition() {
         cluster.wait_until("the home's replicas are gone", || term(cluster, group).is_none()).await;
         wait_for_catalog(cluster).await;
         assert!(cluster.world.catalog().unwrap().homes.is_empty());
+    });
+}
+
+#[test]
+fn cut_off_home_serves_a_session_that_has_seen_a_newer_group() {
+    run_with(regions(8), async |cluster| {
+        create_home(cluster, ORDERS, HOME).await;
+        cluster.expect(201, &Call::put(&order_path("k"), "v")).await;
+        let travel = async {
+            sleep(NOTICED).await;
+            let later = json!({"name": "later", "home": super::ABROAD});
+            succeed_outside(cluster, Call::post("/v1/namespaces", &later)).await;
+            let written = succeed_outside(cluster, Call::put("/v1/ns/later/keys/k", "v")).await;
+            let session = written.header("kv-session").unwrap();
+            for path in [order_path("k"), format!("/v1/ns/{ORDERS}/keys")] {
+                let read = Call::get(&path).header("kv-session", session);
+                let response = cluster.send_once(1, &read).await.unwrap();
+                assert_eq!(response.status, 200, "{}", response.text());
+            }
+        };
+        cut_off_zone(&cluster.world, HOME, travel).await;
     });
 }
