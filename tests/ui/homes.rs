@@ -1,7 +1,7 @@
 //! The page shows regions and homes, and names the home that is unavailable.
 
 use super::browser::{Browser, Screen, css};
-use crate::homes::health::{cut_off, run};
+use crate::homes::health::{cut_off, run, wait_until_eu_can_be_lost};
 use crate::homes::start_with;
 use crate::support::cluster::Shape;
 
@@ -19,6 +19,7 @@ async fn page_names_the_home_that_is_cut_off() {
     browser.wait_text(css(HOMES), "orders available eu us").await;
     browser.screenshot("homes").await;
 
+    wait_until_eu_can_be_lost(&cluster).await;
     cut_off(&cluster, &[1, 2]).await;
     browser.wait_text(css(".problems"), "Namespace orders in zone eu is unavailable").await;
     browser.wait_text(css(HOMES), "1 of 3 reachable").await;

@@ -47,6 +47,20 @@ async fn wait_for_status(cluster: &Cluster, base: &str, path: &str, status: u16)
     .await
 }
 
+/// Waits until only homes need the region `eu`. A new cluster moves some replicas first.
+pub(crate) async fn wait_until_eu_can_be_lost(cluster: &Cluster) {
+    wait_until("the cluster is at rest, and can lose eu", async || {
+        let answer = cluster.api.get_path(&cluster.url(4), "/v1/cluster").await;
+        let answer = answer.map_err(|error| format!("{error:?}"))?;
+        let status: Value = serde_json::from_slice(&answer.body).map_err(|_other| answer.text())?;
+        let zones = status["fault_tolerance"]["zones"].as_array();
+        let can_be_lost = zones.is_some_and(|zones| zones.contains(&json!("eu")));
+        let is_at_rest = status["placement"]["changes_left"] == 0;
+        if can_be_lost && is_at_rest { Ok(()) } else { Err(answer.text()) }
+    })
+    .await;
+}
+
 /// Cuts the links between these nodes and all others, and restores the rest.
 pub(crate) async fn cut_off(cluster: &Cluster, nodes: &[u64]) {
     for node in cluster.ids() {
@@ -70,6 +84,7 @@ async fn home_that_is_down_is_named_and_holds_up_no_other_node() {
     let status: Value = serde_json::from_str(&status).unwrap();
     assert_eq!(status["homes"][0]["namespace"], "orders");
     assert_eq!(status["regions"][1], json!({"name": "eu", "nodes": [1, 2, 3]}));
+    wait_until_eu_can_be_lost(&cluster).await;
     let healthy = ["can lose now: one of the zones ap, eu,", "losing zone eu stops home orders"];
     wait_for_output(&cluster, 4, "cluster status", &healthy).await;
     let health = wait_for_output(&cluster, 4, "cluster health", &["ok, as node"]).await;
@@ -105,6 +120,7 @@ async fn home_that_is_down_is_named_and_holds_up_no_other_node() {
 async fn nodes_join_and_leave_while_a_home_is_down() {
     let mut cluster = start(&["eu/a", "eu/b", "eu/c", "us", "ap"]).await;
     run(&cluster, 4, "ns create orders --home eu").await;
+    wait_until_eu_can_be_lost(&cluster).await;
     cluster.kill(1);
     cluster.kill(2);
     cluster.join(6, 4, &["--zone", "ap"]);
@@ -130,6 +146,7 @@ async fn region_that_is_cut_off_is_ready_for_its_homes() {
         wait_for_status(&cluster, &cluster.etcd_url(node, "patroni"), "/readyz", 200).await;
     }
 
+    wait_until_eu_can_be_lost(&cluster).await;
     cut_off(&cluster, &[1, 2, 3]).await;
     for node in 1..=3 {
         let url = cluster.url(node);

@@ -1,6 +1,6 @@
 //! The nodes of a home's region are removed and replaced. Each refusal has advice that works.
 
-use super::health::{run, try_run, wait_for_output};
+use super::health::{run, try_run, wait_for_output, wait_until_eu_can_be_lost};
 use super::start_with;
 use crate::replace::state_is;
 use crate::support::cluster::{Cluster, Shape};
@@ -53,6 +53,7 @@ async fn health_leads_through_the_loss_of_a_home() {
     let shape = Shape { groups: Some(1), ..Shape::default() };
     let mut cluster = start_with(&["eu/a", "eu/b", "eu/c", "us", "ap"], shape).await;
     run(&cluster, 4, "ns create orders --home eu").await;
+    wait_until_eu_can_be_lost(&cluster).await;
     cluster.kill(1);
     cluster.kill(2);
     let advice = ["run `tetrarch ns delete orders`", "--drop-writes` for nodes 1 and 2"];
