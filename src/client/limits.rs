@@ -110,6 +110,9 @@ pub const CLIENT_BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Keys with a failed operation at which a batch with the application's idempotency key ends.
 pub const CLIENT_BATCH_FAILED_KEYS_MAX: usize = 1 << 16;
 
+/// Shortest time of a try, unless the call has less left.
+pub const CLIENT_TRY_MIN: Duration = Duration::from_secs(1);
+
 /// Remaining time below which the failed operations of a batch are not sent again; at most a tenth of the timeout.
 pub const CLIENT_BATCH_TRY_MIN: Duration = Duration::from_millis(500);
 

@@ -209,7 +209,7 @@ impl Client {
         let repeat = Idempotency::Generated.repeat(&self.inner.env);
         let mut call = Call::new(Method::POST, lock_path(ns, name)?, repeat).json(body);
         call.timeout = Some(timeout + wait);
-        call.try_timeout = Some((timeout / 3).max(Duration::from_secs(1)) + wait);
+        call.try_timeout = Some((timeout / 3).max(limits::CLIENT_TRY_MIN) + wait);
         let answer = self.call_lock(ns, name, call).await?;
         let held: LockHeld = answer.json()?;
         // A node that did not know the result of an earlier try may have left the queue

@@ -125,6 +125,7 @@ impl Client {
                 None => self.choose(&call, now, state.avoid.as_deref()),
             };
             let token = self.authorization_header();
+            state.tried_at = now;
             let error = match self.attempt(&endpoint, &call, remaining).await {
                 Ok(answer) if is_success(answer.status) => {
                     let RetryState { unsure: is_after_unknown, unknown_at, .. } = state;
@@ -324,7 +325,7 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         let session = self.inner.session.get_if_long().filter(|_| call.session);
         // A node that hangs must not use up the whole timeout: another one may answer.
-        let share = call.try_timeout.unwrap_or_else(|| (remaining / 3).max(Duration::from_secs(1)));
+        let share = call.try_timeout.unwrap_or_else(|| (remaining / 3).max(limits::CLIENT_TRY_MIN));
         let share = remaining.min(share);
         let began = self.inner.env.clock.now();
         if self.expected.is_some() {

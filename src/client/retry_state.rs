@@ -21,6 +21,8 @@ pub(super) const BACKOFF: Backoff = Backoff::new(
 pub(super) struct RetryState {
     pub(super) began: Instant,
     pub(super) deadline: Instant,
+    /// When the last try began.
+    pub(super) tried_at: Instant,
     pub(super) backoff: Backoff,
     /// Whether a leader that a response names gets an immediate try: only the first response
     /// counts, and only before the first pause.
@@ -52,6 +54,7 @@ impl RetryState {
         Self {
             began: now,
             deadline,
+            tried_at: now,
             backoff: BACKOFF,
             accepts_hint: true,
             unsure: false,
@@ -99,7 +102,12 @@ impl RetryState {
             self.no_response = None;
             return;
         }
-        if self.error_response.as_ref().is_some_and(|(sender, _)| sender == endpoint) {
+        // The last moments of a call may be too short for a node that works.
+        let is_cut_short =
+            now >= self.deadline && self.deadline.since(self.tried_at) < limits::CLIENT_TRY_MIN;
+        let has_responded =
+            self.error_response.as_ref().is_some_and(|(sender, _)| sender == endpoint);
+        if has_responded && !is_cut_short {
             self.error_response = None;
         }
         self.no_response = Some(error);
@@ -142,5 +150,26 @@ impl RetryState {
             (None, error) => error.unwrap_or(ClientError::TimeUp),
         };
         self.end(last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tetrarch_runtime::Env;
+
+    #[tokio::test]
+    async fn only_a_full_try_without_response_hides_an_earlier_one() {
+        let began = Env::tokio().clock.now();
+        let deadline = began + Duration::from_secs(5);
+        for (last_try_ms, is_kept) in [(100, true), (2_000, false)] {
+            let mut state = RetryState::new(began, deadline);
+            let response = ClientError::Strange { endpoint: "a".to_owned(), status: 503 };
+            state.record("a", response, &[], began);
+            state.tried_at = began + Duration::from_millis(5_000 - last_try_ms);
+            let silence = ClientError::NoAnswer { endpoint: "a".to_owned(), reason: String::new() };
+            state.record("a", silence, &[], deadline);
+            assert_eq!(matches!(state.give_up(), ClientError::Strange { .. }), is_kept);
+        }
     }
 }
