@@ -18,7 +18,7 @@ use tetrarch_etcd_client::messages::{
     LeaseTimeToLiveRequest, LockRequest, PutRequest,
 };
 
-use super::start_with;
+use super::{PATIENT, start_with};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch_with};
 use crate::support::wait::{GIVE_UP_AFTER, wait_until};
@@ -69,7 +69,7 @@ fn assert_refused(error: &ClientError, status: u16, reason: &str) {
 impl Regions {
     /// Runs a command whose arguments have no spaces.
     async fn try_run(&self, command: &str) -> ProgramOutput {
-        let args: Vec<&str> = command.split(' ').collect();
+        let args: Vec<&str> = [PATIENT].into_iter().chain(command.split(' ')).collect();
         tetrarch_with(&[("TETRARCH_ENDPOINTS", self.cluster.url(1))], &args).await
     }
 

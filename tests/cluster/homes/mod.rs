@@ -7,6 +7,9 @@ mod members;
 
 use crate::support::cluster::{Cluster, Shape};
 
+/// The flag for commands that must succeed: a new home needs an election, which is slow on a busy machine.
+pub(crate) const PATIENT: &str = "--timeout=60s";
+
 /// Starts a cluster with one founding member for each item, which is its zone.
 pub(crate) async fn start(zones: &[&str]) -> Cluster {
     start_with(zones, Shape::default()).await

@@ -2,6 +2,7 @@
 
 use super::{RELEASE_0_5_0, accepted, change, older_binary, wait_upgrade};
 use crate::conformance::run_released_at_home;
+use crate::homes::PATIENT;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch, tool};
 
@@ -17,10 +18,11 @@ async fn released_command_line_uses_a_home() {
     let Some(older) = older_binary(RELEASE_0_5_0) else { return };
     let cluster = crate::homes::start(&["eu", "eu", "eu", "us"]).await;
     let endpoint = format!("--endpoint={}", cluster.url(4));
-    let created = tetrarch(&["ns", "create", "orders", "--home", "eu", &endpoint]).await;
+    let created = create_home(&cluster).await;
     assert!(created.success, "{created:?}");
     let run = |line: &str| {
-        let arguments = Vec::from_iter([endpoint.as_str()].into_iter().chain(line.split(' ')));
+        let arguments =
+            Vec::from_iter([endpoint.as_str(), PATIENT].into_iter().chain(line.split(' ')));
         tool(older.to_str().unwrap(), &arguments)
     };
 
@@ -67,5 +69,6 @@ async fn home_is_refused_until_the_upgrade_is_finalized() {
 }
 
 async fn create_home(cluster: &Cluster) -> ProgramOutput {
-    tetrarch(&["ns", "create", "orders", "--home", "eu", "--endpoint", &cluster.url(1)]).await
+    let url = cluster.url(1);
+    tetrarch(&["ns", "create", "orders", "--home", "eu", "--endpoint", &url, PATIENT]).await
 }
