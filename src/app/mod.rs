@@ -242,6 +242,10 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     node.groups.env().tasks.spawn("shards", Arc::clone(&node.shards).run());
     node.groups.env().tasks.spawn("streams", Arc::clone(&node.streams).run());
     node.groups.env().tasks.spawn("timeline", Arc::clone(&node.recorder).run());
+    // A node that starts in a cut-off region gets no further, and forwards the requests to its homes.
+    let service = node.service.clone();
+    let confirmation = async move { Homes(&service).confirm_access().await };
+    node.groups.env().tasks.spawn("first confirmation", confirmation);
     let record = node.join_or_bootstrap(config).await?;
     let groups = &node.groups;
     let tasks = &groups.env().tasks;
@@ -271,8 +275,6 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("etcd deletions", node.etcd.clone().finish_deletions());
     tasks.spawn("history starts", node.jobs.clone().maintain_history_starts());
-    let service = node.service.clone();
-    tasks.spawn("first confirmation", async move { Homes(&service).confirm_access().await });
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks
         .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));
