@@ -31,6 +31,8 @@ KINDS = ("write", "read", "transaction", "lock")
 VALUE = "v" * 100
 KEYS_PER_TRANSACTION = 100
 REQUEST_TIMEOUT_S = 5
+# For requests that are not measured. Nine nodes that have just started are slow on a small machine.
+SETUP_TIMEOUT_S = 60
 # The nodes need some seconds to measure their distances, and to use them.
 SETTLE_S = 5
 # How long clients go on after a cut or a move, to see its late effects.
@@ -44,9 +46,10 @@ class Connection:
 
     numbers = itertools.count()
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, timeout_s: int = REQUEST_TIMEOUT_S) -> None:
         self.url = url
-        self.http = http.client.HTTPConnection(url.removeprefix("http://"), timeout=2 * REQUEST_TIMEOUT_S)
+        self.timeout_s = timeout_s
+        self.http = http.client.HTTPConnection(url.removeprefix("http://"), timeout=2 * timeout_s)
 
     def close(self) -> None:
         self.http.close()
@@ -54,7 +57,7 @@ class Connection:
     def send(self, method: str, path: str, body: str | Json | None = None) -> bytes:
         """Returns the body of a successful response."""
         data = json.dumps(body) if isinstance(body, dict) else body
-        headers = {"Request-Timeout": f"{REQUEST_TIMEOUT_S}s"}
+        headers = {"Request-Timeout": f"{self.timeout_s}s"}
         try:
             # As bytes, the body is sent in one packet with the headers.
             self.http.request(method, path, data.encode() if data else None, headers)
@@ -84,8 +87,8 @@ class Connection:
 
 
 def send(url: str, method: str, path: str, body: Json | None = None) -> Json:
-    """Sends a request on a new connection."""
-    with closing(Connection(url)) as connection:
+    """Sends a request that is not measured, on a new connection."""
+    with closing(Connection(url, SETUP_TIMEOUT_S)) as connection:
         answer: Json = json.loads(connection.send(method, path, body))
         return answer
 
@@ -117,7 +120,7 @@ class Regions:
         """Returns the highest term that a node of the home's region has for a group."""
         series, terms = f'tetrarch_group_term{{group="{group}"}} ', []
         for url in self.urls[HOME]:
-            with closing(Connection(url)) as connection:
+            with closing(Connection(url, SETUP_TIMEOUT_S)) as connection:
                 lines = connection.send("GET", "/metrics").decode().splitlines()
             terms += [int(line.removeprefix(series)) for line in lines if line.startswith(series)]
         if not terms:

@@ -137,15 +137,15 @@ async fn dev_region_serves_its_home_while_cut_off() {
     let output = dev.until("Ctrl-C");
     let url = |offset: u16| format!("http://127.0.0.1:{}", port + offset);
     assert!(output.contains(&format!("\nus: {},{},{}\n", url(1), url(3), url(5))), "{output}");
-    let run_printed = |words: &str| {
+    let run_printed = |words: &str, flags: &str| {
         let command = output.lines().find(|line| line.contains(words)).unwrap();
-        tool("sh", &["-c", &format!("PATH='{}'\n{command}", search_path())]).unwrap()
+        tool("sh", &["-c", &format!("PATH='{}'\n{command} {flags}", search_path())]).unwrap()
     };
     let near = url(0);
     let write = ["kv", "put", "--ns", "orders", "--endpoint", &near, "--timeout", "30s", "a", "b"];
-    run_printed("ns create orders --home eu");
+    run_printed("ns create orders --home eu", "--timeout 30s");
     assert!(tetrarch(&write).await.success);
-    assert!(run_printed("--cut-off eu").starts_with("eu is cut off"));
+    assert!(run_printed("--cut-off eu", "").starts_with("eu is cut off"));
     let at_home = tetrarch(&write).await;
     assert!(at_home.success, "{}", at_home.stderr);
     let far = format!("{}/v1/ns/orders/keys/a", url(1));
@@ -154,7 +154,7 @@ async fn dev_region_serves_its_home_while_cut_off() {
         request.send().await.unwrap().status()
     };
     assert!(read_from_far("500ms").await.is_server_error());
-    run_printed("--heal");
+    run_printed("--heal", "");
     assert!(read_from_far("30s").await.is_success());
     dev.stop();
     let stopped = tetrarch(&["dev", "--heal", "--data-dir", dir.path().to_str().unwrap()]).await;
