@@ -114,7 +114,7 @@ impl EtcdCopied {
                  expired, stop its clients, delete the namespace, and copy again"
             )
         });
-        let is_longer = namespace.layout.as_deref() == Some("etcd")
+        let is_longer = matches!(namespace.layout.as_deref(), Some("etcd" | "home-etcd"))
             && (self.source_revision..self.revision).contains(&SHORT_REVISION_MAX);
         later
             .into_iter()

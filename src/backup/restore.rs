@@ -249,7 +249,8 @@ async fn begin(
         revisions_above: revisions.max().unwrap_or(0),
     };
     let what = if targets.iter().flatten().any(|target| target.home.is_some()) {
-        "cannot begin the restore (if the cluster cannot take its homes, give --home ZONE or --no-home)"
+        "cannot begin the restore (if the cluster cannot take its homes, choose another zone with --home, or give \
+         --no-home)"
     } else {
         "cannot begin the restore"
     };

@@ -90,6 +90,11 @@ impl Jobs {
 
     /// Fences a group, and returns it if that fails.
     async fn unfenced_group(&self, group: GroupId, epoch: u64) -> Option<GroupId> {
+        // A home can be down for as long as its region, and a wait for it would delay all other histories.
+        let is_home = self.service.catalog().is_some_and(|now| now.home_of_group(group).is_some());
+        if is_home && self.coordinator.lacks_majority(group) {
+            return Some(group);
+        }
         let context = self.history_starts_context();
         let error = self.coordinator.raise_epoch(vec![group], epoch, &context).await.err()?;
         tracing::debug!(%group, %error, "cannot start the histories of a group, retrying");

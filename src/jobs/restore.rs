@@ -78,7 +78,7 @@ impl Jobs {
         let floor = floors.common;
         // The clients of a namespace that is in use must not notice a restore that is refused.
         for name in targets.keys() {
-            Homes(&self.service).release_name(name, context).await?;
+            Homes(&self.service).wait_for_name(name, context).await?;
             if let Some(entry) = catalog.namespace(name) {
                 self.check_no_keys(&catalog, name, entry, context).await?;
             }
@@ -111,9 +111,7 @@ impl Jobs {
     ) -> Result<(), ServiceError> {
         let catalog = self.restores(context).await?;
         // This ends the writes of clients, and those of an earlier run.
-        let mut groups = groups_of_run(&catalog, run);
-        groups.extend(names.iter().flat_map(|name| catalog.deleted_home_groups(name)));
-        self.coordinator.raise_epoch(groups, run, context).await?;
+        self.coordinator.raise_epoch(groups_of_run(&catalog, run), run, context).await?;
         for name in names {
             let closed = catalog.restore_of(name).filter(|restore| !restore.is_filling);
             let Some(entry) = closed.and_then(|restore| restore.before.as_ref()) else { continue };

@@ -423,6 +423,8 @@ pub enum RejectionCode {
     OtherRestore,
     /// The run of a restore has lost a namespace: to a later run, or because it was given up.
     RestoreSuperseded,
+    /// A deleted home with that name still has its group.
+    HomeNotDropped,
 }
 
 const WHAT_COMMAND: &str = "catalog command";

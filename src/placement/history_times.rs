@@ -261,7 +261,13 @@ impl Catalog {
             });
             let ids: Vec<_> =
                 erased.map(|(it, _)| it.id).filter(|id| !except.contains(id)).collect();
-            self.history_times.erased.extend(ids.into_iter().map(|id| (id, indexes.clone())));
+            for id in ids {
+                // A home needs only the index of its own group, and the others need none of a home.
+                let home = self.home_of(id);
+                let mut own = indexes.clone();
+                own.retain(|group, _| self.home_of_group(*group) == home);
+                self.history_times.erased.insert(id, own);
+            }
         }
         let change = self.note_time(epoch, at_ms, except);
         if indexes.is_empty() || !self.lacks_last_unmarked() {

@@ -89,6 +89,12 @@ impl Catalog {
         named.filter(|home| self.is_deleted_home(home)).map(|home| home.group).collect()
     }
 
+    /// Returns whether no deleted home keeps a name from being used. A restore that takes over from another one keeps
+    /// the name, although it deletes the home of the first, which has served nobody.
+    pub fn is_name_released(&self, name: &str) -> bool {
+        self.namespaces.contains_key(name) || self.deleted_home_groups(name).is_empty()
+    }
+
     /// Returns whether the zone of a node allows it to get a vote in a group.
     pub fn may_vote_in(&self, group: GroupId, node: NodeId) -> bool {
         self.home_of_group(group).is_none_or(|home| is_in_zone(self.zone(node), &home.zone))

@@ -127,6 +127,7 @@ impl Catalog {
                 ),
             );
         }
+        self.check_name_is_released(name)?;
         let max = self.namespaces_max();
         if self.namespace_ids_in_use() >= max {
             return refuse(

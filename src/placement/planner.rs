@@ -1,8 +1,8 @@
 //! Decides which replicas and leaderships should move next.
 //!
 //! ```text
-//!   catalog + facts --> repairs: off nodes that leave or are lost, more copies, fewer copies,
-//!                                into the zone of a home
+//!   catalog + facts --> repairs: off nodes that leave or are lost, more copies, fewer copies
+//!                   --> homes:   into the zone of each
 //!                   --> zones:   as few voters as possible in one region and zone
 //!                   --> balance: replicas by number and bytes, then leaders by load and number
 //! ```
@@ -332,6 +332,20 @@ impl<'a> Planner<'a> {
             if drops_lost && self.facts.diverged.contains(&group) {
                 continue;
             }
+            needs_repair = true;
+            places -= 1;
+            self.begin(group, change, &mut actions);
+        }
+        // Homes move only in the places that repairs leave: many moves must not keep a group short of a copy.
+        for (group, entry) in catalog.placed() {
+            if places == 0 || self.changes.contains_key(&group) {
+                continue;
+            }
+            // As above, the voter that would leave may have the only right replica.
+            if self.facts.diverged.contains(&group) {
+                continue;
+            }
+            let Some(change) = self.move_to_home(group, entry) else { continue };
             needs_repair = true;
             places -= 1;
             self.begin(group, change, &mut actions);

@@ -31,7 +31,7 @@ pub(super) fn notes(
     for name in lost.filter_map(|group| group.home.as_ref()) {
         notes.push(format!(
             "NAMESPACE {name} STARTS EMPTY: give the directory of a node in the zone of its home too, or delete it \
-             later and restore it from a backup"
+             and restore it from a backup once its zone has enough nodes again"
         ));
     }
     for survivor in survivors {

@@ -16,6 +16,7 @@ use futures_util::future::select_ok;
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::response::HomeView;
 use crate::routing::forward::{RowRead, StalenessBound};
+use crate::routing::retry::wait_until;
 use crate::routing::route::RoutingTable;
 use crate::{Context, Service};
 use tetrarch_model::{LeaseId, NamespaceId, OWNED_KEY};
@@ -115,7 +116,7 @@ impl Homes<'_> {
 
     async fn is_home(&self, name: &str, context: &Context) -> Result<bool, ServiceError> {
         let routes = self.0.coordinator.wait_for_catalog(context).await?;
-        Ok(routes.catalog.namespace(name).is_some_and(|entry| entry.layout.is_home()))
+        Ok(routes.is_home(name))
     }
 
     /// Fences the deleted homes with a name, so that none of them serves it any more.
@@ -133,29 +134,37 @@ impl Homes<'_> {
         let groups = routes.catalog.deleted_home_groups(name);
         let epoch = routes.catalog.last_deletion_epoch();
         self.0.coordinator.raise_epoch(groups, epoch, context).await.map_err(|error| {
-            let reason = format!(
-                "namespace {name:?} is deleted, but its home has not confirmed that, and may still serve it in its \
-                 region: retry when that region is back, or, if it is lost for good, remove its nodes with \
-                 `tetrarch cluster remove NODE --drop-writes`"
-            );
+            let reason = unconfirmed_deletion(name);
             ServiceError { kind: ErrorKind::OutcomeUnknown { reason }, ..error }
         })
     }
 
-    /// Makes sure that a name can be given to a new namespace.
+    /// Waits until the deleted homes with a name are dropped. Before, the catalog refuses that name to a new namespace.
     ///
     /// # Errors
     ///
-    /// `Unavailable` while a deleted home may still serve it.
+    /// `Unavailable` when the deadline passes first.
     #[boxed]
-    pub async fn release_name(&self, name: &str, context: &Context) -> Result<(), ServiceError> {
-        self.fence_deleted(name, context).await.map_err(|error| match error.kind {
-            ErrorKind::OutcomeUnknown { reason } => {
-                ServiceError { kind: ErrorKind::Unavailable { reason }, ..error }
-            }
-            _ => error,
-        })
+    pub async fn wait_for_name(&self, name: &str, context: &Context) -> Result<(), ServiceError> {
+        let coordinator = &self.0.coordinator;
+        let is_released = |catalog: &Option<Arc<Catalog>>| {
+            catalog.as_ref().is_none_or(|catalog| catalog.is_name_released(name))
+        };
+        let released = wait_until(coordinator.groups.catalog(), is_released);
+        let time_left = context.deadline.since(coordinator.env.clock.now());
+        if tokio::time::timeout(time_left, released).await.is_err() {
+            return Err(ErrorKind::Unavailable { reason: unconfirmed_deletion(name) }.into());
+        }
+        Ok(())
     }
+}
+
+fn unconfirmed_deletion(name: &str) -> String {
+    format!(
+        "namespace {name:?} is deleted, but its home has not confirmed that, and may still serve it in its region: \
+         retry when that region is back, or, if it is lost for good, remove its nodes with \
+         `tetrarch cluster remove NODE --drop-writes`"
+    )
 }
 
 impl HomeView {

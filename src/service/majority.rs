@@ -27,6 +27,26 @@ impl Coordinator {
         ))
     }
 
+    /// Returns whether this node is connected to no majority of a group.
+    pub fn lacks_majority(&self, group: GroupId) -> bool {
+        let Some(routes) = self.routing_table() else { return false };
+        self.voters_without_majority(&routes.catalog, group).is_some()
+    }
+
+    /// Returns how many voters of a group are connected, and the others; `None` if the former are a majority.
+    fn voters_without_majority(
+        &self,
+        catalog: &Catalog,
+        group: GroupId,
+    ) -> Option<(usize, Vec<NodeId>)> {
+        let sets = self.known_voter_sets(catalog, group)?;
+        let answers = |node| node == self.node || self.transport.is_connected(node);
+        let (voters, _) = weakest_voters(&sets, answers);
+        let silent: Vec<NodeId> = voters.iter().copied().filter(|node| !answers(*node)).collect();
+        let answering = voters.len() - silent.len();
+        (answering <= voters.len() / 2).then_some((answering, silent))
+    }
+
     /// Returns a sentence that names the unreachable voters and the remedy.
     pub fn describe_unreachable(&self, silent: &[&NodeId]) -> String {
         let remedy = "if their disks are permanently lost, see `tetrarch recover`";
@@ -56,34 +76,43 @@ impl Coordinator {
 
 impl Service {
     /// Returns the text to add to an error with this code, if the cause is that this node reaches
-    /// no majority of the group: the missing voters, and the remedy.
-    pub fn missing_majority(&self, code: ErrorCode, group: Option<GroupId>) -> Option<String> {
+    /// no majority of the group: the missing voters, and the remedy. It names a home only if the client `may_know` it.
+    pub fn missing_majority(
+        &self,
+        code: ErrorCode,
+        group: Option<GroupId>,
+        may_know: impl Fn(&str) -> bool,
+    ) -> Option<String> {
         let group =
             group.filter(|_| matches!(code, ErrorCode::Unavailable | ErrorCode::Undetermined))?;
         let coordinator = &self.coordinator;
         let routes = coordinator.routing_table()?;
-        let sets = coordinator.known_voter_sets(&routes.catalog, group)?;
-        let answers = |node| node == coordinator.node || coordinator.transport.is_connected(node);
-        let (voters, _) = weakest_voters(&sets, answers);
-        let (answering, silent): (Vec<&NodeId>, Vec<&NodeId>) =
-            voters.iter().partition(|node| answers(**node));
-        let needed = voters.len() / 2 + 1;
-        if answering.len() >= needed {
-            return None;
-        }
+        let (answering, silent) = coordinator.voters_without_majority(&routes.catalog, group)?;
+        let silent = Vec::from_iter(&silent);
         let (subject, advice) = match routes.catalog.home_of_group(group) {
-            Some(Home { name, zone, .. }) => (
-                format!("group {group}, the home of namespace {name:?} in zone {zone},"),
+            Some(home) => (
+                format!("group {group}, {},", describe_home(&routes.catalog, home, may_know)),
                 coordinator.describe_unreachable_home(&silent),
             ),
             None => (format!("group {group}"), coordinator.describe_unreachable(&silent)),
         };
+        let voters = answering + silent.len();
+        let needed = voters / 2 + 1;
+        let answer = if answering == 1 { "answers" } else { "answer" };
         Some(format!(
-            "{subject} has no majority: {} of its {} voters answer{} and {needed} are needed; {advice}",
-            answering.len(),
-            voters.len(),
-            if answering.len() == 1 { "s" } else { "" },
+            "{subject} has no majority: {answering} of its {voters} voters {answer} and {needed} are needed; {advice}"
         ))
+    }
+}
+
+fn describe_home(catalog: &Catalog, home: &Home, may_know: impl Fn(&str) -> bool) -> String {
+    let Home { name, zone, .. } = home;
+    if !may_know(name) {
+        "the home of a namespace".to_owned()
+    } else if catalog.voters_outside(home).is_empty() {
+        format!("the home of namespace {name:?} in zone {zone}")
+    } else {
+        format!("the home of namespace {name:?}, which has not arrived in zone {zone}")
     }
 }
 

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tokio::sync::MutexGuard;
 
+use futures_util::future::join;
+
 use super::catalog_change::CatalogChange;
 use super::error::{ErrorCode, ErrorKind, ServiceError};
 use super::request::{Context, NamespaceChange, NamespaceRequest};
@@ -94,7 +96,7 @@ impl Namespaces<'_> {
             topology,
         };
         let command = self.with_home(command, &name, home, &context)?;
-        Homes(self.0).release_name(&name, &context).await?;
+        Homes(self.0).wait_for_name(&name, &context).await?;
         let turn = self.check_namespace_share(&name, &context).await?;
         let change = self.0.apply_namespace_command(&name, &command, &context).await?;
         let routes = self.0.routes_at_epoch(change.epoch, &context).await?;
@@ -102,7 +104,7 @@ impl Namespaces<'_> {
         // The groups may also hold keys of an earlier namespace of this name, whose deletion was
         // never acknowledged.
         let catalog = &routes.catalog;
-        let groups = [catalog.shared_groups(), catalog.deleted_home_groups(&name)].concat();
+        let groups = catalog.shared_groups();
         self.0.coordinator.raise_epoch(groups, catalog.last_deletion_epoch(), &context).await?;
         if let Some(entry) = change.entry.as_ref().filter(|entry| entry.layout.is_home()) {
             // The new group confirms that as soon as it serves.
@@ -243,8 +245,11 @@ impl Namespaces<'_> {
         }
         let CatalogChange { epoch, replayed, .. } = deleted?;
         let routes = self.0.routes_at_epoch(epoch, &context).await?;
-        self.0.coordinator.raise_epoch(routes.catalog.shared_groups(), epoch, &context).await?;
-        Homes(self.0).fence_deleted(name, &context).await?;
+        let shared =
+            self.0.coordinator.raise_epoch(routes.catalog.shared_groups(), epoch, &context);
+        let (of_home, of_shared) = join(Homes(self.0).fence_deleted(name, &context), shared).await;
+        // The error of a home has the remedy for a lost region.
+        of_home.and(of_shared)?;
         Ok(NamespaceRemoved { epoch, replayed })
     }
 

@@ -103,20 +103,23 @@ impl Coordinator {
     }
 
     /// Fetches the newest catalog if the session has seen a child that this node does not route to yet: the
-    /// parent lacks what the session has seen there.
+    /// parent lacks what the session has seen there. A read of a home needs none, since no resharding replaces its
+    /// group, and its region may be cut off.
     pub(crate) async fn catch_up_with_session(
         &self,
+        reads_home: impl FnOnce(&RoutingTable) -> bool,
         context: &Context,
     ) -> Result<(), ServiceError> {
         let session = &context.session;
         let Some(seen) = session.newest_group() else { return Ok(()) };
-        let is_known = self.routing_table().is_some_and(|routes| {
+        let can_serve = self.routing_table().is_some_and(|routes| {
             let operation = routes.catalog.resharding.operation.iter();
             let mut children = operation.flat_map(|operation| operation.children.keys());
-            seen <= routes.catalog.highest_group()
-                && !children.any(|child| session.has_seen(*child))
+            let knows_all_groups = seen <= routes.catalog.highest_group()
+                && !children.any(|child| session.has_seen(*child));
+            knows_all_groups || reads_home(&routes)
         });
-        if !is_known && !planted::active(Bug::SessionIgnoresChildren) {
+        if !can_serve && !planted::active(Bug::SessionIgnoresChildren) {
             Box::pin(self.catalog_refresher.catalog(context.deadline)).await?;
         }
         Ok(())

@@ -56,8 +56,8 @@ pub use auth::{
     TokenRequest, UserChange,
 };
 pub use backups::{
-    BackupMade, BackupRecorded, BackupReport, CutDetails, LAST_BACKUP_PATH,
-    LINEAGE_PATH, Lineage, MissingHome, public_place,
+    BackupMade, BackupRecorded, BackupReport, CutDetails, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage,
+    MissingHome, public_place,
 };
 pub use batch::{BatchEnd, BatchLine, BatchResult};
 pub use ceilings::{CEILINGS_PATH, CeilingChange, CeilingList, CeilingView};

@@ -88,8 +88,11 @@ async fn each_display_needs_a_majority_of_both_sets_of_a_joint_change() {
         assert_eq!(service.local_fault_tolerance().unwrap().nodes.is_some(), has_majority);
         let readiness = format!("{:?}", service.readiness());
         assert_eq!(!readiness.contains("does not reach node 3"), has_majority, "{readiness}");
-        let cause =
-            service.missing_majority(tetrarch_service::ErrorCode::Unavailable, Some(GroupId(1)));
+        let cause = service.missing_majority(
+            tetrarch_service::ErrorCode::Unavailable,
+            Some(GroupId(1)),
+            |_| true,
+        );
         let expected = "1 of its 2 voters answers and 2 are needed; node 2 does not reach node 3";
         assert_eq!(cause.map(|cause| cause.contains(expected)), (!has_majority).then_some(true));
         tokio::time::advance(

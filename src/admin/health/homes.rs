@@ -22,7 +22,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     for group in &groups.groups {
         let Some(info) = group.home else { continue };
         found.extend(match (info.is_deleted, group.is_stopped()) {
-            (false, true) => Some(unavailable(facts, &info.home, group, is_system_stopped)),
+            (false, true) => Some(unavailable(facts, info, group, is_system_stopped)),
             (false, false) => outside(facts, info, is_system_stopped),
             (true, true) => Some(deletion_waits(facts, &info.home, group)),
             (true, false) => None,
@@ -41,11 +41,17 @@ fn silent_voters(facts: &Facts, group: &Assessed<'_>) -> BTreeSet<NodeId> {
 
 fn unavailable(
     facts: &Facts,
-    home: &Home,
+    info: &HomeInfo,
     group: &Assessed<'_>,
     is_system_stopped: bool,
 ) -> Problem {
+    let home = &info.home;
     let Home { name, zone, .. } = home;
+    let title = if info.voters_outside.is_empty() {
+        format!("Namespace {name} in zone {zone} is unavailable")
+    } else {
+        format!("Namespace {name} is unavailable, and has not arrived in zone {zone}")
+    };
     let lacks = if group.availability == Availability::NoLeader { "leader" } else { "majority" };
     let (start, silent) = (start_voters(facts, &[group]), silent_voters(facts, group));
     let remedy = if group.availability == Availability::NoLeader {
@@ -70,7 +76,7 @@ fn unavailable(
         code: "home_unavailable",
         severity: Severity::Critical,
         subject: subject(home),
-        title: format!("Namespace {name} in zone {zone} is unavailable"),
+        title,
         since_ms: since(facts, &[group]),
         effect: format!(
             "Its group {} has no {lacks}, so its keys, leases and locks can be neither read nor written, except with \

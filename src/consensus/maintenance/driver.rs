@@ -137,9 +137,7 @@ impl MaintenanceDriver {
         if check_due {
             self.check(&catalog);
         }
-        // The children of a resharding may have rows that the parents have purged.
-        let may_collect = !self.collecting && catalog.running_operation().is_none();
-        if collect_due && !catalog.deleted_namespaces.is_empty() && may_collect {
+        if collect_due && !self.collecting && namespace_purge::awaited(&catalog).next().is_some() {
             self.collect_purged(catalog);
         }
         if trim_due {

@@ -69,6 +69,14 @@ pub(super) async fn collect_purged(groups: Arc<Groups>, catalog: Arc<Catalog>) {
     }
 }
 
+/// Returns the deleted namespaces that leave the catalog as soon as their groups report them. During a resharding these
+/// are only homes: its children may have rows that the parents have purged.
+pub(super) fn awaited(catalog: &Catalog) -> impl Iterator<Item = NamespaceId> {
+    let is_resharding = catalog.running_operation().is_some();
+    let deleted = catalog.deleted_namespaces.keys().copied();
+    deleted.filter(move |namespace| !is_resharding || catalog.home_of(*namespace).is_some())
+}
+
 /// Returns the deleted namespaces that every group which may hold rows has purged.
 fn purged_everywhere(catalog: &Catalog, reports: &PurgedNamespaces) -> Vec<NamespaceId> {
     let has_purged = |group: GroupId, namespace: NamespaceId| {
@@ -81,7 +89,7 @@ fn purged_everywhere(catalog: &Catalog, reports: &PurgedNamespaces) -> Vec<Names
         }
         None => shared.iter().all(|group| has_purged(*group, *namespace)),
     };
-    catalog.deleted_namespaces.keys().copied().filter(is_purged).collect()
+    awaited(catalog).filter(is_purged).collect()
 }
 
 #[cfg(test)]

@@ -47,5 +47,5 @@ fn waiting(groups: &Groups) -> Vec<GroupId> {
             && catalog.assigns_replica(*child, groups.node())
             && groups.get(*child, OWNED_KEY).is_ok_and(|read| read.value.is_none())
     };
-    catalog.groups.keys().copied().filter(is_waiting).collect()
+    catalog.shared_groups().into_iter().filter(is_waiting).collect()
 }

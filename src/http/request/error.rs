@@ -109,7 +109,12 @@ impl HttpError {
             groups: self.extras.groups.clone(),
             restart: self.extras.restart.clone(),
             holder: self.extras.holder.clone(),
-            ..problem(self.code, self.full_detail(state), self.outcome, request_ctx.id.to_string())
+            ..problem(
+                self.code,
+                self.full_detail(state, request_ctx),
+                self.outcome,
+                request_ctx.id.to_string(),
+            )
         }
     }
 
@@ -155,9 +160,10 @@ impl HttpError {
     }
 
     /// Returns the detail. It names the missing voters if that is why a group could not decide.
-    fn full_detail(&self, state: &ApiState) -> String {
+    fn full_detail(&self, state: &ApiState, request_ctx: &RequestContext) -> String {
         let detail = self.public_detail();
-        match state.service.missing_majority(self.code, self.kv_headers.group) {
+        let may_know = |name: &str| request_ctx.access.knows_namespace(name);
+        match state.service.missing_majority(self.code, self.kv_headers.group, may_know) {
             Some(missing) => format!("{detail}; {missing}"),
             None => detail,
         }

@@ -182,6 +182,17 @@ impl Catalog {
         self.forget_dropped_groups();
     }
 
+    /// Refuses to give a name to a new namespace while a deleted home may still serve it in a region that is cut off.
+    pub(crate) fn check_name_is_released(&self, name: &str) -> Checked {
+        if self.is_name_released(name) {
+            return Ok(());
+        }
+        let reason = format!(
+            "namespace {name} was deleted a moment ago, and its home has not confirmed that yet: send a new request"
+        );
+        refuse(RejectionCode::HomeNotDropped, reason)
+    }
+
     /// Refuses new homes for which there are no slots.
     pub(crate) fn check_space_for_homes(&self, count: usize) -> Checked {
         let max = Slot::HOMES;
@@ -189,8 +200,8 @@ impl Catalog {
             return Ok(());
         }
         let reason = format!(
-            "a cluster has at most {max} homes, those included whose groups are still being removed; delete one, \
-             or put keys under a prefix of their own"
+            "a cluster has at most {max} homes, those included whose groups are still being removed, which takes \
+             a few seconds; delete one, or put keys under a prefix of their own"
         );
         refuse(RejectionCode::TooManyNamespaces, reason)
     }

@@ -180,7 +180,10 @@ fn a_slot_is_used_again_only_after_its_group_is_dropped() {
     assert_eq!(led.into_values().collect::<BTreeSet<_>>(), [85, 86].into());
     let old = delete(&mut catalog, "n7");
     assert_eq!(catalog.deleted_home_groups("n7"), [old.group]);
-    assert_eq!(refused(&mut catalog, &create_home("n7", "us")).0, RejectionCode::TooManyNamespaces);
+    assert_eq!(
+        refused(&mut catalog, &create_home("more", "us")).0,
+        RejectionCode::TooManyNamespaces
+    );
     done(&mut catalog, &CatalogCommand::Purged { namespace: old.namespace });
     assert!(catalog.is_dropped(old.group));
     done(&mut catalog, &create_home("n7", "us"));
@@ -191,6 +194,19 @@ fn a_slot_is_used_again_only_after_its_group_is_dropped() {
 }
 
 #[test]
+fn a_name_is_used_again_only_after_its_group_is_dropped() {
+    let mut catalog = two_regions();
+    done(&mut catalog, &create_home("orders", "eu"));
+    let old = delete(&mut catalog, "orders");
+    let spread = creation("orders", Layout::Spread);
+    for command in [create_home("orders", "us"), spread.clone(), restore_into_homes(&["orders"])] {
+        assert_eq!(refused(&mut catalog, &command).0, RejectionCode::HomeNotDropped);
+    }
+    done(&mut catalog, &CatalogCommand::Purged { namespace: old.namespace });
+    done(&mut catalog, &spread);
+}
+
+#[test]
 fn a_restore_creates_its_homes_and_an_abort_deletes_them() {
     let mut catalog = two_regions();
     done(&mut catalog, &restore_into_homes(&["a", "b"]));
@@ -198,7 +214,7 @@ fn a_restore_creates_its_homes_and_an_abort_deletes_them() {
     assert_ne!(first.group, home_named(&catalog, "b").group);
     // A second run takes over one that has not started.
     done(&mut catalog, &restore_into_homes(&["a", "b"]));
-    assert_eq!(catalog.deleted_home_groups("a"), [first.group]);
+    assert_eq!((home_named(&catalog, "a"), catalog.homes.len()), (first, 2));
     done(&mut catalog, &CatalogCommand::Restore(RestoreCommand::Abort { name: "a".to_owned() }));
     assert_eq!(catalog.live_homes().count(), 1);
 }

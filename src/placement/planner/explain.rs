@@ -188,7 +188,7 @@ impl Planner<'_> {
                 _ => {}
             }
         }
-        let change = self.repair(group, entry).or_else(|| self.separation(group, entry))?;
+        let change = self.needed_change(group, entry).or_else(|| self.separation(group, entry))?;
         let change = describe_change(change);
         Some(format!("it {change} after other groups: at most {CHANGES_MAX} change at a time"))
     }
@@ -208,6 +208,10 @@ impl Planner<'_> {
         }
         let should = sentence(&candidates, "should lead it, but does", "should lead it, but do");
         Some(format!("{should} not answer or cannot write to the disk"))
+    }
+
+    fn needed_change(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
+        self.repair(group, entry).or_else(|| self.move_to_home(group, entry))
     }
 
     /// Says that a group lies as well as the nodes allow, and what more nodes would improve.
@@ -247,7 +251,7 @@ impl Planner<'_> {
             |node: &NodeId| self.eligible.contains(node) && self.catalog.may_vote_in(group, *node);
         let away = !entry.replicas.iter().all(may_stay);
         let is_needed = away || entry.replicas.len() < self.copies_wanted(group);
-        (is_needed && self.repair(group, entry).is_none()).then(|| {
+        (is_needed && self.needed_change(group, entry).is_none()).then(|| {
             self.describe_missing_majority(entry)
                 .unwrap_or_else(|| self.describe_missing_target(group, entry, away))
         })

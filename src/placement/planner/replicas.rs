@@ -11,7 +11,7 @@ use tetrarch_runtime::CollectBTree;
 
 impl Planner<'_> {
     /// Returns the change that a group needs and that can proceed: a replica on a node that leaves or
-    /// is lost moves, a missing one is added, one too many is removed, one outside the zone of its home moves.
+    /// is lost moves, a missing one is added, one too many is removed.
     pub(super) fn repair(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
         let is_possible = |change: &ReplicaChange| {
             self.can_proceed(entry, *change)
@@ -41,21 +41,22 @@ impl Planner<'_> {
             // While nodes are silent, fewer eligible nodes must not cost copies.
             _ => self.copies_max(),
         };
-        if held > max {
-            let removal = ReplicaChange::new(None, self.surplus(group, &entry.replicas));
-            return Some(removal).filter(is_possible);
+        if held <= max {
+            return None;
         }
-        self.move_to_home(group, entry).filter(is_possible)
+        let removal = ReplicaChange::new(None, self.surplus(group, &entry.replicas));
+        Some(removal).filter(is_possible)
     }
 
     /// Returns the next step of a home that has voters outside its zone. A silent one goes first, and the leader last,
     /// so that the leadership moves once.
-    fn move_to_home(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
+    pub(super) fn move_to_home(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
         let outside = self.catalog.voters_outside(self.catalog.home_of_group(group)?);
         let order = |node: &NodeId| (self.answers(*node), *node == entry.preferred);
         let from = outside.into_iter().min_by_key(order)?;
         let to = self.target(group, &entry.replicas, Some(from))?;
-        Some(ReplicaChange::new(Some(to), Some(from)))
+        let change = ReplicaChange::new(Some(to), Some(from));
+        self.can_proceed(entry, change).then_some(change)
     }
 
     /// Returns whether a removal would leave a group with too few live copies, because others are

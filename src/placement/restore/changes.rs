@@ -112,12 +112,14 @@ impl Catalog {
             return refuse(RejectionCode::TooManyNamespaces, reason);
         }
         self.check_space_for_ids(targets.len())?;
-        let is_filling = |name: &str| self.restore_of(name).is_some_and(|known| known.is_filling);
         let homes = targets.iter().filter(|(_, target)| target.layout.is_home());
-        self.check_space_for_homes(homes.filter(|(name, _)| !is_filling(name)).count())?;
+        let new_homes = homes.filter(|(name, target)| !self.continues_restore(name, target));
+        self.check_space_for_homes(new_homes.count())?;
         let run = self.epoch + 1;
         for (name, target) in targets {
-            if let Some(known) = self.restores.unfinished.get_mut(name).filter(|r| r.is_filling) {
+            if self.continues_restore(name, target)
+                && let Some(known) = self.restores.unfinished.get_mut(name)
+            {
                 // A newer moment of the backup may have other limits.
                 (known.run, known.target) = (run, target.clone());
                 continue;
@@ -140,8 +142,19 @@ impl Catalog {
         Ok(Change::Made)
     }
 
+    /// Returns whether a new run keeps the namespace of an earlier one. It also keeps a home that is still empty: there
+    /// may be no free slot for another.
+    fn continues_restore(&self, name: &str, target: &RestoreTarget) -> bool {
+        let Some(known) = self.restore_of(name) else { return false };
+        let is_same_home = target.layout.is_home()
+            && known.target.layout == target.layout
+            && known.target.history_ms == target.history_ms;
+        known.is_filling || is_same_home
+    }
+
     fn check_target(&self, name: &str, target: &RestoreTarget) -> Result<(), CatalogRejection> {
         check_name(name)?;
+        self.check_name_is_released(name)?;
         check_name(&target.source.namespace)?;
         check_limits(target.limits, target.layout)?;
         self.check_history(target.history_ms)?;

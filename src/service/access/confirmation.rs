@@ -14,7 +14,7 @@ use tetrarch_model::GroupId;
 use tetrarch_runtime::Instant;
 
 use super::limits::{ACCESS_FIRST_CONFIRM_CUT_OFF_MAX, ACCESS_FIRST_CONFIRM_MAX};
-use crate::error::{ErrorCode, ErrorKind, ServiceError};
+use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{ACCESS_CONFIRM_MAX, ACCESS_CONFIRM_PAUSE};
 use crate::request::Context;
 use crate::{Homes, Service};
@@ -53,8 +53,7 @@ impl Service {
         let confirmation = &self.coordinator.access_confirmation;
         let first_tried_at = *confirmation.first_tried_at.get_or_init(|| clock.now());
         loop {
-            let is_cut_off =
-                self.missing_majority(ErrorCode::Unavailable, Some(GroupId::SYSTEM)).is_some();
+            let is_cut_off = self.coordinator.lacks_majority(GroupId::SYSTEM);
             let wait_max = if is_cut_off {
                 ACCESS_FIRST_CONFIRM_CUT_OFF_MAX
             } else {

@@ -149,7 +149,8 @@ impl Batch {
 
     /// Calls [`Service::missing_majority`] for the error of an operation.
     pub fn missing_majority(&self, error: &ServiceError) -> Option<String> {
-        self.service.missing_majority(error.error_code(), error.group)
+        self.service
+            .missing_majority(error.error_code(), error.group, |name| name == self.namespace)
     }
 
     /// Returns whether revisions show the order of writes on different keys.

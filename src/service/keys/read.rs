@@ -97,7 +97,9 @@ impl Service {
         context: &Context,
     ) -> Result<GroupResult, ServiceError> {
         let coordinator = &self.coordinator;
-        coordinator.catch_up_with_session(context).await?;
+        let reads_home =
+            |routes: &RoutingTable| row_read_for(routes).is_ok_and(|read| read.slot.is_home());
+        coordinator.catch_up_with_session(reads_home, context).await?;
         let routes = coordinator.wait_for_catalog(context).await?;
         // A newer catalog may contain a namespace that this one does not: the retry loop handles
         // that.

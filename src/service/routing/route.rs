@@ -66,6 +66,11 @@ impl RoutingTable {
         }
     }
 
+    /// Returns whether a namespace exists and has a home.
+    pub(crate) fn is_home(&self, name: &str) -> bool {
+        self.catalog.namespace(name).is_some_and(|entry| entry.layout.is_home())
+    }
+
     /// Returns the slot of a lease. The leases of a home end with its namespace.
     pub(crate) fn lease_slot(&self, id: LeaseId) -> Result<Slot, ServiceError> {
         let home = self.catalog.homes.get(&id.slot());

@@ -170,7 +170,7 @@ impl Service {
         cursor: Option<&str>,
         context: &Context,
     ) -> Result<ScanPage, ServiceError> {
-        self.coordinator.catch_up_with_session(context).await?;
+        self.coordinator.catch_up_with_session(|routes| routes.is_home(name), context).await?;
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
@@ -226,7 +226,7 @@ impl Service {
         request: &ScanRequest,
         context: &Context,
     ) -> Result<CountResult, ServiceError> {
-        self.coordinator.catch_up_with_session(context).await?;
+        self.coordinator.catch_up_with_session(|routes| routes.is_home(name), context).await?;
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };

@@ -53,7 +53,7 @@ impl Service {
         request: &ScanRequest,
         context: &Context,
     ) -> Result<ScanStream, ServiceError> {
-        self.coordinator.catch_up_with_session(context).await?;
+        self.coordinator.catch_up_with_session(|routes| routes.is_home(name), context).await?;
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let query_context = Arc::clone(&self.query_context);

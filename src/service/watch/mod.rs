@@ -105,7 +105,7 @@ impl Service {
         request: WatchRequest,
         context: Context,
     ) -> Result<Watch, ServiceError> {
-        self.coordinator.catch_up_with_session(&context).await?;
+        self.coordinator.catch_up_with_session(|routes| routes.is_home(name), &context).await?;
         across_resharding!(
             self.coordinator,
             &context,

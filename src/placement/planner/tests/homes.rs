@@ -48,6 +48,24 @@ fn a_move_replaces_each_voter_once_and_the_leader_last() {
 }
 
 #[test]
+fn a_repair_goes_before_the_moves_of_older_homes() {
+    let (mut cluster, _) = with_home("eu eu eu us us us ap ap ap ap");
+    let names: Vec<String> = (0..CHANGES_MAX).map(|number| format!("n{number}")).collect();
+    for name in &names {
+        cluster.apply(&create_home(name, "eu"));
+    }
+    cluster.apply(&create_home("newest", "ap"));
+    let newest = home_named(&cluster.catalog, "newest").group;
+    for name in &names {
+        cluster.apply(&move_home(name, "us"));
+    }
+    let lost = cluster.catalog.groups[&newest].replicas[0];
+    cluster.set_silent(lost.0, LOST_MS);
+    cluster.record_plan();
+    assert_eq!(cluster.planned()[&newest].remove, Some(lost));
+}
+
+#[test]
 fn a_second_move_cancels_the_step_of_the_first() {
     let (mut cluster, group) = with_home(THREE_REGIONS);
     cluster.apply(&move_home("orders", "us"));
