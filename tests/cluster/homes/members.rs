@@ -60,7 +60,7 @@ async fn health_leads_through_the_loss_of_a_home() {
     wait_for_output(&cluster, 4, "cluster health", &advice).await;
     assert_refused(&cluster, "cluster remove 1 --drop-writes", "delete the namespace first").await;
 
-    assert_refused(&cluster, "ns delete orders", "--drop-writes").await;
+    assert_refused(&cluster, "ns delete orders --yes", "--drop-writes").await;
     let waits = ["The deletion of namespace orders waits for zone eu", "remove nodes 1 and 2"];
     wait_for_output(&cluster, 4, "cluster health", &waits).await;
     run(&cluster, 4, "cluster remove 1 --drop-writes").await;
