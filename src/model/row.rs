@@ -185,7 +185,9 @@ impl<'a> Rest<'a> {
 
     fn etcd_lease(&mut self) -> Result<EtcdLease, CodecError> {
         let id = i64::from_be_bytes(self.take()?);
-        Ok(EtcdLease { id, slot: Slot::of_hash(u16::from_be_bytes(self.take()?).into()) })
+        let slot = Slot::try_from(u16::from_be_bytes(self.take()?))
+            .map_err(|reason| CodecError::Malformed { what: WHAT, reason })?;
+        Ok(EtcdLease { id, slot })
     }
 
     fn text(&mut self) -> Result<String, CodecError> {

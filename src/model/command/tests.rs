@@ -242,8 +242,8 @@ fn key_and_value_share_the_memory_of_the_entry() {
 
 #[test]
 fn a_slot_that_does_not_exist_is_refused() {
-    // Version, Own, one range from slot 16,384 on.
-    let bytes = Bytes::from_static(&[VERSION, 0, 1, 0x80, 0x80, 1, 0, 1]);
+    // Version, Own, one range from slot 16,640 on.
+    let bytes = Bytes::from_static(&[VERSION, 0, 1, 0x80, 0x82, 1, 0, 1]);
     let error = Command::decode(&bytes).unwrap_err();
     assert!(matches!(error, CodecError::Malformed { .. }), "{error}");
 }

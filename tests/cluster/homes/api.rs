@@ -15,7 +15,7 @@ use tetrarch::wire::{HomeDetails, HomeSettings, NamespaceCreate};
 use tetrarch_etcd_client::EtcdClient;
 use tetrarch_etcd_client::messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, LockRequest, PutRequest,
+    LeaseTimeToLiveRequest, LockRequest, PutRequest, RangeRequest,
 };
 
 use super::{PATIENT, start_with};
@@ -218,7 +218,9 @@ impl Regions {
         let chosen = etcd.call(&LeaseGrantRequest { ttl: 3_600, id: 7 }).await.unwrap().id;
         assert_eq!(etcd.call(&LeaseKeepAliveRequest { id: chosen }).await.unwrap().ttl, 3_600);
         assert_eq!(etcd.call(&LeaseLeasesRequest {}).await.unwrap().leases.len(), 2);
+        let before_revocation = revision(etcd).await;
         etcd.call(&LeaseRevokeRequest { id: lease }).await.unwrap();
+        assert_eq!(revision(etcd).await, before_revocation + 1, "the deletions have a revision");
         etcd.call(&LockRequest { name: "job".into(), lease: chosen }).await.unwrap();
         assert!(self.client.get("patroni", b"k", ReadMode::Usual).await.unwrap().is_none());
         etcd.call(&LeaseRevokeRequest { id: chosen }).await.unwrap();
@@ -311,4 +313,9 @@ impl Regions {
         ann.create_namespace(&named("more")).await.unwrap();
         assert_eq!(ann.namespace_document(NS).await.unwrap().home.unwrap().home, "eu");
     }
+}
+
+async fn revision(etcd: &EtcdClient) -> i64 {
+    let read = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+    etcd.call(&read).await.unwrap().header.unwrap().revision
 }
