@@ -26,7 +26,8 @@ pub(super) enum LeaseCommand {
         /// A key that must expire at exactly the same time as the lease.
         #[arg(long, value_name = "KEY")]
         near: Option<String>,
-        /// The namespace of the lease's keys, which one with a home requires [default for --near: default].
+        /// The namespace of the lease's keys, which one with a home requires. With --near, the default is `TETRARCH_NS`
+        /// or `default`.
         #[arg(long)]
         ns: Option<String>,
     },
@@ -86,11 +87,12 @@ pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandE
         LeaseCommand::Grant { cluster, ttl, time, near, ns } => {
             let ttl = time.unwrap_or(ttl);
             let client = cluster.connection.client(env)?;
-            let lease = match (ns.as_deref(), near.as_deref()) {
-                (Some(ns), None) => client.grant_lease_in(ns, ttl).await,
-                (ns, key) => {
-                    let near = key.map(|key| (ns.unwrap_or("default"), key));
-                    client.grant_lease(ttl, near).await
+            let lease = match (ns, near) {
+                (None, None) => client.grant_lease(ttl, None).await,
+                (Some(ns), None) => client.grant_lease_in(&ns, ttl).await,
+                (ns, Some(key)) => {
+                    let ns = ns.unwrap_or_else(super::syntax::default_namespace);
+                    client.grant_lease(ttl, Some((&ns, &key))).await
                 }
             };
             let lease = lease.map_err(|error| failure(&error))?;

@@ -23,6 +23,11 @@ pub const CONNECTION_HEADING: &str = "Connection options";
 static NAMESPACE: LazyLock<Option<OsString>> =
     LazyLock::new(|| std::env::var_os("TETRARCH_NS").filter(|name| !name.is_empty()));
 
+/// Returns the namespace of a command that needs one only with certain flags, and so has no default for `--ns`.
+pub(super) fn default_namespace() -> String {
+    NAMESPACE.as_deref().map_or("default".into(), OsStr::to_string_lossy).into_owned()
+}
+
 /// Returns all commands with their help, regardless of the environment.
 pub fn command() -> Command {
     let connection = ConnectionArgs::augment_args(Command::new("connection"));
