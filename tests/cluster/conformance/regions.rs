@@ -122,7 +122,7 @@ async fn expect_partition(cluster: &Cluster, driver: &Driver) {
 /// A client that knows nothing of the cluster yet acquires and releases a lock.
 async fn start_new_client(driver: &Driver) {
     driver.add_client("new", json!({}), LONG_TTL_MS).await;
-    let lock = json!({"on": "new", "as": "new lock", "name": "new", "ttl_ms": LONG_TTL_MS});
+    let lock = json!({"on": "new", "as": "new lock", "name": "new", "ttl_ms": LONG_TTL_MS, "owner": "new", "wait_ms": 0});
     let held = driver.call("lock", lock).await;
     driver.expect("holder", json!({"on": "new", "name": "new"}), held).await;
     driver.close("new lock").await;
