@@ -30,7 +30,7 @@ readonly OPTIMIZED=$PWD/target/long
 readonly SERVER=$OPTIMIZED/tetrarch HARNESS=$OPTIMIZED/tetrarch-jepsen
 
 # Filters of nextest. The costly requests of MEMORY_TEST reach their deadline beside other tests.
-readonly MEMORY_TEST='test(=memory::a_node_of_1_gib_survives_64_of_each_costly_request)'
+readonly MEMORY_TEST='test(=resources::memory::a_node_of_1_gib_survives_64_of_each_costly_request)'
 readonly HARNESS_TESTS='package(tetrarch-jepsen) & (binary(matrix) | test(/^cluster::/))'
 readonly REAL_TIME_TESTS="($HARNESS_TESTS) | package(tetrarch-backup)"
 # The unit tests that must fail with a planted bug.
@@ -68,8 +68,8 @@ done
 state=$PWD/target/long-tests${soak:+-soak}
 # shellcheck source=.ci/steps.sh
 . .ci/steps.sh
-# shellcheck source=tests/long_steps.sh
-. tests/long_steps.sh
+# shellcheck source=tests/kit/long_steps.sh
+. tests/kit/long_steps.sh
 
 # size DEFAULT SOAK: prints the one that applies.
 size() {
@@ -145,7 +145,7 @@ build() {
     --package=tetrarch-{consensus,model,service,storage} --features tetrarch-storage/planted-bugs
   for release in "${RELEASES[@]}"; do
     wants build upgrades || { wants sites && [ "$release" = "${RELEASES[-1]}" ]; } || continue
-    step "build of release ${release%:*}" tests/older_binary.sh "${release#*:}"
+    step "build of release ${release%:*}" tests/kit/older_binary.sh "${release#*:}"
   done
   wants processes && step "client packages" tests/clients/install.sh
   wants release && step "build for users" cargo build --release --locked
@@ -275,13 +275,13 @@ cluster_steps() {
     [ -n "$soak" ] || apart+=' | (test(/^ui::/) - test(/^ui::outages::/)) | test(/^manual::filtered::/)'
     local -x TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-$(size 4 20)} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-$(size 3 10)}
     once "real processes" cluster_tests "not ($apart)" "$ignored" --test-threads 4
-    [ -n "$soak" ] || once "kills and power cuts" cluster_tests 'test(/^(everyone_dies|power_cut)::/)'
+    [ -n "$soak" ] || once "kills and power cuts" cluster_tests 'test(/^(failures::everyone_dies|power_cut)::/)'
   fi
   if wants upgrades; then
     once "upgrades" cluster_tests 'test(/^upgrade::/)' --run-ignored=all
     # The older release is not optimized. This is also the plan whose clients use HTTP/1.1.
     once "matrix during upgrades" matrix upgrade --nemesis upgrade --nodes 3 --jobs $(((jobs + 1) / 2)) \
-      --older-binary "$(tests/older_binary.sh "${RELEASES[-1]#*:}")"
+      --older-binary "$(tests/kit/older_binary.sh "${RELEASES[-1]#*:}")"
   fi
   wants unit && [ -n "$soak" ] && once "short unit tests" run_tests plain "kind(lib) - ($HARNESS_TESTS)"
 }
@@ -304,7 +304,7 @@ site_steps() {
   once "four sites under each fault" matrix sites-covering "${delay[@]}" "${few[@]}" --nodes 4 --covering
   once "five sites during gray failures" availability sites-gray --nodes 5 --link-delay 10ms
   once "three sites during upgrades" matrix sites-upgrade "${delay[@]}" -w register,append-spread --nodes 3 \
-    -n upgrade,partition,kill -n all --older-binary "$(tests/older_binary.sh "${RELEASES[-1]#*:}")"
+    -n upgrade,partition,kill -n all --older-binary "$(tests/kit/older_binary.sh "${RELEASES[-1]#*:}")"
 }
 
 # These steps and `script_steps` have few clusters at a time, and so run beside each other.
@@ -333,9 +333,9 @@ script_steps() {
     once "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$SERVER" --rounds "$(size 3 10)"
   fi
   if wants scripts; then
-    once "anomalies" tests/anomalies.sh
-    once "import with a crash" env PORT=7900 TETRARCH_BIN="$SERVER" tests/demo_import.sh
-    once "fuzzing of the API" tests/fuzz_api.sh "$(size 45 120)" "$seed"
+    once "anomalies" tests/e2e/anomalies.sh
+    once "import with a crash" env PORT=7900 TETRARCH_BIN="$SERVER" tests/e2e/demo_import.sh
+    once "fuzzing of the API" tests/e2e/fuzz_api.sh "$(size 45 120)" "$seed"
   fi
 }
 
@@ -359,20 +359,20 @@ last_steps() {
   once "tutorial with the Debian package" tests/packages/tutorial.sh deb
   once "tutorial with cargo install" tests/packages/tutorial.sh cargo
   once "Debian package under systemd" under_systemd
-  once "manifest for Kubernetes" tests/etcd/statefulset.py "$TETRARCH_BINARY"
-  once "Helm chart" tests/etcd/helm.py "$TETRARCH_BINARY"
+  once "manifest for Kubernetes" tests/packages/statefulset.py "$TETRARCH_BINARY"
+  once "Helm chart" tests/packages/helm.py "$TETRARCH_BINARY"
   once "pods of the Helm chart" tests/packages/pods.py "$TETRARCH_BINARY"
-  once "Compose file" tests/etcd/compose.py target/static/*/release/tetrarch
+  once "Compose file" tests/packages/compose.py target/static/*/release/tetrarch
   local system
-  for system in macos arm64 loopback; do once "other systems: $system" tests/cross.sh "$system"; done
+  for system in macos arm64 loopback; do once "other systems: $system" tests/packages/cross.sh "$system"; done
   once "generated clients" tests/clients/run.sh "$TETRARCH_BINARY"
-  once "a million keys" tests/million.sh
-  once "backup and restore of a million keys" tests/backup_figures.sh
-  once "failover when packets are dropped" tests/dropped_packets.sh
-  once "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
-  once "homes in three regions: latency, a cut and a move" tests/regions.py "$TETRARCH_BINARY"
-  once "goodput under overload" tests/overload.py "$TETRARCH_BINARY"
-  once "cost of eventual namespaces" tests/eventual_figures.sh
+  once "a million keys" tests/measure/million.sh
+  once "backup and restore of a million keys" tests/measure/backup_figures.sh
+  once "failover when packets are dropped" tests/measure/dropped_packets.sh
+  once "simulated and real delay" tests/measure/outside_delay.py --binary "$TETRARCH_BINARY"
+  once "homes in three regions: latency, a cut and a move" tests/measure/regions.py "$TETRARCH_BINARY"
+  once "goodput under overload" tests/measure/overload.py "$TETRARCH_BINARY"
+  once "cost of eventual namespaces" tests/measure/eventual_figures.sh
 }
 
 main() {

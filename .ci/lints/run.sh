@@ -6,8 +6,8 @@ cd "$(dirname "$0")/../.."
 # shellcheck source=.ci/lints/tools.sh
 . .ci/lints/tools.sh
 
-mypy --strict --cache-dir "$tools/cache" tests/benchmarks.py tests/compare_builds.py tests/overload.py \
-  tests/regions.py
+MYPYPATH=tests/kit mypy --strict --cache-dir "$tools/cache" \
+  tests/measure/{benchmarks,compare_builds,overload,regions}.py
 
 # ESLint reads only the files below its configuration, which must be beside its packages.
 rm -rf "${tools:?}"/{page,clients}

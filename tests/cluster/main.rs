@@ -1,7 +1,7 @@
 //! Tests of whole clusters of real processes: what clients see, and what survives crashes.
 //!
-//! Each file tests one guarantee of the project. `tests/long.sh` runs the tests that are marked `long`.
-//! Durations are printed, not asserted; order and content are asserted.
+//! Each folder has one topic, and each file in it tests one guarantee. `tests/long.sh` runs the tests
+//! that are marked `long`. Durations are printed, not asserted; order and content are asserted.
 
 #![allow(
     clippy::unwrap_used,
@@ -25,83 +25,25 @@ mod power_cut;
 #[path = "../ui/mod.rs"]
 mod ui;
 
-mod access;
-mod alerts;
-mod any_node;
-mod backup_contents;
-mod backup_faults;
-mod backup_model;
-mod backup_reach;
-mod backup_schedule;
-mod backup_space;
 mod backups;
-mod bridge;
-mod cluster_secret;
-mod command_line;
-mod compare;
+mod commands;
 mod conformance;
-mod containers;
-mod copies;
-mod drain;
-mod drill;
+mod deployment;
 mod etcd;
 mod eventual;
-mod everyone_dies;
-mod exports;
-mod forgetful;
-mod founders;
-mod full_disk;
-mod full_output;
-mod grow;
-mod health;
+mod failures;
 mod homes;
-mod hostile;
-mod increments;
-mod join;
-mod late_follower;
-mod leader_dies;
-mod leases;
-mod lists;
-mod local_dev;
-mod locks;
-mod malformed;
+mod keys;
 mod manual;
-mod many_groups;
-mod memory;
-mod moments;
-mod namespaces;
-mod no_bugs;
-mod overview;
-mod plain_urls;
-mod private;
-mod probes;
-mod production;
+mod membership;
+mod monitoring;
 mod programs;
-mod proxies;
-mod quiet;
 mod recovery;
-mod recovery_floors;
-mod released_backup;
-mod released_client;
-mod released_data;
-mod replace;
-mod replay;
-mod resharding;
-mod restores;
-mod rollback;
-mod s3_server;
-mod salvage;
-mod security_cost;
-mod stop;
-mod storage;
-mod switching;
-mod throttle;
-mod timeline;
-mod tls;
-mod tls_hostile;
-mod top;
-mod transactions;
-mod ttls;
+mod released;
+mod resources;
+mod security;
 mod upgrade;
-mod watch_command;
-mod watchers;
+
+// The tests of `homes` import these two from the root.
+use keys::transactions;
+use membership::replace;

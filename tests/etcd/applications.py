@@ -14,11 +14,13 @@ import http.client
 import json
 import os
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from servers import (
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+from servers import (  # noqa: E402
     NODES,
     OTHER_PORT,
     Cluster,

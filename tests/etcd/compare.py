@@ -13,12 +13,26 @@ import base64
 import http.client
 import json
 import random
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
-from servers import NODES, OTHER_PORT, Cluster, Failure, Json, Servers, argument_parser, require, run_test, wait_for
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+from servers import (  # noqa: E402
+    NODES,
+    OTHER_PORT,
+    Cluster,
+    Failure,
+    Json,
+    Servers,
+    argument_parser,
+    require,
+    run_test,
+    wait_for,
+)
 
 # Keys that are prefixes and neighbours of each other, with bytes that need escaping.
 KEYS = sorted([b"\x01", b"/", b"/k", b"/k\x00", b"/k/", b"/k/x", b"/k/y", b"/k0", b"k", b"{k}", b"\xc3\x28", b"\xff"])

@@ -21,14 +21,17 @@ import random
 import secrets
 import ssl
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import NamedTuple
 
-from servers import (
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+from servers import (  # noqa: E402
     NETWORK_ERRORS,
     NODES,
     OTHER_PORT,

@@ -15,6 +15,7 @@ import os
 import random
 import re
 import subprocess
+import sys
 import threading
 import time
 import urllib.parse
@@ -24,8 +25,10 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from kubernetes import ApiServer, create_credentials
-from servers import BASE_PORT, OTHER_PORT, Failure, Servers, argument_parser, require, run_test, wait_for
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+from kubernetes import ApiServer, create_credentials  # noqa: E402
+from servers import BASE_PORT, OTHER_PORT, Failure, Servers, argument_parser, require, run_test, wait_for  # noqa: E402
 
 CAP_MIB = 1024
 SECRET_BYTES = 100_000

@@ -11,13 +11,15 @@ import os
 import random
 import ssl
 import subprocess
+import sys
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from compare import EVERYTHING, encode, expect_equal
-from servers import BASE_PORT, OTHER_PORT, Failure, Json, Servers
-from servers import argument_parser, kill, require, run_test, wait_for
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+from compare import EVERYTHING, encode, expect_equal  # noqa: E402
+from servers import BASE_PORT, OTHER_PORT, Failure, Json, Servers  # noqa: E402
+from servers import argument_parser, kill, require, run_test, wait_for  # noqa: E402
 
 LAYOUTS = {"etcd": BASE_PORT + 11, "kubernetes": BASE_PORT + 21}
 SOURCE, TARGET = OTHER_PORT, OTHER_PORT + 2

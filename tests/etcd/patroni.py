@@ -22,10 +22,13 @@ import re
 import secrets
 import shutil
 import subprocess
+import sys
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Any
 
-from servers import (
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+from servers import (  # noqa: E402
     NODES,
     OTHER_PORT,
     Cluster,

@@ -1,6 +1,6 @@
 //! The objects that the Helm chart renders, alone and as a dependency of another chart.
 //!
-//! The tests need `helm`. `pods.py` and `tests/etcd/helm.py` run the objects.
+//! The tests need `helm`. `pods.py` and `helm.py` run the objects.
 
 use std::fs;
 

@@ -5,7 +5,7 @@ Each pod has its own address, names from DNS and a read-only root, and runs as a
 cluster is installed with an id offset. Another one has TLS and tokens, and meets a killed pod, a silent name server and
 the loss of three of five volumes. It is then recovered from the volume of its last pod.
 
-Needs what tests/etcd/helm.py needs.
+Needs what tests/packages/helm.py needs.
 """
 
 import argparse
@@ -14,7 +14,7 @@ import signal
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "etcd"))
+sys.path[:0] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("kit", "etcd")]
 
 from containers import ASSIGNED_IDS  # noqa: E402
 from pod_network import isolate  # noqa: E402

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::root::{Root, UNIT};
 use super::{Server, build, printed};
-use crate::s3_server::S3Server;
+use crate::backups::s3_server::S3Server;
 use crate::support::command::{require_tool, tool};
 use crate::support::host_disk;
 use crate::support::node::binary_path;

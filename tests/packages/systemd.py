@@ -26,7 +26,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "etcd"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "kit"))
 
 import guide  # noqa: E402
 from guests import MACHINES, WORKSTATION_ADDRESS, Machine, Workstation, enter_private_network  # noqa: E402

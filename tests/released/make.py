@@ -287,7 +287,7 @@ def pack(folder: pathlib.Path, names: list[str], archive: pathlib.Path) -> None:
 
 
 def back_up(cluster: Cluster, paths: list[str], name: str) -> None:
-    """Packs a backup, and records the keys among these paths as tests/cluster/released_backup.rs reads them."""
+    """Packs a backup, and records the keys among these paths as tests/cluster/released/backups.rs reads them."""
     place = cluster.folder / "backup"
     cluster.run("backup", "create", str(place))
     pack(place, ["."], HERE / "backups" / f"{name}.tar.zst")

@@ -1,5 +1,5 @@
 //! Seeded simulations of whole clusters in one thread: random faults (`simulation.rs`), and
-//! scripted ones (`scenarios`). The other tests that start no server (`model`, `scripts`) are part of
+//! scripted ones (`scenarios`). The other tests that start no server (`model`, `golden`) are part of
 //! this program, since each further program would be linked on its own.
 //!
 //! A failure prints its seed, the relevant faults, and the command that repeats it.
@@ -14,14 +14,14 @@
     reason = "a test fails by panicking and prints its progress; it is no part of a node"
 )]
 
+#[path = "../golden/mod.rs"]
+mod golden;
 #[path = "../model/mod.rs"]
 mod model;
 mod planner_model;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod scenarios;
-#[path = "../scripts/mod.rs"]
-mod scripts;
 #[path = "simulation.rs"]
 mod simulation;
 mod sweeps;

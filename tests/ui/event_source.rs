@@ -5,9 +5,9 @@ use tetrarch::wire::TokenRequest;
 use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 
 use super::browser::{Browser, Screen};
+use crate::keys::transactions::client;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch_with;
-use crate::transactions::client;
 
 const GUIDE: &str = include_str!("../../docs/guides/watches.md");
 

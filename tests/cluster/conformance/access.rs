@@ -6,9 +6,9 @@ use tetrarch::wire::{RoleChange, TokenCreated, TokenRequest, UserChange};
 
 use super::driver::{Driver, SHORT_TIMEOUT_MS, refused};
 use super::leases::{SHORT_TTL_MS, expect_loss, try_lock};
+use crate::security::tls;
 use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
-use crate::tls;
 
 /// Returns a new token of a user who may use only the prefix `own/`.
 pub(super) async fn create_token(driver: &Driver) -> TokenCreated {

@@ -8,8 +8,8 @@ use tetrarch::client::limits::CLIENT_RETRY_BUDGET;
 
 use super::driver::{Driver, refused};
 use super::leases::{LONG_TTL_MS, try_lock};
+use crate::commands::throttle::refusing_proxy;
 use crate::support::cluster::Cluster;
-use crate::throttle::refusing_proxy;
 
 pub(super) async fn budget_spares_failover_and_locks(cluster: &Cluster, driver: &Driver) {
     let refusals = Arc::new(Mutex::new(Vec::new()));

@@ -8,9 +8,9 @@ use tetrarch::wire::{GroupView, HomeDetails, HomeSettings, LabOrder};
 
 use super::driver::{Driver, SHORT_TIMEOUT_MS, each};
 use super::leases::{LONG_TTL_MS, try_lock};
+use crate::security::tls;
 use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
-use crate::tls;
 
 /// The zones of the nodes. The homes are in the first.
 pub(super) const ZONES: [&str; 7] = ["eu", "eu", "eu", "us", "us", "us", "ap"];

@@ -10,9 +10,9 @@ use tetrarch::wire::{HomeSettings, RoleChange, TokenRequest, UserChange};
 
 use super::driver::Driver;
 use super::regions;
+use crate::security::tls;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::wait::GIVE_UP_AFTER;
-use crate::tls;
 
 /// The cluster that a scenario needs.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,12 +6,12 @@ use tetrarch::tls::{ClientFiles, ClientTls};
 use tetrarch_model::floor::SHORT_REVISION_MAX;
 
 use super::*;
-use crate::released_data::unpack;
-use crate::salvage::recover;
+use crate::recovery::salvage::recover;
+use crate::released::data::unpack;
+use crate::security::tls::{self, DAY};
 use crate::support::command::tetrarch;
 use crate::support::node::Node;
 use crate::support::ports;
-use crate::tls::{self, DAY};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_etcd_open_only_its_listener() {

@@ -19,9 +19,9 @@ use tetrarch::runtime::Env;
 use tetrarch_etcd_client::messages::*;
 use tetrarch_etcd_client::{EtcdClient, Receiver, Sender, Status};
 
+use crate::keys::transactions::run;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::wait::wait_until;
-use crate::transactions::run;
 
 /// The time limit for a response of a watch.
 const RESPONSE_MAX: Duration = Duration::from_secs(60);

@@ -9,8 +9,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 
 use super::*;
-use crate::resharding::{later_moment, reshard};
-use crate::salvage::{damage, recover};
+use crate::membership::resharding::{later_moment, reshard};
+use crate::recovery::salvage::{damage, recover};
 use crate::support::command::tetrarch;
 
 const TYPES: [&str; 4] =

@@ -1,7 +1,7 @@
 //! Long results arrive whole over gRPC and the gateway, within a small memory budget.
 
 use super::*;
-use crate::resharding::reshard;
+use crate::membership::resharding::reshard;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_results_are_of_one_revision_across_a_resharding() {

@@ -4,7 +4,7 @@ use futures_util::StreamExt;
 use serde_json::Value;
 
 use super::*;
-use crate::grow::wait_rest;
+use crate::membership::grow::wait_rest;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: two nodes join twelve groups"]

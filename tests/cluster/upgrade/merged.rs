@@ -9,10 +9,10 @@ use tetrarch::client::{ReadMode, Txn};
 use super::clients::Clients;
 use super::keyed_additions::KeyedAdditions;
 use super::{RELEASE_0_2_0, ROUNDS, change, older_binary, wait_upgrade};
+use crate::keys::transactions::client;
 use crate::manual::{Start, run_page};
-use crate::resharding::reshard;
+use crate::membership::resharding::reshard;
 use crate::support::cluster::{Cluster, Shape};
-use crate::transactions::client;
 
 /// So many accounts that each group has one.
 const ACCOUNTS: u64 = 64;

@@ -16,7 +16,7 @@ use tetrarch::wire::Op;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{RELEASE_0_3_0, RELEASE_0_4_0, accepted, change, older_binary, start};
-use crate::transactions::client;
+use crate::keys::transactions::client;
 
 const KEYS: u64 = 200_000;
 const BATCH: u64 = 1_000;

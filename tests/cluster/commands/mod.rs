@@ -1,0 +1,11 @@
+//! The commands of `tetrarch` that have no other topic: `kv`, `dev` and `bench`, and their output.
+
+mod bench_compare;
+mod bench_replay;
+mod bench_security;
+mod exports;
+mod full_output;
+mod local_dev;
+mod syntax;
+pub(crate) mod throttle;
+mod watch_command;

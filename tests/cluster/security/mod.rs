@@ -1,0 +1,9 @@
+//! Tokens, TLS and secrets, and clients that misbehave.
+
+mod access;
+pub(crate) mod cluster_secret;
+mod hostile;
+mod malformed;
+mod private;
+pub(crate) mod tls;
+mod tls_hostile;

@@ -1,0 +1,58 @@
+//! Golden traces of the pure packages: scripts of commands with their expected output.
+//!
+//! Why it exists: a trace shows, in one place and readable without Rust, the effect of a sequence
+//! of commands, and any change of behaviour appears as a diff of it. Every file under `model/` and
+//! `placement/` beside this one is run. After an intended change, `UPDATE_GOLDENFILES=1 cargo test
+//! --test sim golden::` writes the traces again: read the diff.
+
+mod model;
+mod patches;
+mod placement;
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+
+type ScriptError = Box<dyn Error>;
+
+/// Runs every script of a directory with a new runner. The diff names those that differ.
+fn run_all<R: goldenscript::Runner>(directory: &str, runner: impl Fn() -> R) {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(directory);
+    let mut scripts: Vec<PathBuf> = std::fs::read_dir(&directory)
+        .expect("the directory of scripts is part of the repository")
+        .map(|entry| entry.expect("a listed script can be looked at").path())
+        .filter(|path| path.extension().is_none_or(|extension| extension != "new"))
+        .collect();
+    scripts.sort();
+    assert!(!scripts.is_empty(), "no scripts in {}", directory.display());
+    for script in scripts {
+        if let Err(error) = goldenscript::run(&mut runner(), &script) {
+            panic!("{}: {error}", script.display());
+        }
+    }
+}
+
+/// Returns the value of `key=` in a command.
+fn named<T>(args: &mut goldenscript::ArgumentConsumer<'_>, key: &str) -> Result<T, ScriptError>
+where
+    T: std::str::FromStr<Err: std::fmt::Display>,
+{
+    args.lookup_parse(key)?.ok_or_else(|| format!("{key}= is missing").into())
+}
+
+/// Returns the next argument without a key.
+fn next<T>(args: &mut goldenscript::ArgumentConsumer<'_>, what: &str) -> Result<T, ScriptError>
+where
+    T: std::str::FromStr<Err: std::fmt::Display>,
+{
+    args.next_pos().ok_or_else(|| format!("{what} is missing"))?.parse()
+}
+
+#[test]
+fn model_scripts_match_their_output() {
+    run_all("model", model::GroupRunner::default);
+}
+
+#[test]
+fn placement_scripts_match_their_output() {
+    run_all("placement", placement::CatalogRunner::default);
+}

@@ -1,0 +1,269 @@
+#!/usr/bin/env python3
+"""Measures all published figures with one binary, and writes them into the README and docs/reference/benchmarks.md.
+
+It replaces the text between `<!-- measured: NAME -->` and `<!-- end -->`, and the chart docs/images/etcd.svg. It needs
+etcd 3.5 in PATH, and an otherwise idle machine for about 35 minutes. Finished measurements stay in --out, so an
+interrupted run continues; delete one's directory to repeat it.
+"""
+
+import argparse
+import hashlib
+import json
+import math
+import re
+import subprocess
+import sys
+import textwrap
+import time
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+Json = dict[str, Any]
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = [ROOT / "README.md", ROOT / "docs/reference/benchmarks.md"]
+CHART = ROOT / "docs/images/etcd.svg"
+BLOCK = re.compile(r"(<!-- measured: ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+
+# The arguments of `tetrarch bench` for each measurement.
+COMMANDS = {
+    "overview": "compare --overview",
+    "distance": "compare --workloads counter --modes linearizable,lww,counter --faults none --rate 100 --duration 5s",
+    "workloads": "compare --workloads cart,profile,inventory,transfer --rtt-ms 80 --faults none --rate 100 "
+    "--duration 5s",
+    "sites": "sites --phases write,transaction,orders --duration 4s",
+    "etcd": "peer etcd --pairs 3 --duration 2s --keys 20000 --rate 3000",
+    "etcd-api": "peer etcd-api --rounds 3 --duration 2s",
+    "scale": "scale --rounds 3 --duration 2s",
+    "growth": "growth --by groups,values,connections --duration 2s --keys-max 100000",
+    "security": "security --rounds 3 --duration 2s",
+}
+
+# The tables beside etcd. Each row goes to the first whose pattern matches its name, so none is left out.
+ETCD_TABLES = {
+    "failover": r"gap ",
+    "sick": r"node ",
+    "overload": r"3 x capacity",
+    "transfers": r".*(transfer|hot keys)",
+    "cpu": r".*(CPU|RSS)",
+    "latency": r".*p(50|99)",
+    "throughput": r"",
+}
+
+# The label and the row of each bar of the chart.
+BARS = {
+    "writes per second, 256 clients": "plain clients: PUT/s",
+    "writes per second, 16 clients": "rate: PUT, 16 plain clients",
+    "writes per second, 1 client": "rate: PUT, 1 plain client",
+    "linearizable reads per second, 256 clients": "plain clients: GET/s",
+    "transfers per second, 256 clients": "real transfers, 256 callers",
+    "scans of 10 keys per second": "rate: scan of 10 keys",
+    "contended locks per second": "rate: lock and unlock",
+    "events per second, 1,000 watchers": "rate: watch event, 16 writers",
+    "lease renewals per second": "rate: renewal, 64 clients",
+    "CPU of 1,000 idle watchers": "CPU: 1,000 idle watchers",
+    "memory of a node": "RSS per node, filled",
+    "failover time, leader killed": "gap after kill -9: its keys",
+    "failover time, leader frozen": "gap after SIGSTOP: its keys",
+    "p99 of writes beside a starved node": "node starved of CPU: p99 in the second half",
+}
+
+
+def measure(binary: Path, out: Path) -> dict[str, Json]:
+    """Returns the report of each measurement, and runs those that this binary has not finished."""
+    out = out / hashlib.sha256(binary.read_bytes()).hexdigest()[:12]
+    reports = {}
+    for name, command in COMMANDS.items():
+        result = out / name / "result.json"
+        if not result.exists():
+            print(f"{time.strftime('%H:%M:%S')} {result.parent}: tetrarch bench {command}", file=sys.stderr)
+            result.parent.mkdir(parents=True, exist_ok=True)
+            words = [str(binary), "bench", *command.split(), "--json"]
+            result.write_bytes(subprocess.run(words, cwd=result.parent, stdout=subprocess.PIPE, check=True).stdout)
+        reports[name] = json.loads(result.read_text())
+    return reports
+
+
+def number(value: float | None) -> str:
+    """Returns a figure with at least three significant digits, but at most two decimals."""
+    if value is None:
+        return ""
+    return f"{value:,.{0 if value >= 100 or value == 0 else 1 if value >= 10 else 2}f}"
+
+
+def spread(figure: Json | None) -> str:
+    """Returns a median with its range."""
+    if not figure or figure["median"] is None:
+        return ""
+    median, least, most = (number(figure[field]) for field in ("median", "least", "most"))
+    return median if least == most else f"{median} ({least} to {most})"
+
+
+def table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(row)} |" for row in rows]
+    if not lines:
+        sys.exit(f"error: the table with the columns {columns} has no rows")
+    return "\n".join([f"| {' | '.join(columns)} |", "|---" * len(columns) + "|", *lines])
+
+
+def is_higher_better(row: Json) -> bool:
+    return row["unit"] in ("/s", "% of capacity") or "within" in row["what"]
+
+
+def etcd_tables(report: Json) -> dict[str, str]:
+    """Returns the tables beside etcd, with the better median of each row in bold."""
+    rows: dict[str, list[list[str]]] = {name: [] for name in ETCD_TABLES}
+    for row in report["rows"]:
+        medians = [row[store]["median"] for store in ("ours", "peer")]
+        if medians == [None, None] or row["what"].startswith("generator"):
+            continue
+        cells = [spread(row["ours"]), spread(row["peer"])]
+        if None not in medians and not math.isclose(medians[0], medians[1], rel_tol=0.05):
+            better = medians.index(max(medians) if is_higher_better(row) else min(medians))
+            cells[better] = re.sub(r"^\S+", r"**\g<0>**", cells[better])
+        name = next(name for name, pattern in ETCD_TABLES.items() if re.match(pattern, row["what"]))
+        unit = {"us": "µs"}.get(row["unit"], row["unit"])
+        rows[name].append([row["what"], unit, *cells, number((row["ratio"] or {}).get("median"))])
+    return {name: table(["", "unit", "Tetrarch", "etcd", "Tetrarch / etcd"], some) for name, some in rows.items()}
+
+
+def chart(report: Json) -> str:
+    """Returns bars of how many times better or worse than etcd each figure is, on a logarithmic axis."""
+    rows = {row["what"]: row for row in report["rows"]}
+    axis, doubling, top, pitch = 500, 46, 58, 25
+    height = top + pitch * len(BARS) + 12
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 860 {height}" font-family="sans-serif" font-size="14">',
+        f'<rect x=".5" y=".5" width="859" height="{height - 1}" rx="8" fill="#fff" stroke="#d0d7de"/>',
+        f'<text x="16" y="32" font-size="16" font-weight="bold">Tetrarch and {report["peer"].split(" (")[0]}</text>',
+        f'<text x="{axis - 10}" y="32" text-anchor="end" fill="#b35900">← etcd is better</text>',
+        f'<text x="{axis + 10}" y="32" fill="#0b5cad">Tetrarch is better →</text>',
+    ]
+    for at, (label, what) in enumerate(BARS.items()):
+        ratio = rows[what]["ratio"]["median"]
+        gain, y = ratio if is_higher_better(rows[what]) else 1 / ratio, top + at * pitch
+        # A longer bar would leave the picture; its label has the figure.
+        end = axis + min(max(math.log2(gain), -2.8), 6.4) * doubling
+        colour, anchor, x = ("#0b5cad", "start", end + 6) if gain >= 1 else ("#b35900", "end", end - 6)
+        parts += [
+            f'<text x="16" y="{y + 5}">{label}</text>',
+            f'<path d="M{axis} {y}H{end:.0f}" stroke="{colour}" stroke-width="16"/>',
+            f'<text x="{x:.0f}" y="{y + 5}" text-anchor="{anchor}">{max(gain, 1 / gain):.1f} ×</text>',
+        ]
+    return "\n".join([*parts, f'<path d="M{axis} {top - 16}V{height - 20}" stroke="#57606a"/>', "</svg>\n"])
+
+
+def write_p50(run: Json) -> str:
+    writes = [operation for kind, operation in run["ops"].items() if kind != "read"]
+    return number(max(writes, key=lambda operation: operation["count"])["latency"]["p50"])
+
+
+def anomalies(run: Json) -> str:
+    counts = {
+        "items lost": (run["cart"] or {}).get("lost"),
+        "items reappeared": (run["cart"] or {}).get("resurrected"),
+        "fields lost": run["profile_fields_lost"],
+        "items oversold": run["invariant_breaks"],
+        "units created": (run["money"] or {}).get("created"),
+        "units destroyed": (run["money"] or {}).get("destroyed"),
+    }
+    return ", ".join(f"{count} {what}" for what, count in counts.items() if count) or "nothing"
+
+
+def overview(report: Json) -> str:
+    rows = ([f"`{mode}`", *cells] for mode, *cells in report["overview"]["rows"])
+    return f"{report['overview']['caption']}\n\n{table(report['overview']['columns'], rows)}"
+
+
+def distance(report: Json) -> str:
+    cells: dict[str, list[str]] = {}
+    for run in report["runs"]:
+        cell = f"{write_p50(run)} ms, {100 * run['counter']['error']:.1f} % lost"
+        cells.setdefault(f"{run['rtt_ms']} ms", []).append(cell)
+    modes = dict.fromkeys(f"`{run['mode']}`" for run in report["runs"])
+    return table(["round trip", *modes], ([rtt, *row] for rtt, row in cells.items()))
+
+
+def workloads(report: Json) -> str:
+    rows = (
+        [f"`{run['workload']}`", f"`{run['mode']}`", write_p50(run), f"{100 * run['availability']['share']:.0f}",
+         anomalies(run)]
+        for run in sorted(report["runs"], key=lambda run: (run["workload"], "lin" not in run["mode"]))
+    )
+    return table(["workload", "mode", "update p50, ms", "done within 1 s, %", "what went wrong"], rows)
+
+
+def sites(report: Json) -> str:
+    return table(["", "unit", "result"], ([row["what"], row["unit"], spread(row["ours"])] for row in report["rows"]))
+
+
+def etcd_api(report: Json) -> str:
+    rows = ([row["load"], f"`{row['layout']}`", *(spread(row[of]) for of in ("ours", "peer", "ratio"))]
+            for row in report["rows"])
+    return table(["per second", "layout", "Tetrarch", "etcd", "Tetrarch / etcd"], rows)
+
+
+def scale(report: Json) -> str:
+    rows = ([row["store"], str(row["nodes"]), spread(row["busiest_us"])] for row in report["rows"])
+    return table(["store", "nodes", "CPU per PUT on the busiest node, µs"], rows)
+
+
+def growth(report: Json) -> str:
+    figures = {"per_second": "{}/s", "p50": "p50, ms", "p99": "p99, ms", "cpu_us": "CPU, µs"}
+    sizes = {"groups": "groups", "value_bytes": "value, bytes", "connections": "clients", "keys": "keys"}
+    columns = [title.format(load.upper()) for load in ("put", "get") for title in figures.values()]
+    rows = (
+        [*(f"{row['size'][size]:,}" for size in sizes),
+         *(number(row[load][figure]) for load in ("put", "get") for figure in figures), number(row["rss_mib"])]
+        for row in report["rows"]
+    )
+    return table([*sizes.values(), *columns, "node's memory, MiB"], rows)
+
+
+def security(report: Json) -> str:
+    rows = ([row["protection"], *(spread(row[load][of]) for load in ("put", "get") for of in ("ratio", "cpu_us"))]
+            for row in report["rows"])
+    return table(["", "PUT/s, relative", "CPU per PUT, µs", "GET/s, relative", "CPU per GET, µs"], rows)
+
+
+def conditions(report: Json) -> str:
+    machine, build = report["machine"], report["build"]
+    commit = f" (commit {build['commit']})" if build["commit"] else ""
+    text = (
+        f"Measured with Tetrarch {build['version']}{commit}, {build['profile']} build, and {report['peer']}, on "
+        f"{machine['cores']} cores of an {machine['cpu']} with {machine['memory'] / 2**30:.0f} GiB, {machine['disk']}, "
+        f"Linux {machine['kernel'].split('-')[0]}."
+    )
+    return textwrap.fill(text.replace("of an ", "of an " if machine["cpu"][:1] in "AEIOU" else "of a "), 120)
+
+
+def blocks(reports: dict[str, Json]) -> dict[str, str]:
+    """Returns the text of each block of the pages."""
+    commands = {name: f"```sh\ntetrarch bench {command}\n```" for name, command in COMMANDS.items()}
+    tables: dict[str, Callable[[Json], str]] = {
+        "overview": overview, "distance": distance, "workloads": workloads, "sites": sites, "etcd-api": etcd_api,
+        "scale": scale, "growth": growth, "security": security,
+    }
+    return {
+        **{name: f"{commands[name]}\n\n{render(reports[name])}" for name, render in tables.items()},
+        **etcd_tables(reports["etcd"]),
+        "etcd": commands["etcd"],
+        "conditions": conditions(reports["etcd"]),
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=Path, help="an optimized tetrarch")
+    parser.add_argument("--out", type=Path, default=ROOT / "target/benchmarks", help="on the disk to be measured")
+    arguments = parser.parse_args()
+    reports = measure(arguments.binary.resolve(), arguments.out.resolve())
+    texts = blocks(reports)
+    for page in PAGES:
+        page.write_text(BLOCK.sub(lambda found: f"{found[1]}{texts[found[2]]}\n{found[3]}", page.read_text()))
+    CHART.write_text(chart(reports["etcd"]))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,205 @@
+#!/usr/bin/env python3
+"""Runs the commands of docs/guides/kubernetes.md against a real API server and controller manager, with real nodes.
+
+The cluster is created, loses a disk, grows, is updated, shrinks and enables etcd's API. Meanwhile it keeps its size and
+its keys, and the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
+
+The stand-in of kubelet.py runs the pods. Needs root, and `kube-apiserver` (1.34), `kube-controller-manager`, `kubectl`,
+`ip`, `jq` and `openssl` in PATH.
+"""
+
+import argparse
+import json
+import os
+import re
+import shutil
+import sys
+from contextlib import closing
+from pathlib import Path
+
+sys.path[:0] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("kit", "etcd")]
+from kubelet import ETCD_PORT, OBJECTS, Kubelet, connect  # noqa: E402
+from kubernetes import ApiServer, create_credentials  # noqa: E402
+from pod_network import isolate  # noqa: E402
+from servers import (  # noqa: E402
+    OTHER_PORT,
+    Cluster,
+    Failure,
+    Json,
+    Servers,
+    argument_parser,
+    expect,
+    require,
+    run_test,
+    wait_for,
+)
+
+ROOT = Path(__file__).resolve().parents[2]
+MANIFEST = "src/packaging/kubernetes.yaml"
+RELEASE_0_2_0 = "c439987"
+KEYS = [f"key-{number}" for number in range(20)]
+# `kubectl exec` and `kubectl logs` need a real kubelet. The Helm guide defines its own `admin` in functions.sh.
+SHELL = """
+kubectl() {
+  case "$1 $2" in
+    "exec -i") sh "$HOME/$3.exec" "${@:6}" ;;
+    exec*) sh "$HOME/$2.exec" "${@:5}" </dev/null ;;
+    "logs job/"*) cat "$HOME/${2#job/}"-*.log ;;
+    *) command kubectl "$@" ;;
+  esac
+}
+admin() { kubectl exec tetrarch-0 -- /usr/bin/tetrarch "$@"; }
+if [ -e functions.sh ]; then . ./functions.sh; fi
+"""
+
+
+def printed(heading: str, guide: str = "kubernetes.md") -> list[str]:
+    """Returns the blocks of commands between a heading of a guide and the next one."""
+    section = (ROOT / "docs/guides" / guide).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+    blocks = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    if not blocks:
+        raise Failure(f"{guide} has no commands under {heading!r}")
+    return blocks
+
+
+class Operator:
+    """Types commands, while the kubelet works."""
+
+    def __init__(self, servers: Servers, binary: str, guide: str) -> None:
+        require("kube-apiserver", "kube-controller-manager", "kubectl", "ip", "openssl")
+        api, kubeconfig = start_control_plane(servers, binary)
+        self.guide = guide
+        self.servers = servers
+        self.kubelet = Kubelet(servers, api, binary)
+        self.variables = {
+            "PATH": f"{self.kubelet.image}/usr/bin:{os.environ['PATH']}",
+            "HOME": str(servers.directory),
+            "KUBECONFIG": str(kubeconfig),
+            "REGISTRY": "registry.example/team",
+        }
+        self.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
+
+    def run(self, commands: str) -> str:
+        """Returns the output of commands that must succeed."""
+        log = self.servers.directory / "commands.log"
+        log.write_text("")
+        command = ["bash", "-e", "-o", "pipefail", "-c", SHELL + commands]
+        process = self.servers.start("commands", command, cwd=self.servers.directory, env=self.variables)
+        self.kubelet.wait_for(commands, lambda: process.poll() is not None)
+        if process.returncode != 0:
+            raise Failure(f"{commands}\n{log.read_text()}")
+        return log.read_text()
+
+    def follow(self, heading: str) -> None:
+        self.kubelet.started.clear()
+        print(f"== {heading}\n{self.run(''.join(printed(heading, self.guide)))}", flush=True)
+
+    def status(self) -> Json:
+        # A slow command also prints notes, so its result goes to a file.
+        self.run("admin cluster status --json >status.json")
+        return dict(json.loads((self.servers.directory / "status.json").read_text()))
+
+    def states(self) -> dict[int, str]:
+        return {node["id"]: node["state"] for node in self.status()["nodes"] if node["state"] != "removed"}
+
+    def has_zone(self, node: int, zone: str) -> bool:
+        nodes = (self.status().get("placement") or {}).get("nodes", [])
+        return any((known["id"], known.get("zone")) == (node, zone) for known in nodes)
+
+    def write_keys(self) -> None:
+        self.run(f"for key in {' '.join(KEYS)}; do admin kv put --timeout 60s $key $key; done")
+
+    def check(self, pods: int, active: list[int]) -> None:
+        """Waits until exactly these nodes are members, and reads all keys."""
+        wanted = dict.fromkeys(active, "active")
+        wait_for(f"the nodes {active}", lambda: self.states() == wanted)
+        expect("running pods", self.kubelet.running(), [f"tetrarch-{number}" for number in range(pods)])
+        self.run(f"for key in {' '.join(KEYS)}; do admin kv get --timeout 60s $key; done >values")
+        expect("values", (self.servers.directory / "values").read_text(), "".join(KEYS))
+
+
+def start_control_plane(servers: Servers, binary: str) -> tuple[ApiServer, Path]:
+    """Returns the API server, and a kubeconfig for it."""
+    store = Cluster(servers, binary, ["kube"])
+    store.run("ns", "create", "kube", "--layout=kubernetes")
+    token = create_credentials(servers)
+    api = ApiServer(servers, OTHER_PORT, [f"http://127.0.0.1:{store.etcd_port('kube', 1)}"], token)
+    server = {"server": f"https://127.0.0.1:{api.port}", "certificate-authority": str(servers.directory / "cert.pem")}
+    config = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "test", "cluster": server}],
+        "users": [{"name": "test", "user": {"token": token}}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        "current-context": "test",
+    }
+    kubeconfig = servers.directory / "kubeconfig"
+    kubeconfig.write_text(json.dumps(config))
+    kubeconfig.chmod(0o600)
+    controllers = "statefulset,job,garbagecollector,serviceaccount,pvc-protection"
+    flags = [f"--controllers={controllers}", "--leader-elect=false", "--secure-port=0"]
+    servers.start("controllers", ["kube-controller-manager", f"--kubeconfig={kubeconfig}", *flags])
+    wait_for("the controllers", lambda: api.send("GET", f"{OBJECTS}/serviceaccounts/default")[0] == 200)
+    return api, kubeconfig
+
+
+def upgrade_keeps_the_size(operator: Operator) -> None:
+    """Applies the manifest over that of release 0.2.0, in a namespace whose pods do not run."""
+    size = operator.run(
+        f"""{{
+        kubectl create namespace older
+        kubectl config set-context --current --namespace=older
+        git -C '{ROOT}' show {RELEASE_0_2_0}:{MANIFEST} | kubectl apply -f -
+        kubectl scale statefulset tetrarch --replicas=5
+        {printed("Kubernetes", "upgrading.md")[0]}
+        kubectl apply -f kubernetes.yaml
+        kubectl apply -f kubernetes.yaml
+        }} >upgrade.log 2>&1
+        kubectl get statefulset tetrarch -o jsonpath='{{.spec.replicas}} {{..env[?(@.name=="TETRARCH_NODE")].value}}'"""
+    )
+    expect("size and ids after the upgrade", size, "5 from-hostname+$(NODE_ID_OFFSET)")
+
+
+def test(servers: Servers, arguments: argparse.Namespace) -> None:
+    operator = Operator(servers, arguments.binary, "kubernetes.md")
+    kubelet = operator.kubelet
+    shutil.copy(ROOT / MANIFEST, servers.directory)
+
+    operator.follow("Create a cluster")
+    operator.write_keys()
+    operator.check(3, [1, 2, 3])
+
+    kubelet.lose_disk("tetrarch-1")
+    operator.follow("Replace a lost disk")
+    operator.check(3, [1, 3, 102])
+    expect("pods started for the lost disk", kubelet.started, ["tetrarch-1"])
+
+    operator.follow("Scale up")
+    operator.check(5, [1, 3, 102, 104, 105])
+
+    operator.run("sed -i 's|tetrarch:0.6.0|tetrarch:next|' kubernetes.yaml")
+    operator.follow("Update")
+    expect("pods started for the update", kubelet.started, [f"tetrarch-{number}" for number in (4, 3, 2, 1, 0)])
+    operator.check(5, [1, 3, 102, 104, 105])
+
+    operator.follow("Scale down")
+    operator.check(4, [1, 3, 102, 104])
+
+    operator.follow("Serve the etcd API")
+    operator.check(4, [1, 3, 102, 104])
+    for pod in kubelet.running():
+        with closing(connect(kubelet.address(pod), ETCD_PORT, "HTTP", 30)) as connection:
+            connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}')
+            expect(f"a put at {pod}", connection.getresponse().status, 200)
+
+    wait_for("the zone of the label", lambda: operator.has_zone(3, "machine"))
+    operator.run("""kubectl patch configmap tetrarch-settings -p '{"data": {"TETRARCH_ZONE": "north"}}'""")
+    operator.run("kubectl delete pod tetrarch-2")
+    wait_for("the configured zone", lambda: operator.has_zone(3, "north"))
+    upgrade_keeps_the_size(operator)
+
+
+if __name__ == "__main__":
+    ARGUMENTS = argument_parser(__doc__).parse_args()
+    isolate()
+    run_test(test, ARGUMENTS)
