@@ -51,7 +51,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: tests/readme.sh
+      - run: tests/e2e/readme.sh
 
   compose:
     strategy:
