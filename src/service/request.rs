@@ -282,6 +282,15 @@ pub enum ReadMode {
     Session,
 }
 
+/// What a transaction counts against the limits of a transaction or a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TxnSize {
+    /// The number of comparisons and operations.
+    pub(crate) ops: usize,
+    /// The bytes of their keys, values and patches.
+    pub(crate) bytes: usize,
+}
+
 /// A request for a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockRequest {

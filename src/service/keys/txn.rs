@@ -3,8 +3,8 @@
 //! Promises: a transaction that writes a key twice, or is too large, is rejected before anything is proposed.
 //! So is one across groups until an upgrade is finalized, or if its request forbids that; the error names the
 //! groups. A repetition gets the outcome of the first execution, even if the groups or the mode no longer permit
-//! the transaction. One that cannot write stores no result, and has no unknown outcome. Relies on the groups to compare, to execute all
-//! steps or none, and to limit the size of the result.
+//! the transaction. One that cannot write stores no result, and has no unknown outcome. Relies on the groups to
+//! compare, to execute all steps or none, and to limit the size of the result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::write::ProposalResult;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
-use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest};
+use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest, TxnSize};
 use crate::response::TxnResult;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
@@ -74,11 +74,8 @@ impl Service {
         coordinator.txn_of(&routes, namespace, request)?;
         if let Err(error) = self.check_remote_leases(&routes, namespace, request, context).await {
             // The participant of a committed transaction has its record only when it has finished.
-            let Some(key) =
-                key.as_ref().filter(|_| matches!(error.kind, ErrorKind::NoLease { .. }))
-            else {
-                return Err(error);
-            };
+            let is_lease_missing = matches!(error.kind, ErrorKind::NoLease { .. });
+            let Some(key) = key.as_ref().filter(|_| is_lease_missing) else { return Err(error) };
             if !self.has_record(Target::Slot(primary.slot), entry.id, key, context).await? {
                 return Err(error);
             }
@@ -139,9 +136,14 @@ impl Service {
         check_bounds(&request)?;
         let attempt = async || {
             let routes = self.routes_for_txn(namespace, &request, &context).await?;
-            let (coordinator, entry) = (&self.coordinator, routes.writable(namespace)?);
-            let (routes, request, context) = (&*routes, &request, &context);
-            let call = TxnCall { coordinator, routes, name: namespace, entry, request, context };
+            let call = TxnCall {
+                coordinator: &self.coordinator,
+                routes: &routes,
+                name: namespace,
+                entry: routes.writable(namespace)?,
+                request: &request,
+                context: &context,
+            };
             match Box::pin(replay_after_split(call)).await? {
                 Some(result) => Ok(result),
                 None => self.txn_in_one_entry(call).await,
@@ -181,8 +183,8 @@ impl Service {
         let ProposalResult { by, index, .. } = result;
         let Reply::Txn(reply) = result.reply else { return Err(result.unexpected()) };
         call.check_steps(&reply).map_err(|error| error.with_group(group, Some(by)))?;
-        let (groups, leader) = (call.tag_groups(reply.succeeded), Some(by));
-        Ok(TxnResult { reply, groups, seen: None, group, index, leader, replayed: false })
+        let groups = call.tag_groups(reply.succeeded);
+        Ok(TxnResult { reply, groups, seen: None, group, index, leader: Some(by), replayed: false })
     }
 }
 
@@ -202,14 +204,8 @@ async fn replay_after_split(call: TxnCall<'_>) -> Result<Option<TxnResult>, Serv
 impl TxnRequest {
     /// Returns the steps as far as they bear on the outcome.
     pub(crate) fn shape(&self, entry: &NamespaceEntry) -> TxnShape {
-        let of_step = |KeyStep { key, step }: &KeyStep| {
-            let kind = match step {
-                Step::Get => StepKind::Get,
-                Step::Write(write) if write.op == WriteOp::Delete => StepKind::Delete,
-                Step::Write(_) => StepKind::Set,
-            };
-            (slot_of(entry.id, entry.layout, key), kind)
-        };
+        let of_step =
+            |step: &KeyStep| (slot_of(entry.id, entry.layout, &step.key), kind_of(&step.step));
         TxnShape {
             has_tests: !self.compare.is_empty(),
             then: self.then.iter().map(of_step).collect(),
@@ -218,25 +214,20 @@ impl TxnRequest {
     }
 
     /// Returns the number of comparisons and operations, and the bytes of their keys, values and patches.
-    pub(crate) fn size(&self) -> (usize, usize) {
-        let compared = self.compare.iter().map(|comparison| match &comparison.test {
-            KeyTest::Value(_, value) => value.len(),
-            _ => 0,
-        });
-        let steps = self.then.iter().chain(&self.or_else).map(|step| match &step.step {
-            Step::Write(write) => write.op.bytes(),
-            Step::Get => 0,
-        });
-        (keys(self).count(), keys(self).map(Bytes::len).chain(compared).chain(steps).sum())
+    pub(crate) fn size(&self) -> TxnSize {
+        let mut bytes: usize = keys(self).map(Bytes::len).sum();
+        for comparison in &self.compare {
+            if let KeyTest::Value(_, value) = &comparison.test {
+                bytes += value.len();
+            }
+        }
+        bytes += write_ops(self).map(WriteOp::bytes).sum::<usize>();
+        TxnSize { ops: keys(self).count(), bytes }
     }
 
     /// Returns why it may read more than it has.
     pub(crate) fn work(&self) -> Work {
-        let writes = self.then.iter().chain(&self.or_else).filter_map(|step| match &step.step {
-            Step::Write(write) => Some(&write.op),
-            Step::Get => None,
-        });
-        Work::of_writes(writes)
+        Work::of_writes(write_ops(self))
     }
 
     pub(crate) fn only_reads(&self) -> bool {
@@ -259,34 +250,62 @@ impl Coordinator {
         request: &TxnRequest,
     ) -> Result<Txn, ServiceError> {
         let entry = routes.namespace(namespace)?;
-        let is_numeric = |comparison: &Comparison| matches!(comparison.test, KeyTest::Number(..));
-        if !routes.catalog.allows(Feature::Transactions) && request.compare.iter().any(is_numeric) {
+        if !routes.catalog.allows(Feature::Transactions) && compares_number(request) {
             let reason = "a number as the value of a condition needs all nodes of the cluster to run this \
                           release, and the upgrade to be finalized: see `tetrarch cluster status`";
             return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
         }
-        let slot = |key: &Bytes| slot_of(entry.id, entry.layout, key);
-        let ops = |steps: &[KeyStep]| -> Result<Vec<TxnOp>, ServiceError> {
-            let op = |(at, KeyStep { key, step }): (usize, &KeyStep)| match step {
-                Step::Write(write) => match self.key_op(routes, namespace, key, write) {
-                    Ok((_, op)) => Ok(TxnOp::Write(op)),
-                    Err(error) => Err(ServiceError { op: Some(at), ..error }),
-                },
-                Step::Get => Ok(TxnOp::Get { slot: slot(key), key: key.clone() }),
-            };
-            steps.iter().enumerate().map(op).collect()
-        };
-        let compare = |Comparison { key, test }: &Comparison| Compare {
-            slot: slot(key),
-            key: key.clone(),
-            test: test_of(test, routes.tag_group(slot(key)).unwrap_or(GroupId::SYSTEM)),
-        };
+        let compare = request.compare.iter().map(|test| compare_of(routes, entry, test)).collect();
         Ok(Txn {
-            compare: request.compare.iter().map(compare).collect(),
-            then: ops(&request.then)?,
-            or_else: ops(&request.or_else)?,
+            compare,
+            then: self.txn_ops_of(routes, namespace, entry, &request.then)?,
+            or_else: self.txn_ops_of(routes, namespace, entry, &request.or_else)?,
         })
     }
+
+    /// Returns the steps of one branch as a group takes them. An error names the position of its step.
+    fn txn_ops_of(
+        &self,
+        routes: &RoutingTable,
+        namespace: &str,
+        entry: &NamespaceEntry,
+        steps: &[KeyStep],
+    ) -> Result<Vec<TxnOp>, ServiceError> {
+        let mut ops = Vec::with_capacity(steps.len());
+        for (position, KeyStep { key, step }) in steps.iter().enumerate() {
+            let op = match step {
+                Step::Write(write) => match self.key_op(routes, namespace, key, write) {
+                    Ok((_, op)) => TxnOp::Write(op),
+                    Err(error) => return Err(ServiceError { op: Some(position), ..error }),
+                },
+                Step::Get => {
+                    TxnOp::Get { slot: slot_of(entry.id, entry.layout, key), key: key.clone() }
+                }
+            };
+            ops.push(op);
+        }
+        Ok(ops)
+    }
+}
+
+fn kind_of(step: &Step) -> StepKind {
+    match step {
+        Step::Get => StepKind::Get,
+        Step::Write(write) if write.op == WriteOp::Delete => StepKind::Delete,
+        Step::Write(_) => StepKind::Set,
+    }
+}
+
+fn compares_number(request: &TxnRequest) -> bool {
+    request.compare.iter().any(|comparison| matches!(comparison.test, KeyTest::Number(..)))
+}
+
+/// Returns a comparison as a group takes it.
+fn compare_of(routes: &RoutingTable, entry: &NamespaceEntry, comparison: &Comparison) -> Compare {
+    let Comparison { key, test } = comparison;
+    let slot = slot_of(entry.id, entry.layout, key);
+    let tag_group = routes.tag_group(slot).unwrap_or(GroupId::SYSTEM);
+    Compare { slot, key: key.clone(), test: test_of(test, tag_group) }
 }
 
 fn test_of(test: &KeyTest, group: GroupId) -> RowTest {
@@ -302,6 +321,15 @@ fn test_of(test: &KeyTest, group: GroupId) -> RowTest {
     }
 }
 
+/// Returns the writes of both branches.
+fn write_ops(request: &TxnRequest) -> impl Iterator<Item = &WriteOp> {
+    request.then.iter().chain(&request.or_else).filter_map(|step| match &step.step {
+        Step::Write(write) => Some(&write.op),
+        Step::Get => None,
+    })
+}
+
+/// Returns the keys of the comparisons and of both branches.
 fn keys(request: &TxnRequest) -> impl Iterator<Item = &Bytes> {
     let steps = request.then.iter().chain(&request.or_else).map(|step| &step.key);
     request.compare.iter().map(|comparison| &comparison.key).chain(steps)
@@ -331,7 +359,7 @@ fn lowest_slot(
 
 /// Rejects a transaction that exceeds the limits, whatever the catalog says.
 fn check_bounds(request: &TxnRequest) -> Result<(), ServiceError> {
-    let (ops, bytes) = request.size();
+    let TxnSize { ops, bytes } = request.size();
     if ops > TXN_OPS_MAX {
         let reason = format!(
             "{ops} comparisons and operations are more than the {TXN_OPS_MAX} of a transaction"

@@ -14,7 +14,7 @@ use tetrarch_model::transaction::{Footprint, KeyHash};
 use tetrarch_model::{GroupId, KeyExpiry, NodeId, WriteOp};
 use tetrarch_placement::Feature;
 
-use super::batch::{Contender, Stage};
+use super::batch::{Contender, Namespace, Stage};
 use super::coordinate::Transaction;
 use super::failure::Failure;
 use super::plan::Part;
@@ -51,7 +51,8 @@ impl<'a> Ticket<'a> {
 
     /// Waits until the transaction may make an attempt, or a batch has made one for it.
     pub(super) async fn admit(&mut self, may_have_committed: bool) -> Result<Admitted, Failure> {
-        let (txn, coordinator) = (self.txn, self.txn.call.coordinator);
+        let txn = self.txn;
+        let coordinator = txn.call.coordinator;
         let mut is_doubtful = false;
         loop {
             txn.wait_for_leaders().await?;
@@ -109,9 +110,10 @@ impl Transaction<'_> {
 
     async fn wait_in_queue(&self, claim: &Arc<Claim>, joins: bool, is_doubtful: bool) -> Call {
         let TxnCall { coordinator, name, entry, request, context, .. } = self.call;
-        let (stage, (send, called)) = (Arc::new(Mutex::new(Stage::Waiting)), oneshot::channel());
+        let stage = Arc::new(Mutex::new(Stage::Waiting));
+        let (send, called) = oneshot::channel();
         let contender = joins.then(|| Contender {
-            namespace: (name.to_owned(), entry.id),
+            namespace: Namespace { name: name.to_owned(), id: entry.id },
             parts: self.parts().cloned().collect(),
             size: request.size(),
             is_doubtful,
@@ -160,7 +162,8 @@ impl Transaction<'_> {
     }
 
     fn keys_of<'p>(&self, parts: impl Iterator<Item = &'p Part>) -> Footprint {
-        let (mut keys, namespace) = (Footprint::default(), self.call.entry.id);
+        let namespace = self.call.entry.id;
+        let mut keys = Footprint::default();
         for Part { request, .. } in parts {
             keys.reads.extend(request.compare.iter().map(|test| match test.is_of_lock() {
                 true => KeyHash::of_lock(namespace, &test.key),

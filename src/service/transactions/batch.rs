@@ -14,6 +14,11 @@
 //! suggest for the earlier ones, and the primary commits only members for which these assumptions were right. So a
 //! batch is not atomic as a whole: T1 and T3 may commit, while T2 queues again, for another batch or to run by itself.
 //!
+//! The queue of a key hands over each member as a [`Contender`], with a channel to its waiting request. During the
+//! attempt it is a [`Seat`], which collects the answers of the groups. At the end the request gets a [`Call`]: its
+//! result (`Ended`), or the order to queue again, for any batch (`Again`), for a batch of members that will probably be
+//! rejected (`Doubtful`), or for an attempt outside any batch (`Alone`).
+//!
 //! # Invariants
 //!
 //! * The decision is proposed once.
@@ -22,46 +27,54 @@
 //! * A batch waits for a group only while all its locks are in groups of higher slots. This lock order prevents
 //!   deadlocks.
 
+mod finish;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use tetrarch_model::transaction::batch::{Batch, Candidate, Decide, Member, Verdict};
-use tetrarch_model::transaction::{Settle, TxnId, TxnStatus};
+use tetrarch_model::transaction::{TxnId, TxnStatus};
 use tetrarch_model::{Action, GroupId, NamespaceId, Reply, Slot};
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::attempt::Attempt;
-use super::failure::{Failure, aborted, finished, full};
+use super::failure::{Failure, aborted, full};
 use super::marking::Marking;
 use super::plan::Part;
-use super::settle::Settled;
 use super::turns::Call;
 use crate::error::{ErrorKind, Outcome, ServiceError};
-use crate::limits::{TXN_BATCH_CONTENDED_FOR, TXN_BATCH_STRAGGLER_WAIT};
-use crate::request::IdempotencyKey;
-use crate::routing::retry::execute_with_retry;
+use crate::limits::TXN_BATCH_CONTENDED_FOR;
+use crate::request::{IdempotencyKey, TxnSize};
+use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Context, Coordinator};
 
+/// The namespace of a transaction. The id tells it from a later namespace of the same name.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Namespace {
+    pub(super) name: String,
+    pub(super) id: NamespaceId,
+}
+
 /// A transaction that may join a batch.
 pub(super) struct Contender {
-    pub(super) namespace: (String, NamespaceId),
-    /// In the order of their slots.
+    pub(super) namespace: Namespace,
+    /// Its share of each group, in the order of their slots.
     pub(super) parts: Vec<Part>,
-    /// Its comparisons and operations, and their bytes.
-    pub(super) size: (usize, usize),
+    pub(super) size: TxnSize,
     /// Whether a batch has found it [`Verdict::Doubtful`]. It then shares a batch only with such members.
     pub(super) is_doubtful: bool,
     pub(super) key: Option<IdempotencyKey>,
     pub(super) context: Context,
     pub(super) stage: Arc<Mutex<Stage>>,
 }
+
+/// A transaction, and the channel to its waiting request.
+pub(super) type Applicant = (Contender, oneshot::Sender<Call>);
 
 /// How far a member has come, which tells its outcome if it cannot wait for the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +105,28 @@ impl Seat {
     fn part_in(&self, group: GroupId) -> Option<&Part> {
         self.txn.parts.iter().find(|part| part.group == group)
     }
+
+    fn has_write(&self) -> bool {
+        self.txn.parts.iter().any(|part| !part.request.only_reads())
+    }
+
+    /// Lets the primary commit the member, unless a group has declined it or its request has ended.
+    fn begin_deciding(&mut self) {
+        let mut stage = self.txn.stage.lock();
+        if self.verdict.is_none() && *stage == Stage::Waiting && !self.send.is_closed() {
+            *stage = Stage::Deciding;
+            self.candidate.may_commit = true;
+        }
+    }
+
+    /// Records the verdict of the primary, unless a participant has declined the member before.
+    fn record_decision(&mut self, verdict: Verdict) {
+        let stage = match *self.verdict.get_or_insert(verdict) {
+            Verdict::Committed { succeeded } => Stage::Committed(succeeded),
+            _ => Stage::Waiting,
+        };
+        *self.txn.stage.lock() = stage;
+    }
 }
 
 /// A group of the batch.
@@ -103,12 +138,23 @@ struct Group {
     known_index: u64,
 }
 
-/// Why a batch has ended without a decision, and at which group.
-type Stopped = (GroupId, Failure);
+/// What a group has answered to its command of the batch.
+struct GroupAnswer {
+    /// The log index of the command, and so of the intents; 0 if the leader has declined it.
+    index: u64,
+    verdicts: Vec<Verdict>,
+}
 
+/// Why a batch has ended without a decision, and at which group.
+struct Stopped {
+    group: GroupId,
+    failure: Failure,
+}
+
+/// One attempt to commit a batch.
 struct Run<'a> {
     node: &'a Coordinator,
-    namespace: (String, NamespaceId),
+    namespace: Namespace,
     seats: Vec<Seat>,
     primary: Group,
     attempt: Attempt,
@@ -117,52 +163,71 @@ struct Run<'a> {
 }
 
 /// Makes one attempt for all members, and tells each what has become of it.
-pub(super) async fn run(
-    node: &Arc<Coordinator>,
-    members: Vec<(Contender, oneshot::Sender<Call>)>,
-    contended: &Contended,
-) {
+pub(super) async fn run(node: &Arc<Coordinator>, members: Vec<Applicant>, contended: &Contended) {
     let Some(routes) = node.routing_table() else { return };
-    let (mut ready, mut slots) = (Vec::new(), BTreeMap::new());
+    let ready = keep_ready(node, &routes, members);
+    let groups = groups_of(node, &ready);
+    let Some((&primary, participants)) = groups.split_first() else { return };
+
+    // The batch has as much time as the member with the latest deadline.
+    let latest = ready.iter().map(|(txn, _)| txn).max_by_key(|txn| txn.context.deadline);
+    let Some(latest) = latest else { return };
+    let namespace = latest.namespace.clone();
+    let context = Context::new(latest.context.deadline, latest.context.request_id.clone());
+
+    let mut attempt = Attempt::begin(node, primary.slot);
+    let mut seats = Vec::with_capacity(ready.len());
+    for (txn, send) in ready {
+        let candidate = Candidate { id: attempt.add(), may_commit: false, ballots: Vec::new() };
+        seats.push(Seat { txn, send, candidate, verdict: None });
+    }
+    let marking = Marking::default();
+    let mut run = Run { node, namespace, seats, primary, attempt, marking, contended };
+
+    if let Err(stopped) = run.prepare_all(participants, &context).await {
+        return run.give_up(stopped).await;
+    }
+    match run.decide(&context).await {
+        Ok(primary_intent) => run.finish(&groups, primary_intent).await,
+        Err(failure) => run.give_up(Stopped { group: primary.id, failure }).await,
+    }
+}
+
+/// Returns the members that can take part now, and sends the others back to their queue.
+fn keep_ready(
+    node: &Coordinator,
+    routes: &RoutingTable,
+    members: Vec<Applicant>,
+) -> Vec<Applicant> {
+    let mut ready = Vec::new();
     for (txn, send) in members {
-        let is_moved = |part: &Part| routes.group(part.slot) != Some(part.group);
-        if txn.parts.iter().any(is_moved)
-            || node.check_admission_by(&routes, &txn.context.admission).is_err()
-        {
+        let has_moved = txn.parts.iter().any(|part| routes.group(part.slot) != Some(part.group));
+        if has_moved || node.check_admission_by(routes, &txn.context.admission).is_err() {
             drop(send.send(Call::Alone));
         } else if txn.parts.iter().any(|part| node.lacks_leader(part.group)) {
             drop(send.send(Call::Again));
         } else {
-            for part in &txn.parts {
-                let lowest = slots.entry(part.group).or_insert(part.slot);
-                *lowest = part.slot.min(*lowest);
-            }
             ready.push((txn, send));
         }
     }
-    let group = |(id, slot)| Group { id, slot, known_index: node.known_index(id) };
-    let mut groups: Vec<Group> = slots.into_iter().map(group).collect();
-    groups.sort_unstable_by_key(|group| group.slot);
-    let latest = ready.iter().map(|(txn, _)| txn).max_by_key(|txn| txn.context.deadline);
-    let Some(((&primary, others), latest)) = groups.split_first().zip(latest) else { return };
-    let namespace = latest.namespace.clone();
-    let context = Context::new(latest.context.deadline, latest.context.request_id.clone());
-    let mut attempt = Attempt::begin(node, primary.slot);
-    let seat = |(txn, send)| {
-        let candidate = Candidate { id: attempt.add(), may_commit: false, ballots: Vec::new() };
-        Seat { txn, send, candidate, verdict: None }
-    };
-    let seats = ready.into_iter().map(seat).collect();
-    let marking = Marking::default();
-    let mut run = Run { node, namespace, seats, primary, attempt, marking, contended };
-    let decided = match run.prepare_all(others, &context).await {
-        Ok(()) => run.decide(&context).await.map_err(|failure| (primary.id, failure)),
-        Err(stopped) => Err(stopped),
-    };
-    match decided {
-        Ok(intent) => run.finish(&groups, intent).await,
-        Err(stopped) => run.give_up(stopped).await,
+    ready
+}
+
+/// Returns the groups of all members, in the order of their slots. The first one is the primary.
+fn groups_of(node: &Coordinator, members: &[Applicant]) -> Vec<Group> {
+    let mut lowest_slots = BTreeMap::new();
+    for (txn, _) in members {
+        for part in &txn.parts {
+            let lowest = lowest_slots.entry(part.group).or_insert(part.slot);
+            *lowest = part.slot.min(*lowest);
+        }
     }
+    let mut groups = Vec::with_capacity(lowest_slots.len());
+    for (id, slot) in lowest_slots {
+        groups.push(Group { id, slot, known_index: node.known_index(id) });
+    }
+    groups.sort_unstable_by_key(|group| group.slot);
+    groups
 }
 
 impl Run<'_> {
@@ -184,6 +249,7 @@ impl Run<'_> {
         self.prepare(&tried, false, context).await
     }
 
+    /// Prepares the members in some groups at once. `waits` tells whether a group waits for the locks that it meets.
     async fn prepare(
         &mut self,
         groups: &[Group],
@@ -192,15 +258,34 @@ impl Run<'_> {
     ) -> Result<(), Stopped> {
         self.attempt.participants.extend(groups.iter().map(|group| group.slot));
         let answers =
-            join_all(groups.iter().map(|it| self.propose(*it, waits, None, context))).await;
-        let met =
-            groups.iter().zip(&answers).filter(|(_, it)| matches!(it, Err(Failure::Conflict)));
-        self.contended.lock().extend(met.map(|(group, _)| (group.id, TXN_BATCH_CONTENDED_FOR)));
-        let mut asked: Vec<_> = self.seats.iter_mut().filter(|it| it.verdict.is_none()).collect();
+            join_all(groups.iter().map(|group| self.propose(*group, waits, None, context))).await;
+        self.note_conflicts(groups, &answers);
+        self.record_ballots(groups, answers)
+    }
+
+    /// Makes the next batches of the queue wait for the groups in which this one has met locks.
+    fn note_conflicts(&self, groups: &[Group], answers: &[Result<GroupAnswer, Failure>]) {
+        let mut contended = self.contended.lock();
         for (group, answer) in groups.iter().zip(answers) {
-            let (_, verdicts) = answer.map_err(|failure| (group.id, failure))?;
+            if matches!(answer, Err(Failure::Conflict)) {
+                contended.insert(group.id, TXN_BATCH_CONTENDED_FOR);
+            }
+        }
+    }
+
+    /// Gives each member the ballots of its participants, or the verdict of one that has declined it.
+    fn record_ballots(
+        &mut self,
+        groups: &[Group],
+        answers: Vec<Result<GroupAnswer, Failure>>,
+    ) -> Result<(), Stopped> {
+        // The groups were asked at once, so each also answers for the members that another one declines here.
+        let mut asked: Vec<&mut Seat> =
+            self.seats.iter_mut().filter(|seat| seat.verdict.is_none()).collect();
+        for (group, answer) in groups.iter().zip(answers) {
+            let answer = answer.map_err(|failure| Stopped { group: group.id, failure })?;
             let seats = asked.iter_mut().filter(|seat| seat.part_in(group.id).is_some());
-            for (seat, verdict) in seats.zip(verdicts) {
+            for (seat, verdict) in seats.zip(answer.verdicts) {
                 match verdict {
                     Verdict::Prepared(ballot) => seat.candidate.ballots.push((group.slot, *ballot)),
                     declined => seat.verdict = Some(declined),
@@ -212,71 +297,43 @@ impl Run<'_> {
 
     /// Lets the primary decide, and returns the index of its intents; 0 if its leader has declined the batch.
     async fn decide(&mut self, context: &Context) -> Result<u64, Failure> {
-        for Seat { txn, send, candidate, verdict } in &mut self.seats {
-            let mut stage = txn.stage.lock();
-            if verdict.is_none() && *stage == Stage::Waiting && !send.is_closed() {
-                (*stage, candidate.may_commit) = (Stage::Deciding, true);
-            }
+        for seat in &mut self.seats {
+            seat.begin_deciding();
         }
         let forget = self.node.transactions.take_finished(self.primary.id);
         let decided = self.propose(self.primary, true, Some(&forget), context).await;
-        self.attempt.may_commit = matches!(decided, Ok(_) | Err(Failure::Uncertain(_)));
-        if matches!(decided, Err(Failure::Uncertain(_))) {
+        let is_uncertain = matches!(decided, Err(Failure::Uncertain(_)));
+        self.attempt.may_commit = decided.is_ok() || is_uncertain;
+        if is_uncertain {
             self.node.metrics.fast_paths.txn_batch_lost.inc();
         }
-        let (intent, verdicts) = decided?;
-        for (seat, verdict) in self.seats.iter_mut().zip(verdicts) {
-            *seat.txn.stage.lock() = match *seat.verdict.get_or_insert(verdict) {
-                Verdict::Committed { succeeded } => Stage::Committed(succeeded),
-                _ => Stage::Waiting,
-            };
+        let answer = decided?;
+        for (seat, verdict) in self.seats.iter_mut().zip(answer.verdicts) {
+            seat.record_decision(verdict);
         }
-        Ok(intent)
+        Ok(answer.index)
     }
 
-    /// Proposes the batch of a group once; `forget` is set for the primary. Returns its index and the verdicts.
+    /// Proposes the batch of a group once. `forget` is set for the primary, and has the earlier transactions whose
+    /// decisions it may remove.
     async fn propose(
         &self,
         group: Group,
         waits: bool,
         forget: Option<&[TxnId]>,
         context: &Context,
-    ) -> Result<(u64, Vec<Verdict>), Failure> {
-        let (node, Group { slot, known_index, .. }) = (self.node, group);
-        let writes = self
-            .seats
-            .iter()
-            .any(|seat| seat.txn.parts.iter().any(|part| !part.request.only_reads()));
-        let router = |routes: &RoutingTable| {
-            // The primary may have no member that checks this.
-            if routes.group(slot) != Some(group.id) {
-                return Err(ErrorKind::Resharded.into());
-            }
-            let entry = routes.writable(&self.namespace.0)?;
-            let candidate = |Seat { txn, candidate, .. }: &Seat| Candidate {
-                may_commit: candidate.may_commit
-                    && entry.id == self.namespace.1
-                    && node.check_admission_by(routes, &txn.context.admission).is_ok(),
-                ..candidate.clone()
-            };
-            let decide = forget.map(|forget| Decide {
-                coordinator: node.node,
-                candidates: self.seats.iter().map(candidate).collect(),
-                forget: forget.to_vec(),
-            });
-            let members = self.members_in(routes, group.id)?;
-            let batch = Batch { primary: self.primary.slot, waits, known_index, members, decide };
-            let space = self.marking.route(routes, node.namespace_spec(routes, entry), writes);
-            let action = Action::Batch(space, Box::new(batch));
-            node.proposal(routes, Target::Slot(slot), entry.id, action, None)
-        };
+    ) -> Result<GroupAnswer, Failure> {
+        let node = self.node;
+        let router = |routes: &RoutingTable| self.route(routes, group, waits, forget);
         let result = match execute_with_retry(node, context, &router).await {
             Ok(result) => node.settle(result, false)?.ok_or_else(aborted)?.proposal_result()?,
             Err(error) if error.outcome() == Outcome::NotApplied => return Err(error.into()),
             Err(error) => return Err(Failure::Uncertain(error.to_string())),
         };
         match result.reply {
-            Reply::TxnStatus(TxnStatus::Batch(verdicts)) => Ok((result.index, verdicts)),
+            Reply::TxnStatus(TxnStatus::Batch(verdicts)) => {
+                Ok(GroupAnswer { index: result.index, verdicts })
+            }
             Reply::TxnStatus(TxnStatus::Aborted) => Err(aborted()),
             Reply::TxnStatus(TxnStatus::Full) => Err(full()),
             Reply::Locked => {
@@ -287,21 +344,69 @@ impl Run<'_> {
         }
     }
 
+    /// Builds the command for a group by one catalog.
+    fn route(
+        &self,
+        routes: &RoutingTable,
+        group: Group,
+        waits: bool,
+        forget: Option<&[TxnId]>,
+    ) -> Result<RoutedRequest, ServiceError> {
+        // The primary may have no member that checks this.
+        if routes.group(group.slot) != Some(group.id) {
+            return Err(ErrorKind::Resharded.into());
+        }
+        let entry = routes.writable(&self.namespace.name)?;
+        let decide = forget.map(|forget| Decide {
+            coordinator: self.node.node,
+            candidates: self.candidates(routes, entry.id),
+            forget: forget.to_vec(),
+        });
+        let batch = Batch {
+            primary: self.primary.slot,
+            waits,
+            known_index: group.known_index,
+            members: self.members_in(routes, group.id)?,
+            decide,
+        };
+        let writes = self.seats.iter().any(Seat::has_write);
+        let space = self.marking.route(routes, self.node.namespace_spec(routes, entry), writes);
+        let action = Action::Batch(space, Box::new(batch));
+        self.node.proposal(routes, Target::Slot(group.slot), entry.id, action, None)
+    }
+
+    /// Returns the members as the primary decides them. One may commit only if its namespace is still the one with the
+    /// id `current`, and its client still has its rights.
+    fn candidates(&self, routes: &RoutingTable, current: NamespaceId) -> Vec<Candidate> {
+        let mut candidates = Vec::with_capacity(self.seats.len());
+        for seat in &self.seats {
+            let may_commit = seat.candidate.may_commit
+                && current == self.namespace.id
+                && self.node.check_admission_by(routes, &seat.txn.context.admission).is_ok();
+            candidates.push(Candidate { may_commit, ..seat.candidate.clone() });
+        }
+        candidates
+    }
+
     /// Returns the parts in a group, of the members that no group has declined.
     fn members_in(
         &self,
         routes: &RoutingTable,
         group: GroupId,
     ) -> Result<Vec<Member>, ServiceError> {
-        let (mut members, namespace) = (Vec::new(), (self.namespace.0.as_str(), self.namespace.1));
+        let namespace = (self.namespace.name.as_str(), self.namespace.id);
+        let mut members = Vec::new();
         for (position, seat) in self.seats.iter().enumerate() {
-            let (Some(part), None) = (seat.part_in(group), &seat.verdict) else { continue };
+            if seat.verdict.is_some() {
+                continue;
+            }
+            let Some(part) = seat.part_in(group) else { continue };
             let key = seat.txn.key.as_ref();
             members.push(Member {
                 position,
                 part: part.for_group(self.node, routes, namespace, seat.candidate.id)?,
                 slot: part.slot,
-                idempotency_key: key.map(|key| key.scoped(namespace.1)),
+                idempotency_key: key.map(|key| key.scoped(self.namespace.id)),
                 user: key.and_then(|key| key.user.clone()),
                 quoted_key: key.and_then(|key| key.quoted.clone()),
             });
@@ -309,82 +414,9 @@ impl Run<'_> {
         Ok(members)
     }
 
-    /// Applies the decisions in all groups, and answers the members.
-    async fn finish(mut self, groups: &[Group], primary_intent: u64) {
-        let (node, mut context) = (self.node, self.node.settling());
-        context.deadline =
-            self.seats.iter().fold(context.deadline, |at, it| at.max(it.txn.context.deadline));
-        let intent_of = |seat: &Seat, group: &Group| {
-            let ballot = seat.candidate.ballots.iter().find(|(slot, _)| *slot == group.slot);
-            // A replay over lost rows may commit other members, so the primary releases the declined ones too.
-            let is_at_primary = group.id == self.primary.id
-                && primary_intent > 0
-                && seat.part_in(group.id).is_some();
-            ballot.map(|(_, ballot)| ballot.intent).or(is_at_primary.then_some(primary_intent))
-        };
-        let finish_in = |group: &Group| {
-            let command = |seat: &Seat| {
-                let (id, intent) = (seat.candidate.id, intent_of(seat, group)?);
-                let command = match seat.verdict {
-                    Some(Verdict::Committed { succeeded }) => {
-                        let outcome = self.marking.outcome(succeeded, primary_intent);
-                        Settle::Finish { id, intent, outcome }
-                    }
-                    _ => Settle::Release(id),
-                };
-                Some(((id, group.id), command))
-            };
-            let (parts, commands): (Vec<_>, Vec<_>) = self.seats.iter().filter_map(command).unzip();
-            node.settle_all_at(group.slot, commands, &context).map(|all| parts.into_iter().zip(all))
-        };
-        let mut open: FuturesUnordered<_> = groups.iter().map(finish_in).collect();
-        let (mut results, mut is_clean) = (BTreeMap::new(), true);
-        while !open.is_empty() {
-            // Callers that return together fill the next batch, but none waits long for a group that it does not need.
-            let all = async {
-                while let Some(ended) = open.next().await {
-                    results.extend(ended);
-                }
-            };
-            let wait_max = node.with_round_trips(TXN_BATCH_STRAGGLER_WAIT);
-            tokio::time::timeout(wait_max, all).await.unwrap_or_default();
-            for seat in std::mem::take(&mut self.seats) {
-                let own = groups.iter().filter(|group| intent_of(&seat, group).is_some());
-                let parts: Vec<_> = own.map(|group| (seat.candidate.id, group.id)).collect();
-                if parts.iter().all(|part| results.contains_key(part)) {
-                    let own: Vec<Settled> =
-                        parts.iter().filter_map(|part| results.remove(part)).collect();
-                    is_clean &= own.iter().all(Result::is_ok);
-                    self.answer(seat, own);
-                } else {
-                    self.seats.push(seat);
-                }
-            }
-        }
-        if is_clean {
-            self.attempt.participants.clear();
-        }
-    }
-
-    /// Tells a member of a decided batch what has become of it.
-    fn answer(&self, Seat { txn, send, candidate, verdict }: Seat, results: Vec<Settled>) {
-        drop(send.send(match verdict {
-            Some(Verdict::Committed { succeeded }) => {
-                self.node.metrics.transactions.batched.inc();
-                if results.iter().all(Result::is_ok) {
-                    let primary = (self.primary.id, self.primary.slot);
-                    self.node.transactions.forget_later(primary, [candidate.id]);
-                }
-                Call::Ended(finished(succeeded, results))
-            }
-            Some(Verdict::Doubtful) if !txn.is_doubtful => Call::Doubtful,
-            Some(Verdict::Alone | Verdict::Doubtful) => Call::Alone,
-            _ => Call::Again,
-        }));
-    }
-
     /// Answers the members of a batch without a known decision, and ends its intents.
-    async fn give_up(mut self, (group, failure): Stopped) {
+    async fn give_up(mut self, stopped: Stopped) {
+        let Stopped { group, failure } = stopped;
         let has_leader = !self.node.lacks_leader(group);
         for seat in self.seats {
             let call = match &failure {

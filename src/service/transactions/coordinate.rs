@@ -1,4 +1,8 @@
-//! Coordinates one transaction across groups.
+//! Coordinates one transaction across groups with two-phase commit.
+//!
+//! The group of its lowest slot is the *primary*, and the other groups are *participants*. In one attempt each
+//! participant locks its keys, stores its changes as an *intent* and votes (`Prepare`). The primary decides and applies
+//! its own part (`Commit`). The participants then apply theirs (`Finish`).
 //!
 //! Promises: each attempt has a new id, and proposes its `Commit` once. Another attempt follows only if this one
 //! surely had no effect, or if a second effect is impossible: the request has an idempotency key, or only reads.
@@ -8,7 +12,7 @@ use futures_util::future::join_all;
 
 use super::admission::{Admitted, Ticket};
 use super::attempt::Attempt;
-use super::failure::{Failure, LOST, aborted, finished, full, unfinished};
+use super::failure::{Earlier, Failure, LOST, aborted, finished, full, unfinished};
 use super::marking::Marking;
 use super::plan::{Part, joined};
 use super::replay::{Answer, Record, TxnCall};
@@ -56,28 +60,23 @@ impl Prepared {
     }
 }
 
-/// What the attempts so far have shown of the outcome.
-#[derive(Default)]
-struct Earlier {
-    /// Why one of them may have committed.
-    uncertain: Option<String>,
-    /// The error for one that has committed, and has no result.
-    decided: Option<ErrorKind>,
+/// What all participants together have answered to `Prepare`.
+struct Votes {
+    /// The sum of their votes; `None` if one of them has no intent.
+    vote: Option<Vote>,
+    /// A slot of each participant, and the index of its intent.
+    intents: Vec<(Slot, u64)>,
 }
 
-impl Earlier {
-    /// Returns the error of the request, whose last attempt has ended with this one.
-    fn conclude(self, error: ServiceError) -> ServiceError {
-        // Only the primary's record, or a decision that it stores, tells what an earlier attempt has done.
-        let is_stored = error.replayed || (error.op.is_some() && error.code() != "quota_exceeded");
-        let kind = match (self.decided, self.uncertain) {
-            _ if is_stored || error.outcome() == Outcome::Applied => return error,
-            (Some(kind), _) => kind,
-            (None, Some(reason)) => ErrorKind::OutcomeUnknown { reason },
-            (None, None) => return error,
-        };
-        ServiceError { kind, op: None, ..error }
-    }
+/// What a proposal can do to the transaction, which tells whether it may be sent twice.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// It decides nothing: a `Prepare`, or a `Commit` without a vote.
+    NoDecision,
+    /// It decides, and no earlier attempt has committed.
+    Decision,
+    /// It decides, but an earlier attempt may have committed after this index of the primary.
+    DecisionAfter(u64),
 }
 
 impl Transaction<'_> {
@@ -143,13 +142,18 @@ impl Transaction<'_> {
     pub(crate) async fn replay_at_primary(&self) -> Result<Option<TxnResult>, ServiceError> {
         let mut attempt = Attempt::begin(self.call.coordinator, self.primary.slot);
         let commit = |space, part| {
-            let (intents, forget) = (Vec::new(), Vec::new());
-            Action::Commit(
-                space,
-                Box::new(Commit { part, known_index: 0, vote: None, intents, forget }),
-            )
+            let commit = Commit {
+                part,
+                known_index: 0,
+                vote: None,
+                intents: Vec::new(),
+                forget: Vec::new(),
+            };
+            Action::Commit(space, Box::new(commit))
         };
-        match self.propose(self.primary, attempt.add(), &commit, None, &Marking::default()).await {
+        let id = attempt.add();
+        let marking = Marking::default();
+        match self.propose(self.primary, id, &commit, Effect::NoDecision, &marking).await {
             Ok(Answer::Stored(record)) => self.call.replay(vec![Some(record)]).await.map(Some),
             Ok(Answer::New(_) | Answer::NoRecord) | Err(Failure::Conflict) => Ok(None),
             Err(Failure::Final(error)) => Err(error),
@@ -168,12 +172,15 @@ impl Transaction<'_> {
     ) -> Result<TxnResult, Failure> {
         let TxnCall { coordinator, entry, request, context, .. } = self.call;
         let primary = coordinator.leaders.known(self.primary.group).unwrap_or(coordinator.node);
-        let (control, (_, bytes)) = (&coordinator.admission_control, request.size());
-        let cost = bytes + coordinator.expected_work(entry.id, Some(request.work()));
-        let permit = control.enter(Resource::Transactions(primary), entry.id, cost, context).await;
-        let permit = permit
-            .ok_or_else(|| coordinator.not_admitted(entry.id, self.parts().map(|it| it.group)))?;
-        let result = match self.attempt(self.others.len() == 1, known_index, record_index).await {
+        let cost = request.size().bytes + coordinator.expected_work(entry.id, Some(request.work()));
+        let resource = Resource::Transactions(primary);
+        let permit = coordinator.admission_control.enter(resource, entry.id, cost, context).await;
+        let Some(permit) = permit else {
+            let groups = self.parts().map(|part| part.group);
+            return Err(coordinator.not_admitted(entry.id, groups).into());
+        };
+        let waits_at_first = self.others.len() == 1;
+        let result = match self.attempt(waits_at_first, known_index, record_index).await {
             Err(Failure::Conflict) => self.attempt(true, known_index, record_index).await,
             ended => ended,
         };
@@ -189,6 +196,7 @@ impl Transaction<'_> {
         std::iter::once(self.primary).chain(self.others)
     }
 
+    /// Makes one attempt. `record_index` is the known index of the first attempt that may have committed.
     async fn attempt(
         &self,
         waits: bool,
@@ -205,27 +213,28 @@ impl Transaction<'_> {
             }
             prepared => prepared?,
         };
-        let (mut vote, mut intents) = (Some(Vote::default()), Vec::new());
-        for (part, prepared) in self.others.iter().zip(&prepared) {
-            match (prepared, &mut vote) {
-                (Prepared::Intent(index, own), Some(sum)) => {
-                    sum.add(own.clone());
-                    intents.push((part.slot, *index));
-                }
-                _ => vote = None,
-            }
-        }
+        let Votes { vote, intents } = self.sum_votes(&prepared);
         let forget = self.call.coordinator.transactions.take_finished(self.primary.group);
         let commit = |space, part| {
-            let (vote, intents, forget) = (vote.clone(), intents.clone(), forget.clone());
-            Action::Commit(space, Box::new(Commit { part, known_index, vote, intents, forget }))
+            let commit = Commit {
+                part,
+                known_index,
+                vote: vote.clone(),
+                intents: intents.clone(),
+                forget: forget.clone(),
+            };
+            Action::Commit(space, Box::new(commit))
         };
         // Without a vote the primary only returns its record.
         attempt.may_commit = vote.is_some();
-        let commits = vote.is_some().then_some(record_index);
+        let effect = match (&vote, record_index) {
+            (None, _) => Effect::NoDecision,
+            (Some(_), None) => Effect::Decision,
+            (Some(_), Some(index)) => Effect::DecisionAfter(index),
+        };
         let marking = Marking::default();
-        let answer = match self.propose(self.primary, id, &commit, commits, &marking).await {
-            Err(Failure::Uncertain(reason)) if commits.is_none() => {
+        let answer = match self.propose(self.primary, id, &commit, effect, &marking).await {
+            Err(Failure::Uncertain(reason)) if effect == Effect::NoDecision => {
                 Err(Failure::Refused(ErrorKind::Unavailable { reason }))
             }
             answer => answer,
@@ -250,6 +259,19 @@ impl Transaction<'_> {
         self.result(std::iter::once(primary).chain(others).collect())
     }
 
+    fn sum_votes(&self, answers: &[Prepared]) -> Votes {
+        let mut sum = Vote::default();
+        let mut intents = Vec::new();
+        for (part, answer) in self.others.iter().zip(answers) {
+            let Prepared::Intent(index, vote) = answer else {
+                return Votes { vote: None, intents };
+            };
+            sum.add(vote.clone());
+            intents.push((part.slot, *index));
+        }
+        Votes { vote: Some(sum), intents }
+    }
+
     /// Prepares all participants: at once, or one after the other if they wait for locks.
     async fn prepare_all(
         &self,
@@ -263,7 +285,9 @@ impl Transaction<'_> {
             let mut answers = all.iter();
             attempt.participants.retain(|_| match answers.next() {
                 Some(Ok(prepared)) => prepared.has_intent(),
-                other => !matches!(other, Some(Err(Failure::Conflict))),
+                Some(Err(Failure::Conflict)) => false,
+                // After any other failure the participant may have an intent.
+                Some(Err(_)) | None => true,
             });
             return all.into_iter().collect();
         }
@@ -282,7 +306,8 @@ impl Transaction<'_> {
         let primary = self.primary.slot;
         let prepare =
             |space, part| Action::Prepare(space, Box::new(Prepare { part, primary, waits }));
-        let result = match self.propose(part, id, &prepare, None, &Marking::default()).await {
+        let marking = Marking::default();
+        let result = match self.propose(part, id, &prepare, Effect::NoDecision, &marking).await {
             // Without a commit, an intent has no effect.
             Err(Failure::Uncertain(reason)) => {
                 return Err(Failure::Refused(ErrorKind::Unavailable { reason }));
@@ -307,14 +332,13 @@ impl Transaction<'_> {
         }
     }
 
-    /// Proposes the action of a part. `commits` is set for a `Commit` with a vote, and has the known index of the first
-    /// attempt that may have committed.
+    /// Proposes the action of a part.
     async fn propose(
         &self,
         part: &Part,
         id: TxnId,
         action: &(dyn Fn(NamespaceSpec, TxnPart) -> Action + Sync),
-        commits: Option<Option<u64>>,
+        effect: Effect,
         marking: &Marking,
     ) -> Result<Answer, Failure> {
         let TxnCall { coordinator, name, context, .. } = self.call;
@@ -322,22 +346,19 @@ impl Transaction<'_> {
             let entry = routes.writable(name)?;
             let own = part.for_group(coordinator, routes, (name, self.call.entry.id), id)?;
             let space = coordinator.namespace_spec(routes, entry);
-            let action = action(marking.route(routes, space, !self.call.request.only_reads()), own);
-            let mut routed = coordinator.proposal(
-                routes,
-                Target::Slot(part.slot),
-                entry.id,
-                action,
-                self.key,
-            )?;
-            if let Some(Some(index)) = commits {
+            let space = marking.route(routes, space, !self.call.request.only_reads());
+            let target = Target::Slot(part.slot);
+            let mut routed =
+                coordinator.proposal(routes, target, entry.id, action(space, own), self.key)?;
+            if let Effect::DecisionAfter(index) = effect {
                 routed.set_known_index(index);
             }
-            Ok(RoutedRequest { repeatable: commits.is_none(), ..routed })
+            Ok(RoutedRequest { repeatable: effect == Effect::NoDecision, ..routed })
         };
+        let may_have_committed = matches!(effect, Effect::DecisionAfter(_));
         match execute_with_retry(coordinator, context, &router).await {
-            Ok(result) if commits.is_none() => Ok(result.answer(part.slot)?),
-            Ok(result) => match coordinator.settle(result, matches!(commits, Some(Some(_))))? {
+            Ok(result) if effect == Effect::NoDecision => Ok(result.answer(part.slot)?),
+            Ok(result) => match coordinator.settle(result, may_have_committed)? {
                 Some(result) => Ok(result.answer(part.slot)?),
                 None => Err(aborted()),
             },
@@ -398,8 +419,8 @@ impl Transaction<'_> {
             _ => None,
         });
         let primary = if let Answer::Stored(record) = primary { Some(record) } else { None };
-        let records: Vec<_> =
-            [primary].into_iter().chain(prepared.into_iter().map(Prepared::into_record)).collect();
+        let participants = prepared.into_iter().map(Prepared::into_record);
+        let records: Vec<_> = std::iter::once(primary).chain(participants).collect();
         match mismatch {
             Some(error) if records.iter().all(Option::is_none) => Err(error),
             _ => self.call.replay(records).await,
@@ -414,7 +435,8 @@ impl Transaction<'_> {
         else {
             return Err(internal(self.primary.group, "the first part has no result").into());
         };
-        let (mut seen, mut results) = (Session::default(), Vec::with_capacity(others.len() + 1));
+        let mut seen = Session::default();
+        let mut results = Vec::with_capacity(others.len() + 1);
         results.push((self.primary, std::mem::take(&mut reply.results)));
         for (part, other) in self.others.iter().zip(others) {
             seen.note(other.group, other.index);
@@ -429,9 +451,9 @@ impl Transaction<'_> {
                 }
             }
         }
-        let groups;
-        (reply.results, groups) = joined(reply.succeeded, results.into_iter())
+        let (step_results, groups) = joined(reply.succeeded, results.into_iter())
             .ok_or_else(|| internal(group, "a part has another number of results than of steps"))?;
+        reply.results = step_results;
         Ok(TxnResult { reply, groups, seen: Some(seen), group, index, leader: Some(by), replayed })
     }
 }

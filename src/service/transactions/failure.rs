@@ -1,9 +1,9 @@
-//! The ways in which an attempt of a transaction across groups ends without a result.
+//! The ways in which an attempt of a transaction across groups ends without a result, and the error for its client.
 
 use tetrarch_model::Reply;
 
 use super::settle::Settled;
-use crate::error::{ErrorKind, ServiceError};
+use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::keys::write::ProposalResult;
 
 /// Why an attempt has ended without a result.
@@ -23,6 +23,30 @@ pub(super) enum Failure {
 impl From<ServiceError> for Failure {
     fn from(error: ServiceError) -> Self {
         Self::Final(error)
+    }
+}
+
+/// What the attempts so far have shown of the outcome.
+#[derive(Default)]
+pub(super) struct Earlier {
+    /// Why one of them may have committed.
+    pub(super) uncertain: Option<String>,
+    /// The error for one that has committed, and has no result.
+    pub(super) decided: Option<ErrorKind>,
+}
+
+impl Earlier {
+    /// Returns the error of the request, whose last attempt has ended with this one.
+    pub(super) fn conclude(self, error: ServiceError) -> ServiceError {
+        // Only the primary's record, or a decision that it stores, tells what an earlier attempt has done.
+        let is_stored = error.replayed || (error.op.is_some() && error.code() != "quota_exceeded");
+        let kind = match (self.decided, self.uncertain) {
+            _ if is_stored || error.outcome() == Outcome::Applied => return error,
+            (Some(kind), _) => kind,
+            (None, Some(reason)) => ErrorKind::OutcomeUnknown { reason },
+            (None, None) => return error,
+        };
+        ServiceError { kind, op: None, ..error }
     }
 }
 

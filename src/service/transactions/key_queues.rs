@@ -1,5 +1,6 @@
 //! Lets commands and reads wait for the locks of transactions across groups.
 //!
+//! A prepared transaction has an *intent* in the group: its changes, and the locks on its keys, until it ends.
 //! The state machine never waits: it answers `Locked`. The leader then queues the command behind those that
 //! came earlier for the same keys, and proposes it again when the keys are free.
 //!
@@ -19,7 +20,7 @@ use tetrarch_consensus::{ProposeError, ReadError};
 use tetrarch_model::rows::LOCKS_KEY;
 use tetrarch_model::transaction::batch::Verdict;
 use tetrarch_model::transaction::{Footprint, KeyHash, LockTable, Settle, TxnId, TxnStatus};
-use tetrarch_model::{Action, Command, GroupId, LockRow, Reply, Row, split_data_key};
+use tetrarch_model::{Action, Command, GroupId, LeaseId, LockRow, Reply, Row, split_data_key};
 use tetrarch_runtime::CollectBTree;
 
 use crate::limits::{
@@ -55,8 +56,8 @@ struct Waiter {
     left: Notify,
 }
 
-/// A permit in the queue of a group. Dropping it leaves the queue.
-struct UserPermit<'a> {
+/// A place in the queue of a group. Dropping it leaves the queue.
+struct Place<'a> {
     queues: &'a KeyQueues,
     group: GroupId,
     number: u64,
@@ -98,13 +99,8 @@ impl KeyQueues {
         waiters.any(|waiter| keys.conflicts_with(&waiter.keys))
     }
 
-    /// Queues a command at the end, or at the permit that it had before; `None` if too many wait.
-    fn join(
-        &self,
-        group: GroupId,
-        keys: Footprint,
-        earlier: Option<u64>,
-    ) -> Option<UserPermit<'_>> {
+    /// Queues a command at the end, or at the place that it had before; `None` if too many wait.
+    fn join(&self, group: GroupId, keys: Footprint, earlier: Option<u64>) -> Option<Place<'_>> {
         let mut state = self.state.lock();
         if self.count.load(Ordering::Relaxed) >= TXN_WAITERS_MAX {
             return None;
@@ -114,31 +110,35 @@ impl KeyQueues {
         let waiter = Arc::new(Waiter { keys, left: Notify::new() });
         state.groups.entry(group).or_default().insert(number, Arc::clone(&waiter));
         self.count.fetch_add(1, Ordering::Relaxed);
-        Some(UserPermit { queues: self, group, number, waiter })
+        Some(Place { queues: self, group, number, waiter })
     }
 }
 
-impl UserPermit<'_> {
+impl Place<'_> {
     /// Waits until no earlier command for the same keys is queued.
     async fn turn(&self) {
         loop {
             let earlier;
             let left = {
                 let state = self.queues.state.lock();
-                let ahead = state.groups.get(&self.group).map(|queue| queue.range(..self.number));
-                let mut ahead = ahead.into_iter().flatten().map(|(_, waiter)| waiter);
-                let conflicts = |other: &&Arc<Waiter>| self.waiter.keys.conflicts_with(&other.keys);
-                let Some(found) = ahead.rfind(conflicts) else { return };
-                earlier = Arc::clone(found);
+                let Some(found) = self.last_conflict_ahead(&state) else { return };
+                earlier = found;
                 // Created under the lock, so that it gets the notification.
                 earlier.left.notified()
             };
             left.await;
         }
     }
+
+    /// Returns the last of the earlier commands that need one of the same keys.
+    fn last_conflict_ahead(&self, state: &Queues) -> Option<Arc<Waiter>> {
+        let queue = state.groups.get(&self.group)?;
+        let mut ahead = queue.range(..self.number).map(|(_, waiter)| waiter);
+        ahead.rfind(|other| self.waiter.keys.conflicts_with(&other.keys)).map(Arc::clone)
+    }
 }
 
-impl Drop for UserPermit<'_> {
+impl Drop for Place<'_> {
     fn drop(&mut self) {
         let mut state = self.queues.state.lock();
         let queue = state.groups.entry(self.group).or_default();
@@ -155,24 +155,41 @@ impl Drop for UserPermit<'_> {
 /// The reply to a command, and its index.
 type Applied = (Bytes, u64);
 
-/// Returns a transaction that a command prepares, and whether the command waits for locks.
-fn preparing(command: &Command) -> (Option<TxnId>, bool) {
-    match command.request().map(|request| &request.action) {
-        Some(Action::Prepare(_, asked)) => (Some(asked.part.id), asked.waits),
-        Some(Action::Batch(_, asked)) => (asked.members.first().map(|it| it.part.id), asked.waits),
-        _ => (None, true),
+/// Returns the transaction that a command prepares; for a batch, its first member.
+fn prepared_txn(command: &Command) -> Option<TxnId> {
+    match &command.request()?.action {
+        Action::Prepare(_, prepare) => Some(prepare.part.id),
+        Action::Batch(_, batch) => batch.members.first().map(|member| member.part.id),
+        _ => None,
     }
+}
+
+/// Returns whether a command waits for the locks that it meets. Otherwise its reply is `Locked`.
+fn waits_for_locks(command: &Command) -> bool {
+    match command.request().map(|request| &request.action) {
+        Some(Action::Prepare(_, prepare)) => prepare.waits,
+        Some(Action::Batch(_, batch)) => batch.waits,
+        _ => true,
+    }
+}
+
+/// Returns whether the transaction of a command has its intent already, so that the command is a repetition.
+fn is_prepared(table: &LockTable, txn: Option<TxnId>) -> bool {
+    table.locks.iter().any(|locks| Some(locks.id) == txn)
 }
 
 /// Returns the reply that sends the members in this group on by themselves, if the command is a batch. What holds up
 /// one of them then holds up no other.
 fn declined(command: &Command) -> Option<Applied> {
-    let Action::Batch(_, asked) = &command.request()?.action else { return None };
-    let is_here = |position| asked.members.iter().any(|member| member.position == position);
-    let verdict = |position| if is_here(position) { Verdict::Alone } else { Verdict::Later };
-    let verdicts = match &asked.decide {
-        Some(decide) => (0..decide.candidates.len()).map(verdict).collect(),
-        None => vec![Verdict::Alone; asked.members.len()],
+    let Action::Batch(_, batch) = &command.request()?.action else { return None };
+    let verdict_at = |position| {
+        let has_part_here = batch.members.iter().any(|member| member.position == position);
+        if has_part_here { Verdict::Alone } else { Verdict::Later }
+    };
+    // The primary answers for all members of the batch, and a participant for those that it has got.
+    let verdicts = match &batch.decide {
+        Some(decide) => (0..decide.candidates.len()).map(verdict_at).collect(),
+        None => vec![Verdict::Alone; batch.members.len()],
     };
     Some((Reply::TxnStatus(TxnStatus::Batch(verdicts)).encode(), 0))
 }
@@ -180,7 +197,8 @@ fn declined(command: &Command) -> Option<Applied> {
 impl LocalExecution<'_> {
     /// Returns whether earlier commands wait for the keys of a command.
     pub(crate) fn is_contended(&self, command: &Bytes) -> bool {
-        let (queues, group) = (&self.coordinator.transactions.queues, self.group);
+        let queues = &self.coordinator.transactions.queues;
+        let group = self.group;
         queues.count.load(Ordering::Relaxed) > 0
             && queues.state.lock().groups.contains_key(&group)
             && self.keys_of(command).is_some_and(|(_, keys)| queues.has_waiter_for(group, &keys))
@@ -196,7 +214,7 @@ impl LocalExecution<'_> {
         // A batch is large, and one that waits usually meets the locks of another one.
         let looks_first = !is_contended
             && Command::is_batch(command)
-            && Command::decode(command).is_ok_and(|batch| preparing(&batch).1);
+            && Command::decode(command).is_ok_and(|batch| waits_for_locks(&batch));
         if !is_contended && !looks_first {
             let proposed = self.submit(command).await;
             let applied = match proposed {
@@ -211,6 +229,7 @@ impl LocalExecution<'_> {
         Box::pin(self.queue(command, looks_first, memory)).await
     }
 
+    /// Queues a command, and proposes it when its keys are free. `looks_first` is set if it has met no lock so far.
     async fn queue(
         &self,
         encoded: &Bytes,
@@ -218,36 +237,26 @@ impl LocalExecution<'_> {
         mut memory: Option<&mut PeerMemory<'_>>,
     ) -> Result<Applied, ForwardError> {
         let Self { coordinator, group, deadline, .. } = *self;
-        let malformed = || ForwardError::Malformed { reason: "the command is not valid".into() };
-        let (command, keys) = self.keys_of(encoded).ok_or_else(malformed)?;
-        let has_conflict = !looks_first || self.locks()?.0.blocks(&keys);
+        let Some((command, keys)) = self.keys_of(encoded) else {
+            return Err(ForwardError::Malformed { reason: "the command is not valid".into() });
+        };
+        let has_conflict = !looks_first || self.locks()?.blocks(&keys);
         coordinator.metrics.transactions.conflicts.inc_by(u64::from(has_conflict));
-        let (prepare, waits) = preparing(&command);
-        let waiting = if prepare.is_some() { self.leaving_time_to_commit() } else { *self };
-        // A repetition does not wait for its own intent, nor for those that wait for it.
-        let is_prepared = |table: &LockTable| table.locks.iter().any(|it| Some(it.id) == prepare);
-        if !waits && !is_prepared(&self.locks()?.0) {
+        let txn = prepared_txn(&command);
+        let waiting = if txn.is_some() { self.leaving_time_to_commit() } else { *self };
+        if !waits_for_locks(&command) && !is_prepared(&self.locks()?, txn) {
             return Ok((Reply::Locked.encode(), 0));
         }
         let mut number = None;
         loop {
-            let user_permit = coordinator.transactions.queues.join(group, keys.clone(), number);
-            let user_permit = user_permit.ok_or(ForwardError::Overloaded)?;
-            number = Some(user_permit.number);
+            let place = coordinator.transactions.queues.join(group, keys.clone(), number);
+            let place = place.ok_or(ForwardError::Overloaded)?;
+            number = Some(place.number);
             // The holder of the lock may need the memory of this command's reply.
             let reserved = memory.as_mut().map_or(0, |memory| memory.shrink_to(encoded.len()));
-            let free = async {
-                if prepare.is_none() || !is_prepared(&self.locks()?.0) {
-                    let remaining = waiting.deadline.since(coordinator.env.clock.now());
-                    let turn = tokio::time::timeout(remaining, user_permit.turn()).await;
-                    turn.map_err(|_elapsed| ForwardError::Locked)?;
-                }
-                let blocks = |it: &LockTable| it.blocks_command(&command, &keys);
-                waiting.wait_while(true, |table| blocks(table) && !is_prepared(table)).await
-            };
             tokio::select! {
                 biased;
-                free = free => free?,
+                free = waiting.wait_for_free_keys(&place, &command, &keys) => free?,
                 Some(declined) = self.decline_if_stuck(&command, &keys) => return Ok(declined),
             }
             if let Some(memory) = memory.as_mut().filter(|_| reserved > encoded.len()) {
@@ -258,10 +267,11 @@ impl LocalExecution<'_> {
                     .map_err(|_exhausted| ForwardError::Overloaded)?;
             }
             let mut proposal = self.submit(encoded);
-            // The next command follows this one in the log. It must see the locks of a `Prepare`.
-            let first = futures_util::poll!(&mut proposal);
-            let user_permit = prepare.map(|_| user_permit);
-            let proposed = match first {
+            // One poll submits the command, so the next one follows it in the log.
+            let first_poll = futures_util::poll!(&mut proposal);
+            // The next command must see the locks of a `Prepare`. Any other command leaves the queue now.
+            let kept_place = txn.is_some().then_some(place);
+            let proposed = match first_poll {
                 std::task::Poll::Ready(proposed) => proposed,
                 std::task::Poll::Pending => proposal.await,
             };
@@ -273,12 +283,32 @@ impl LocalExecution<'_> {
             if !Reply::is_locked(&applied.0) {
                 return Ok(applied);
             }
-            drop(user_permit);
-            if !self.locks()?.0.blocks_command(&command, &keys) {
+            drop(kept_place);
+            if !self.locks()?.blocks_command(&command, &keys) {
                 // A lease of one of the keys has expired, and is about to end.
                 tokio::time::sleep(TXN_LOCK_RETRY).await;
             }
         }
+    }
+
+    /// Waits until neither an earlier command in the queue nor a lock is in the way of a command.
+    async fn wait_for_free_keys(
+        &self,
+        place: &Place<'_>,
+        command: &Command,
+        keys: &Footprint,
+    ) -> Result<(), ForwardError> {
+        let txn = prepared_txn(command);
+        // A repetition does not wait for its own intent, nor for those that wait for it.
+        let is_repetition = txn.is_some() && is_prepared(&self.locks()?, txn);
+        if !is_repetition {
+            let remaining = self.deadline.since(self.coordinator.env.clock.now());
+            let turn = tokio::time::timeout(remaining, place.turn()).await;
+            turn.map_err(|_elapsed| ForwardError::Locked)?;
+        }
+        let is_blocked =
+            |table: &LockTable| table.blocks_command(command, keys) && !is_prepared(table, txn);
+        self.wait_while(true, is_blocked).await
     }
 
     /// Answers a command whose proposal has failed.
@@ -293,15 +323,16 @@ impl LocalExecution<'_> {
 
     /// Declines a batch once one intent has kept it from its keys for long; `None` for other commands.
     async fn decline_if_stuck(&self, command: &Command, keys: &Footprint) -> Option<Applied> {
-        let (reply, mut before) = (declined(command)?, None);
+        let reply = declined(command)?;
+        let mut earlier_holder = None;
         loop {
-            let (table, _) = self.locks().ok()?;
-            let oldest =
-                table.locks.iter().find(|it| keys.conflicts_with(&it.keys)).map(|it| it.id);
-            if oldest.is_some() && oldest == before {
+            let table = self.locks().ok()?;
+            let oldest = table.locks.iter().find(|locks| keys.conflicts_with(&locks.keys));
+            let holder = oldest.map(|locks| locks.id);
+            if holder.is_some() && holder == earlier_holder {
                 return Some(reply);
             }
-            before = oldest;
+            earlier_holder = holder;
             tokio::time::sleep(self.coordinator.with_round_trips(TXN_LOCK_STUCK_AFTER)).await;
         }
     }
@@ -322,18 +353,20 @@ impl LocalExecution<'_> {
         let action = command.request().map(|request| &request.action);
         if let Some(action @ (Action::Prepare(space, _) | Action::Batch(space, _))) = action {
             // An intent keeps the leases of its keys and locks alive, so it must not overtake their revocation.
-            let lease_of = |row_key: &Bytes| {
-                let row = self.coordinator.groups.get(self.group, row_key).ok()?.value?;
-                match split_data_key(row_key) {
-                    Some(_) => Row::decode(&row).ok()?.lease,
-                    None => Some(LockRow::decode(&row).ok()?.holder()?.lease),
-                }
-            };
             let rows: BTreeSet<_> =
                 action.txns().flat_map(|(_, txn)| txn.row_keys(space.id)).collect_btree();
-            keys.add_leases(rows.iter().filter_map(lease_of));
+            keys.add_leases(rows.iter().filter_map(|row_key| self.lease_of_row(row_key)));
         }
         Some((command, keys))
+    }
+
+    /// Returns the lease of a key, or that of the holder of a lock.
+    fn lease_of_row(&self, row_key: &Bytes) -> Option<LeaseId> {
+        let row = self.coordinator.groups.get(self.group, row_key).ok()?.value?;
+        match split_data_key(row_key) {
+            Some(_) => Row::decode(&row).ok()?.lease,
+            None => Some(LockRow::decode(&row).ok()?.holder()?.lease),
+        }
     }
 
     /// Returns the index of the intents that may write a row, if the local replica has any.
@@ -342,7 +375,8 @@ impl LocalExecution<'_> {
             return Ok(None);
         }
         let Some((namespace, key)) = split_data_key(row_key) else { return Ok(None) };
-        let (key, (table, _)) = (KeyHash::of(namespace, key), self.locks()?);
+        let key = KeyHash::of(namespace, key);
+        let table = self.locks()?;
         Ok(table.locks.iter().find(|locks| locks.keys.writes(key)).map(|locks| locks.intent))
     }
 
@@ -351,7 +385,12 @@ impl LocalExecution<'_> {
         self.wait_while(false, |table| table.locks.iter().any(|locks| locks.intent == intent)).await
     }
 
-    fn locks(&self) -> Result<(LockTable, u64), ForwardError> {
+    fn locks(&self) -> Result<LockTable, ForwardError> {
+        self.locks_with_index().map(|(table, _)| table)
+    }
+
+    /// Returns the locks of the local replica, and the log index that they reflect.
+    fn locks_with_index(&self) -> Result<(LockTable, u64), ForwardError> {
         self.coordinator.table(self.group, LOCKS_KEY).map_err(read_rejection)
     }
 
@@ -367,7 +406,8 @@ impl LocalExecution<'_> {
         loop {
             let queues = &coordinator.transactions.queues;
             let more_ending = queues.more_ending.notified();
-            let ((mut table, index), now) = (self.locks()?, coordinator.env.clock.now());
+            let (mut table, index) = self.locks_with_index()?;
+            let now = coordinator.env.clock.now();
             if leads {
                 let state = queues.state.lock();
                 table.locks.retain(|locks| !state.ending.contains(&(group, locks.id)));

@@ -33,9 +33,9 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use tetrarch_model::limits::TXN_BATCH_MEMBERS_MAX;
 use tetrarch_model::transaction::{Footprint, KeyHash};
-use tetrarch_runtime::{CollectBTree, Instant};
+use tetrarch_runtime::Instant;
 
-use super::batch::{self, Contended, Contender};
+use super::batch::{self, Applicant, Contended, Contender};
 use super::failure::Failure;
 use crate::Coordinator;
 use crate::keys::write::ProposalResult;
@@ -52,8 +52,42 @@ pub(super) struct TurnQueues(Mutex<ClaimedKeys>);
 #[derive(Debug, Default)]
 struct ClaimedKeys {
     claims_made: u64,
-    /// The queue of each key, and the number of its claims.
-    keys: BTreeMap<KeyHash, (Arc<TurnQueue>, usize)>,
+    keys: BTreeMap<KeyHash, ClaimedKey>,
+}
+
+/// A key that transactions of this node lock, or wait to lock.
+#[derive(Debug)]
+struct ClaimedKey {
+    queue: Arc<TurnQueue>,
+    claims: usize,
+}
+
+impl ClaimedKeys {
+    /// Returns the queues of some keys, the oldest first.
+    fn queues_of(&self, keys: &Footprint) -> BTreeMap<u64, Arc<TurnQueue>> {
+        let mut queues = BTreeMap::new();
+        for key in keys.writes.iter().chain(&keys.reads) {
+            if let Some(claimed) = self.keys.get(key) {
+                let queue = claimed.queue.current();
+                queues.insert(queue.number, Arc::clone(queue));
+            }
+        }
+        queues
+    }
+
+    fn add_claim(&mut self, key: KeyHash, queue: &Arc<TurnQueue>) {
+        let earlier_claims = self.keys.get(&key).map_or(0, |claimed| claimed.claims);
+        self.keys.insert(key, ClaimedKey { queue: Arc::clone(queue), claims: earlier_claims + 1 });
+    }
+
+    fn remove_claim(&mut self, key: KeyHash) {
+        if let Entry::Occupied(mut claimed) = self.keys.entry(key) {
+            claimed.get_mut().claims -= 1;
+            if claimed.get().claims == 0 {
+                claimed.remove();
+            }
+        }
+    }
 }
 
 #[derive(Default)]
@@ -136,24 +170,21 @@ impl Claim {
         keys: Footprint,
         locked: Vec<KeyHash>,
     ) -> Arc<Self> {
-        let mut all = coordinator.transactions.turns.0.lock();
-        all.claims_made += 1;
-        let number = all.claims_made;
-        let known = keys.writes.iter().chain(&keys.reads).filter_map(|key| all.keys.get(key));
-        let mut queues: BTreeMap<u64, Arc<TurnQueue>> = known
-            .map(|(queue, _)| queue.current())
-            .map(|it| (it.number, Arc::clone(it)))
-            .collect_btree();
-        let new = || Arc::new(TurnQueue { number, ..TurnQueue::default() });
-        let queue = queues.pop_first().map_or_else(new, |(_, oldest)| oldest);
+        let mut claimed = coordinator.transactions.turns.0.lock();
+        claimed.claims_made += 1;
+        let number = claimed.claims_made;
+        let mut queues = claimed.queues_of(&keys);
+        let queue = match queues.pop_first() {
+            Some((_, oldest)) => oldest,
+            None => Arc::new(TurnQueue { number, ..TurnQueue::default() }),
+        };
         for younger in queues.values() {
             younger.merged_into.get_or_init(|| Arc::clone(&queue));
         }
         for key in &locked {
-            let claims = all.keys.get(key).map_or(0, |(_, claims)| *claims);
-            all.keys.insert(*key, (Arc::clone(&queue), claims + 1));
+            claimed.add_claim(*key, &queue);
         }
-        drop(all);
+        drop(claimed);
         for younger in queues.values() {
             let waiters = std::mem::take(&mut younger.state.lock().waiters);
             waiters.into_values().for_each(Waiter::queue);
@@ -172,14 +203,9 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut all = self.coordinator.transactions.turns.0.lock();
+        let mut claimed = self.coordinator.transactions.turns.0.lock();
         for key in &self.locked {
-            if let Entry::Occupied(mut entry) = all.keys.entry(*key) {
-                entry.get_mut().1 -= 1;
-                if entry.get().1 == 0 {
-                    entry.remove();
-                }
-            }
+            claimed.remove_claim(*key);
         }
     }
 }
@@ -200,10 +226,9 @@ impl Waiter {
         drop(state);
         queue.arrived.notify_one();
         if !was_served {
-            let (node, queue) = (Arc::clone(coordinator), Arc::clone(queue));
             let server = Server {
-                node,
-                queue,
+                node: Arc::clone(coordinator),
+                queue: Arc::clone(queue),
                 service_time: ServiceTime::default(),
                 width: 1,
                 is_batch_due: false,
@@ -213,9 +238,50 @@ impl Waiter {
         }
     }
 
+    const fn may_join_batch(&self) -> bool {
+        self.contender.is_some()
+    }
+
+    /// Returns what a batch takes; `None` if the transaction joins no batch.
+    fn into_applicant(self) -> Option<Applicant> {
+        Some((self.contender?, self.send))
+    }
+
     fn call(self, call: Call) {
         // Its client may have left.
         drop(self.send.send(call));
+    }
+}
+
+/// Counts the waiters that stay in the queue, to estimate the wait of the next one.
+#[derive(Default)]
+struct Backlog {
+    /// Those that may join a batch.
+    joining: usize,
+    /// Those that run by themselves.
+    alone: usize,
+}
+
+impl Backlog {
+    fn add(&mut self, waiter: &Waiter) {
+        if waiter.may_join_batch() {
+            self.joining += 1;
+        } else {
+            self.alone += 1;
+        }
+    }
+
+    /// Returns the number of turns before that of a further waiter, if `width` transactions share a turn without a
+    /// batch.
+    fn turns_ahead(&self, waiter: &Waiter, width: usize) -> usize {
+        let batch_turns = self.joining / TXN_BATCH_MEMBERS_MAX;
+        let other_turns = self.alone / width;
+        if waiter.may_join_batch() {
+            // The others get at most every second turn.
+            1 + batch_turns + other_turns.min(batch_turns + 1)
+        } else {
+            1 + batch_turns + other_turns
+        }
     }
 }
 
@@ -235,18 +301,16 @@ impl Server {
     async fn run(mut self) {
         let mut turn = self.queue.state.lock().first_turn.take().unwrap_or_default();
         // The claims of a turn last until the next one, so that the next requests of its callers find the queue.
-        let (mut claims, mut is_batch) = (Vec::new(), false);
+        let mut claims = Vec::new();
+        let mut is_batch = false;
         loop {
-            let began = self.node.env.clock.now();
-            // A turn that hangs may wait for a group or a key that the others do not need.
-            let limit = if is_batch { TXN_BATCH_TURN_MAX } else { TXN_TURN_MAX };
-            let wait_max = self.node.with_round_trips(limit).max(2 * self.service_time.usual());
-            if tokio::time::timeout(wait_max, turn.closed()).await.is_ok() {
-                let took = self.node.env.clock.now().since(began);
+            let took = self.wait_for_end(&turn, is_batch).await;
+            if let Some(took) = took {
                 self.service_time.record(took);
                 if is_batch {
                     // One claim is that of the whole batch.
-                    self.linger(claims.len() - 1, TXN_BATCH_LINGER_MAX.min(took / 2)).await;
+                    let members = claims.len() - 1;
+                    self.linger(members, TXN_BATCH_LINGER_MAX.min(took / 2)).await;
                 }
             }
             let next = self.next_waiters();
@@ -254,16 +318,33 @@ impl Server {
                 return;
             }
             turn = watch::Sender::default();
-            let own = next.iter().map(|waiter| Arc::clone(&waiter.claim));
-            is_batch = next.len() > 1 && next.iter().all(|waiter| waiter.contender.is_some());
-            claims = own.chain(is_batch.then(|| self.claim_of_batch(&next))).collect();
+            is_batch = next.len() > 1 && next.iter().all(Waiter::may_join_batch);
+            claims = self.claims_of_turn(&next, is_batch);
             if is_batch {
                 self.spawn_batch(next, turn.subscribe());
             } else {
                 self.width = next.len();
-                next.into_iter().for_each(|waiter| waiter.call(Call::Turn(turn.subscribe())));
+                for waiter in next {
+                    waiter.call(Call::Turn(turn.subscribe()));
+                }
             }
         }
+    }
+
+    /// Waits for the end of a turn, and returns how long that took; `None` if the turn hangs.
+    async fn wait_for_end(&self, turn: &watch::Sender<()>, is_batch: bool) -> Option<Duration> {
+        let began = self.node.env.clock.now();
+        // A turn that hangs may wait for a group or a key that the others do not need.
+        let limit = if is_batch { TXN_BATCH_TURN_MAX } else { TXN_TURN_MAX };
+        let wait_max = self.node.with_round_trips(limit).max(2 * self.service_time.usual());
+        tokio::time::timeout(wait_max, turn.closed()).await.ok()?;
+        Some(self.node.env.clock.now().since(began))
+    }
+
+    /// Returns the claims of the waiters of a turn, and one more if they are a batch.
+    fn claims_of_turn(&self, waiters: &[Waiter], is_batch: bool) -> Vec<Arc<Claim>> {
+        let of_batch = is_batch.then(|| self.claim_of_batch(waiters));
+        waiters.iter().map(|waiter| Arc::clone(&waiter.claim)).chain(of_batch).collect()
     }
 
     /// Claims all keys that a batch writes. It locks those at its primary too, where it would meet the batches of other
@@ -291,41 +372,41 @@ impl Server {
     /// Takes the waiters of the next turn, and refuses those whose turn would end too late. Without any waiter,
     /// the queue is free.
     fn next_waiters(&mut self) -> Vec<Waiter> {
-        let (now, service_time) = (self.node.env.clock.now(), self.service_time);
-        let mut state = self.queue.state.lock();
-        let (mut next, mut joining, mut alone) = (Vec::new(), 0, 0);
+        let now = self.node.env.clock.now();
+        let service_time = self.service_time;
         let is_late = |waiter: &Waiter, turns_ahead: usize| {
             waiter.deadline.since(now) <= service_time.needed(turns_ahead)
         };
+        let mut state = self.queue.state.lock();
         state.waiters.retain(|_, waiter| !waiter.send.is_closed());
-        let is_reserved = self.is_batch_due
-            && state.waiters.values().any(|it| it.contender.is_some() && !is_late(it, 0));
+        let is_reserved_for_batch = self.is_batch_due
+            && state.waiters.values().any(|waiter| waiter.may_join_batch() && !is_late(waiter, 0));
+
+        let mut next = Vec::new();
+        let mut backlog = Backlog::default();
         for (number, waiter) in std::mem::take(&mut state.waiters) {
-            let joins = waiter.contender.is_some();
-            let is_next = (joins || !is_reserved) && fits(&next, &waiter);
-            let (batches, others) = (joining / TXN_BATCH_MEMBERS_MAX, alone / self.width);
-            let turns_ahead = match is_next {
-                true => 0,
-                false if joins => 1 + batches + others.min(batches + 1),
-                false => 1 + batches + others,
-            };
+            let is_eligible = waiter.may_join_batch() || !is_reserved_for_batch;
+            let is_next = is_eligible && fits(&next, &waiter);
+            let turns_ahead = if is_next { 0 } else { backlog.turns_ahead(&waiter, self.width) };
             if is_late(&waiter, turns_ahead) {
                 waiter.call(Call::TooLate);
             } else if is_next {
                 next.push(waiter);
             } else {
-                *(if joins { &mut joining } else { &mut alone }) += 1;
+                backlog.add(&waiter);
                 state.waiters.insert(number, waiter);
             }
         }
-        self.is_batch_due = next.iter().all(|waiter| waiter.contender.is_none());
-        (state.is_served, self.is_done) = (!next.is_empty(), next.is_empty());
+        self.is_batch_due = !next.iter().any(Waiter::may_join_batch);
+        self.is_done = next.is_empty();
+        state.is_served = !next.is_empty();
         next
     }
 
     fn spawn_batch(&self, waiters: Vec<Waiter>, turn: Turn) {
-        let (node, queue) = (Arc::clone(&self.node), Arc::clone(&self.queue));
-        let members = waiters.into_iter().filter_map(|it| Some((it.contender?, it.send))).collect();
+        let node = Arc::clone(&self.node);
+        let queue = Arc::clone(&self.queue);
+        let members = waiters.into_iter().filter_map(Waiter::into_applicant).collect();
         self.node.env.tasks.spawn("batch of transactions", async move {
             batch::run(&node, members, &queue.contended).await;
             drop(turn);
@@ -346,17 +427,28 @@ impl Drop for Server {
 /// Returns whether a waiter can share a turn with others.
 fn fits(others: &[Waiter], waiter: &Waiter) -> bool {
     let Some(first) = others.first() else { return true };
+    if others.len() >= TXN_BATCH_MEMBERS_MAX {
+        return false;
+    }
     match (&first.contender, &waiter.contender) {
-        _ if others.len() >= TXN_BATCH_MEMBERS_MAX => false,
         (Some(first), Some(own)) => {
-            let sizes = others.iter().flat_map(|other| &other.contender).map(|other| other.size);
-            let (ops, bytes) = sizes.fold(own.size, |sum, size| (sum.0 + size.0, sum.1 + size.1));
             own.namespace == first.namespace
                 && own.is_doubtful == first.is_doubtful
-                && ops <= TXN_BATCH_OPS_MAX
-                && bytes <= TXN_BYTES_MAX
+                && is_within_batch_limits(others, own)
         }
-        (None, None) => others.iter().all(|it| !it.claim.keys.conflicts_with(&waiter.claim.keys)),
+        (None, None) => {
+            others.iter().all(|other| !other.claim.keys.conflicts_with(&waiter.claim.keys))
+        }
         _ => false,
     }
+}
+
+/// Returns whether a batch is still small enough with one more member.
+fn is_within_batch_limits(members: &[Waiter], further: &Contender) -> bool {
+    let mut total = further.size;
+    for member in members.iter().flat_map(|waiter| &waiter.contender) {
+        total.ops += member.size.ops;
+        total.bytes += member.size.bytes;
+    }
+    total.ops <= TXN_BATCH_OPS_MAX && total.bytes <= TXN_BYTES_MAX
 }
