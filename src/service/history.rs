@@ -81,7 +81,8 @@ impl VersionPage {
         key: &Bytes,
         deadlines: &Deadlines<'_>,
     ) -> Result<(), ServiceError> {
-        let (mut asked, mut fields) = (Vec::<TtlVersion>::new(), Vec::new());
+        let mut asked: Vec<TtlVersion> = Vec::new();
+        let mut fields = Vec::new();
         // The next newer version has ended the lease, unless it has kept it.
         let mut newer_id = u64::MAX;
         for Version { id, row, expires_at_ms, .. } in &mut self.versions {
@@ -122,16 +123,23 @@ impl Service {
         limit: usize,
         context: Context,
     ) -> Result<VersionPage, ServiceError> {
-        let (key, context) = (&key, &context);
+        let key = &key;
+        let context = &context;
         let limit = limit.clamp(1, HISTORY_PAGE_VERSIONS_MAX);
         let attempt = || async move {
             let (log, namespace) = self.key_log(name, key, context).await?;
             let mut page = log.page(below, limit).await?;
             let view = &[(log.present.group, log.present.index)].into();
-            let (query_context, until) = (&*self.query_context, context.deadline);
-            let deadlines = Deadlines { query_context, namespace: &namespace, view, until };
+            let deadlines = Deadlines {
+                query_context: &self.query_context,
+                namespace: &namespace,
+                view,
+                until: context.deadline,
+            };
             page.add_deadlines(&log.key, &deadlines).await?;
-            page.versions.iter_mut().for_each(|version| version.id += log.id_base);
+            for version in &mut page.versions {
+                version.id += log.id_base;
+            }
             Ok::<_, ServiceError>(page)
         };
         across_resharding!(self.coordinator, context, attempt().boxed().await)
@@ -180,16 +188,18 @@ impl Service {
     /// Makes a refusal name a time that does not expire before the client can retry with it.
     pub fn with_retry_margin(&self, name: &str, mut error: ServiceError) -> ServiceError {
         if let ErrorKind::BeforeHistory { earliest_ms } = &mut error.kind
-            && let Some(Some(history_ms)) =
-                self.with_catalog(|it| it.namespace(name).map(|entry| entry.history_ms))
+            && let Some(catalog) = self.catalog()
+            && let Some(entry) = catalog.namespace(name)
         {
+            let history_ms = entry.history_ms;
             let age_ms = history_ms - RETRY_MARGIN_MS_MAX.min(history_ms / 10);
             *earliest_ms = self.env().cluster_time().ms.saturating_sub(age_ms).max(*earliest_ms);
         }
         error
     }
 
-    /// Returns a namespace whose history can be read, a catalog with all its changes, and the earliest time that this allows.
+    /// Returns a namespace whose history can be read, a catalog with all its changes, and the earliest time that this
+    /// allows.
     #[boxed]
     pub async fn history_of(
         &self,
@@ -251,12 +261,11 @@ impl Service {
         let (namespace, catalog, earliest_ms) = self.history_of(name, context).boxed().await?;
         let present =
             self.get(name, key.clone(), ReadMode::Linearizable, context.clone()).boxed().await?;
-        let (slot, start_ms) = (namespace.tags.slot(key), catalog.history_start_ms(namespace.id));
+        let slot = namespace.tags.slot(key);
+        let start_ms = catalog.history_start_ms(namespace.id);
         // The read may have been routed by a newer catalog.
-        let is_same = self.with_catalog(|now| {
-            now.namespace(name).is_some_and(|it| it.id == namespace.id && it.history_ms > 0)
-                && now.history_start_ms(namespace.id) == start_ms
-        });
+        let is_same =
+            self.with_catalog(|newest| keeps_same_history(newest, name, namespace.id, start_ms));
         if is_same != Some(true) || catalog.group_of(slot) != Some(present.group) {
             return Err(ErrorKind::Resharded.into());
         }
@@ -264,8 +273,10 @@ impl Service {
         if let Some(oldest) = sources.last_mut() {
             oldest.start = oldest.start.max(catalog.restores.min_index(namespace.id, oldest.group));
         }
-        let start_index = |group| (group, catalog.history_start_index(namespace.id, group));
-        let erased = sources.iter().map(|source| start_index(source.group)).collect_btree();
+        let erased = sources
+            .iter()
+            .map(|source| (source.group, catalog.history_start_index(namespace.id, source.group)))
+            .collect_btree();
         let log = KeyLog {
             id_base: catalog.version_id_base(namespace.id),
             reader: Arc::clone(&self.query_context.reader),
@@ -282,6 +293,17 @@ impl Service {
     }
 }
 
+/// Returns whether a name still belongs to a namespace, whose history is still on and begins at the same time.
+fn keeps_same_history(
+    catalog: &Catalog,
+    name: &str,
+    id: NamespaceId,
+    start_ms: Option<u64>,
+) -> bool {
+    let Some(entry) = catalog.namespace(name) else { return false };
+    entry.id == id && entry.history_ms > 0 && catalog.history_start_ms(id) == start_ms
+}
+
 /// Returns a group and its ancestors that have owned a slot since about a time, the newest first.
 fn sources(
     catalog: &Catalog,
@@ -289,7 +311,8 @@ fn sources(
     (group, end): (GroupId, u64),
     since_ms: u64,
 ) -> Vec<Source> {
-    let (mut sources, mut oldest) = (Vec::new(), Source { group, start: 0, end });
+    let mut sources = Vec::new();
+    let mut oldest = Source { group, start: 0, end };
     for past in catalog.resharding.lineage.iter().rev() {
         let Some((_, start)) = past.children.get(&oldest.group) else { continue };
         oldest.start = *start;
@@ -298,7 +321,7 @@ fn sources(
             committed_ms.is_none_or(|ms| ms >= since_ms.saturating_sub(PARENT_MARGIN_MS));
         let mut parents = past.parents.iter();
         let parent =
-            parents.find(|(_, (entry, _))| entry.range().is_some_and(|it| it.contains(slot)));
+            parents.find(|(_, (entry, _))| entry.range().is_some_and(|range| range.contains(slot)));
         let Some((group, (_, seal))) = parent.filter(|_| is_recent) else { break };
         sources.push(oldest);
         oldest = Source { group: *group, start: 0, end: *seal };

@@ -65,15 +65,34 @@ struct Reading {
 }
 
 impl Reading {
+    /// Begins to read the entries of a group that follow the snapshot position `from`.
+    fn begin(span: Span, from: &SnapshotPosition) -> Self {
+        // At first, a group is known to follow only its own entry of the position.
+        let follows = from
+            .keys()
+            .map(|group| if *group == span.group { span.after } else { u64::MAX })
+            .collect();
+        // A child begins without intents.
+        let ended = if from.contains_key(&span.group) { 0 } else { span.after };
+        Self { span, read: span.after, ended, follows }
+    }
+
     fn is_done(&self) -> bool {
         self.read >= self.span.up_to || self.follows.iter().all(|index| *index <= self.ended)
     }
 }
 
+/// An entry in the log of a group.
+#[derive(Clone, Copy)]
+struct LogEntry {
+    group: GroupId,
+    index: u64,
+}
+
 /// Successive control records of a group, with their indexes.
 struct Page {
     group: GroupId,
-    marks: Vec<(u64, TxnControlRecord)>,
+    records: Vec<(u64, TxnControlRecord)>,
     up_to: u64,
 }
 
@@ -87,18 +106,23 @@ impl<'a> Search<'a> {
     ) -> Self {
         let groups: Vec<GroupId> = from.keys().copied().collect();
         let owners = SlotOwners::of(catalog, &groups);
-        let (readings, needed, late) = (Vec::new(), SnapshotPosition::new(), Vec::new());
-        Self { reader, catalog, namespace, from, deadline, owners, readings, needed, late }
+        Self {
+            reader,
+            catalog,
+            namespace,
+            from,
+            deadline,
+            owners,
+            readings: Vec::new(),
+            needed: SnapshotPosition::new(),
+            late: Vec::new(),
+        }
     }
 
     /// Reads a page of each group in turn, since each learns from the others where it may stop.
     pub(super) async fn run(mut self, spans: Vec<Span>) -> Result<CausalCut, ServiceError> {
         for span in spans {
-            let own = |group: &GroupId| if *group == span.group { span.after } else { u64::MAX };
-            let follows = self.from.keys().map(own).collect();
-            // A child begins without intents.
-            let ended = if self.from.contains_key(&span.group) { 0 } else { span.after };
-            self.readings.push(Reading { span, read: span.after, ended, follows });
+            self.readings.push(Reading::begin(span, self.from));
         }
         loop {
             let unread = self.unread();
@@ -107,8 +131,8 @@ impl<'a> Search<'a> {
                 let at = raised(self.catalog, self.from, &self.needed);
                 return Ok(CausalCut { at, late: self.late });
             }
-            for some in unread.chunks(CONTROL_PAGES_MAX) {
-                for page in self.pages(some).await.map_err(scan_error)? {
+            for spans in unread.chunks(CONTROL_PAGES_MAX) {
+                for page in self.pages(spans).await.map_err(scan_error)? {
                     self.find_links(&page).await.map_err(scan_error)?;
                     self.note_order(&page);
                 }
@@ -124,7 +148,9 @@ impl<'a> Search<'a> {
         for past in &catalog.resharding.lineage {
             for (child, (_, start)) in &past.children {
                 for (parent, (_, seal)) in &past.parents {
-                    self.order((*parent, *seal), (*child, *start));
+                    let last_of_parent = LogEntry { group: *parent, index: *seal };
+                    let first_of_child = LogEntry { group: *child, index: *start };
+                    self.order(last_of_parent, first_of_child);
                 }
             }
         }
@@ -134,30 +160,32 @@ impl<'a> Search<'a> {
 
     async fn pages(&self, spans: &[Span]) -> Result<Vec<Page>, ReplicaReadError> {
         let reads: Vec<_> =
-            spans.iter().map(|it| self.page(it.group, it.after, it.up_to)).collect();
+            spans.iter().map(|span| self.page(span.group, span.after, span.up_to)).collect();
         try_join_all(reads).await
     }
 
     async fn page(&self, group: GroupId, after: u64, up_to: u64) -> Result<Page, ReplicaReadError> {
-        let ((from, to), bytes_max) = (control_rows(self.namespace), CONTROL_PAGE_BYTES);
+        let (from, to) = control_rows(self.namespace);
+        let bytes_max = CONTROL_PAGE_BYTES;
         let query = ChangesQuery { after, from, to, bytes_max, at_least: up_to, wait_ms: 0 };
         let found = read_changes(self.reader, group, query, self.deadline).await?;
-        let mut marks = Vec::new();
-        for change in
-            found.changes.iter().filter(|it| it.index <= up_to && is_txn_control_record(it))
-        {
-            let mark = txn_control_record(change)
+        let mut records = Vec::new();
+        for change in &found.changes {
+            if change.index > up_to || !is_txn_control_record(change) {
+                continue;
+            }
+            let record = txn_control_record(change)
                 .map_err(|error| ReplicaReadError::Broken { group, reason: error.to_string() })?;
-            marks.push((change.index, mark));
+            records.push((change.index, record));
         }
-        Ok(Page { group, marks, up_to: found.upto.min(up_to) })
+        Ok(Page { group, records, up_to: found.upto.min(up_to) })
     }
 
     /// Notes the late finishes in a page, and the last entry of its group that the snapshot position lacks and needs.
     async fn find_links(&mut self, page: &Page) -> Result<(), ReplicaReadError> {
         // The last needed decision spares the reads for all earlier ones.
-        for (index, mark) in page.marks.iter().rev() {
-            match mark {
+        for (index, record) in page.records.iter().rev() {
+            match record {
                 TxnControlRecord::Finished {
                     primary,
                     intent,
@@ -168,16 +196,19 @@ impl<'a> Search<'a> {
                     if self.within(*primary, *at).is_none() {
                         continue;
                     }
-                    match self.from.get(&page.group) >= Some(intent) {
-                        true => self.late.push((page.group, *index)),
-                        false => self.need(page.group, *intent),
+                    let has_intent = self.from.get(&page.group).is_some_and(|at| at >= intent);
+                    if has_intent {
+                        self.late.push((page.group, *index));
+                    } else {
+                        self.need(page.group, *intent);
                     }
                 }
                 // The history lacks a part of this transaction, or its link.
                 TxnControlRecord::Finished { .. } => self.need(page.group, *index),
                 TxnControlRecord::Decided { parts, .. } => {
                     for part in parts {
-                        let is_needed = self.needed.get(&page.group) >= Some(index);
+                        let is_needed =
+                            self.needed.get(&page.group).is_some_and(|last| last >= index);
                         if !is_needed && self.may_have_finish(*part).await? {
                             self.need(page.group, *index);
                         }
@@ -197,7 +228,8 @@ impl<'a> Search<'a> {
     /// the slot.
     fn within(&self, slot: Slot, index: u64) -> Option<(GroupId, u64)> {
         let group = self.owners.group(slot)?;
-        self.from.get(&group).filter(|at| **at >= index).map(|at| (group, *at))
+        let at = *self.from.get(&group)?;
+        (at >= index).then_some((group, at))
     }
 
     /// Returns whether the snapshot position includes a finish of these intents, or the history no longer tells.
@@ -214,11 +246,7 @@ impl<'a> Search<'a> {
                 Err(ReplicaReadError::Gone { .. }) => return Ok(true),
                 page => page?,
             };
-            let ends_part = |(_, mark): &(u64, TxnControlRecord)| {
-                mark.open_from() > part.intent
-                    || matches!(mark, TxnControlRecord::Finished { intent, .. } if *intent == part.intent)
-            };
-            if page.marks.iter().any(ends_part) {
+            if page.records.iter().any(|(_, record)| shows_end_of(record, part.intent)) {
                 return Ok(true);
             }
             after = page.up_to;
@@ -228,11 +256,13 @@ impl<'a> Search<'a> {
 
     /// Notes what a page shows of the order of the logs.
     fn note_order(&mut self, page: &Page) {
-        for (index, mark) in &page.marks {
-            let later = (page.group, *index);
-            match mark {
+        for (index, record) in &page.records {
+            let later = LogEntry { group: page.group, index: *index };
+            match record {
                 TxnControlRecord::Decided { parts, .. } => {
-                    parts.iter().for_each(|part| self.order_after(part.slot, part.intent, later));
+                    for part in parts {
+                        self.order_after(part.slot, part.intent, later);
+                    }
                 }
                 TxnControlRecord::Finished { primary, decided_at: Some(at), .. } => {
                     self.order_after(*primary, *at, later);
@@ -240,30 +270,46 @@ impl<'a> Search<'a> {
                 TxnControlRecord::Finished { .. } => {}
             }
         }
-        if let Some(reading) = self.readings.iter_mut().find(|it| it.span.group == page.group) {
-            let ended = page.marks.last().map_or(0, |(_, mark)| mark.open_from().saturating_sub(1));
-            (reading.read, reading.ended) = (page.up_to, reading.ended.max(ended));
+        let reading = self.readings.iter_mut().find(|reading| reading.span.group == page.group);
+        if let Some(reading) = reading {
+            let ended =
+                page.records.last().map_or(0, |(_, record)| record.open_from().saturating_sub(1));
+            reading.read = page.up_to;
+            reading.ended = reading.ended.max(ended);
         }
     }
 
-    fn order_after(&mut self, slot: Slot, index: u64, later: (GroupId, u64)) {
-        let has_it = |it: &Span| it.slots.contains(slot) && (it.after..=it.up_to).contains(&index);
-        let span = self.readings.iter().map(|reading| reading.span).find(has_it);
+    /// Notes that `later` happened after entry `index` of the group that then had a slot.
+    fn order_after(&mut self, slot: Slot, index: u64, later: LogEntry) {
+        let span =
+            self.readings.iter().map(|reading| reading.span).find(|span| {
+                span.slots.contains(slot) && (span.after..=span.up_to).contains(&index)
+            });
         if let Some(span) = span {
-            self.order((span.group, index), later);
+            self.order(LogEntry { group: span.group, index }, later);
         }
     }
 
     /// Notes that `later` happened after `earlier`, an entry of another group, and so after all that precedes
     /// `earlier`.
-    fn order(&mut self, earlier: (GroupId, u64), later: (GroupId, u64)) {
-        let place = |group: GroupId| self.readings.iter().position(|it| it.span.group == group);
-        let (Some(source), Some(target)) = (place(earlier.0), place(later.0)) else { return };
+    fn order(&mut self, earlier: LogEntry, later: LogEntry) {
+        let Some(source) = self.position_of_reading(earlier.group) else { return };
+        let Some(target) = self.position_of_reading(later.group) else { return };
         let Ok([source, target]) = self.readings.get_disjoint_mut([source, target]) else { return };
-        for (there, here) in source.follows.iter().zip(&mut target.follows) {
-            if *there <= earlier.1 {
-                *here = later.1.min(*here);
+        for (in_source, in_target) in source.follows.iter().zip(&mut target.follows) {
+            if *in_source <= earlier.index {
+                *in_target = later.index.min(*in_target);
             }
         }
     }
+
+    fn position_of_reading(&self, group: GroupId) -> Option<usize> {
+        self.readings.iter().position(|reading| reading.span.group == group)
+    }
+}
+
+/// Returns whether a control record finishes the intent with this index, or shows that it is no longer open.
+fn shows_end_of(record: &TxnControlRecord, index: u64) -> bool {
+    record.open_from() > index
+        || matches!(record, TxnControlRecord::Finished { intent, .. } if *intent == index)
 }

@@ -39,7 +39,7 @@ use tetrarch_model::ttl_control_record::ttl_lease_of;
 use tetrarch_model::{CHANGE_EXPIRE, GroupId, LeaseId, data_key, split_data_key};
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::{CollectBTree, Instant, boxed};
-use tetrarch_storage::state::KeyChangesQuery;
+use tetrarch_storage::state::{KeyChanges, KeyChangesQuery, KeyVersion};
 
 /// When a version expires, or would have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +99,13 @@ struct Lookup<'v> {
     version: &'v TtlVersion,
     sources: Vec<Source>,
     found: Found,
+}
+
+/// A group to ask, and the index that its replica must have applied.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Replica {
+    group: GroupId,
+    at_least: u64,
 }
 
 /// The deadlines of versions that were read in one view, or before it.
@@ -209,12 +216,14 @@ impl Deadlines<'_> {
             lookups.push(Lookup { version, sources, found: Found::NOTHING });
         }
         // A lease that has ended before a resharding is in the history of a parent.
-        for depth in 0..lookups.iter().map(|lookup| lookup.sources.len()).max().unwrap_or(0) {
+        let depths = lookups.iter().map(|lookup| lookup.sources.len()).max().unwrap_or(0);
+        for depth in 0..depths {
             let mut by_group = BTreeMap::<_, Vec<_>>::new();
             for lookup in &mut lookups {
                 let is_open = matches!(lookup.found.state, TtlState::NotFound(_));
                 if let Some(source) = lookup.sources.get(depth).filter(|_| is_open) {
-                    let replica = (source.group, source.end.max(source.start));
+                    let replica =
+                        Replica { group: source.group, at_least: source.end.max(source.start) };
                     by_group.entry(replica).or_default().push(lookup);
                 }
             }
@@ -246,7 +255,7 @@ impl Deadlines<'_> {
     async fn look_up(
         &self,
         catalog: &Catalog,
-        replica: (GroupId, u64),
+        replica: Replica,
         lookups: &mut [&mut Lookup<'_>],
         is_parent: bool,
     ) -> Result<(), ServiceError> {
@@ -271,10 +280,11 @@ impl Deadlines<'_> {
 
     async fn states(
         &self,
-        (group, at_least): (GroupId, u64),
+        replica: Replica,
         versions: Vec<TtlVersion>,
         has_lease_log: bool,
     ) -> Result<Vec<TtlState>, ServiceError> {
+        let Replica { group, at_least } = replica;
         let query = |complete_from_ms| {
             let versions = versions.clone();
             match has_lease_log {
@@ -292,12 +302,12 @@ impl Deadlines<'_> {
     /// Finds the end of a TTL with queries that release 0.4.0 knows. A running one is not found.
     async fn state_in_format_4(
         &self,
-        (group, at_least): (GroupId, u64),
+        replica: Replica,
         version: &TtlVersion,
     ) -> Result<TtlState, ServiceError> {
-        let has_lease =
-            |row: &Option<Bytes>| row.as_ref().and_then(ttl_lease_of) == Some(version.lease);
-        let (mut next, mut limit) = (Some(u64::MAX), 1);
+        let Replica { group, at_least } = replica;
+        let mut next = Some(u64::MAX);
+        let mut limit = 1;
         while let Some(below) = next {
             let query = KeyChangesQuery {
                 key: version.key.clone(),
@@ -314,37 +324,37 @@ impl Deadlines<'_> {
             let Some(ReplicaResponse::KeyChanges(page)) = self.ask(group, query).await? else {
                 break;
             };
-            let before = page
-                .versions
-                .iter()
-                .skip(1)
-                .map(|it| &it.row)
-                .chain(page.replaced.iter().map(|it| &it.1));
-            match page.versions.iter().zip(before).find(|(_, before)| has_lease(before)) {
-                Some((end, _)) if has_lease(&end.row) => break,
-                Some((end, _)) if end.kind == CHANGE_EXPIRE => {
-                    return Ok(TtlState::Expired(end.at_ms));
+            match newest_change_of_lease(&page, version.lease) {
+                Some(change) if has_lease(change.row.as_ref(), version.lease) => break,
+                Some(end) if end.kind == CHANGE_EXPIRE => return Ok(TtlState::Expired(end.at_ms)),
+                Some(end) => return self.recorded_state(group, end.index, version.lease).await,
+                None => {
+                    next = page.next;
+                    limit += page.versions.len();
                 }
-                Some((end, _)) => {
-                    let (from, to) =
-                        (control_key(self.namespace.id), data_key(self.namespace.id, &[0, 0]));
-                    let query = ChangesQuery {
-                        after: end.index - 1,
-                        from,
-                        to,
-                        bytes_max: 1,
-                        at_least: end.index,
-                        wait_ms: 0,
-                    };
-                    let found =
-                        read_changes(&*self.query_context.reader, group, query, self.until).await;
-                    let ttls = recorded_ttls(&found.map_err(scan_error)?.changes);
-                    return Ok(TtlState::of_record(ttls.get(&version.lease)));
-                }
-                None => (next, limit) = (page.next, limit + page.versions.len()),
             }
         }
         Ok(TtlState::NotFound(0))
+    }
+
+    /// Returns what the control record of the log entry that has ended a lease says of it.
+    async fn recorded_state(
+        &self,
+        group: GroupId,
+        index: u64,
+        lease: LeaseId,
+    ) -> Result<TtlState, ServiceError> {
+        let query = ChangesQuery {
+            after: index - 1,
+            from: control_key(self.namespace.id),
+            to: data_key(self.namespace.id, &[0, 0]),
+            bytes_max: 1,
+            at_least: index,
+            wait_ms: 0,
+        };
+        let found = read_changes(&*self.query_context.reader, group, query, self.until).await;
+        let ttls = recorded_ttls(&found.map_err(scan_error)?.changes);
+        Ok(TtlState::of_record(ttls.get(&lease)))
     }
 
     /// Asks a replica whose history is long enough, or else the one with the longest; `None` if the group is dropped.
@@ -365,4 +375,21 @@ impl Deadlines<'_> {
             }
         }
     }
+}
+
+/// Returns the newest change in a page that has replaced a row with this lease.
+fn newest_change_of_lease(page: &KeyChanges, lease: LeaseId) -> Option<&KeyVersion> {
+    // Each change has replaced the row of the next older one. The page also has the row that its oldest one replaced.
+    let older_rows = page.versions.iter().skip(1).map(|older| &older.row);
+    let rows_before = older_rows.chain(page.replaced.iter().map(|(_, row)| row));
+    for (change, row_before) in page.versions.iter().zip(rows_before) {
+        if has_lease(row_before.as_ref(), lease) {
+            return Some(change);
+        }
+    }
+    None
+}
+
+fn has_lease(row: Option<&Bytes>, lease: LeaseId) -> bool {
+    row.and_then(ttl_lease_of) == Some(lease)
 }

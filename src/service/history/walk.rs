@@ -1,5 +1,9 @@
 //! Reads the changes of one key backwards, from its present group through the parents.
 //!
+//! A *parent* is a group that owned the key before a split or a merge. The id of a version is the log index of its
+//! change. The *floor* is the index up to which the history lacks changes. The *initial version* is the row that the
+//! oldest known change has replaced.
+//!
 //! Promises: a walk continues in a parent only if the child has lost no change. It ends at a gap: a change from
 //! before the start of the history whose row is not the one that its successor replaced, or a write of a restore. It
 //! holds one response of a replica at a time.
@@ -13,7 +17,7 @@ use tetrarch_model::floor::FLOOR_MIN;
 use tetrarch_model::{GroupId, Row, data_key, split_data_key};
 use tetrarch_placement::generations::RANGE_IDS;
 use tetrarch_runtime::Instant;
-use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
+use tetrarch_storage::state::{KeyChanges, KeyChangesQuery, KeyVersion};
 
 use super::limits::{HISTORY_PAGE_BYTES, HISTORY_PAGE_VERSIONS_MAX};
 use super::{Version, VersionPage, before_history};
@@ -65,25 +69,29 @@ impl KeyLog {
         // The listed change is read again, for the row that it replaced, and one more shows whether a page follows.
         let mut walk = self.walk(below.unwrap_or(u64::MAX), limit + 2);
         if let Some(id) = below {
-            let listed = walk.older().await?;
-            // If it has expired meanwhile, so have all older versions.
-            walk.row = walk.row.take().filter(|_| listed.is_some());
-            if listed.is_some_and(|it| it.id != id) {
-                let reason = "the cursor is not of this key's history: begin again without it";
-                return Err(ErrorKind::InvalidCursor { reason: reason.to_owned() }.into());
+            match walk.older().await? {
+                Some(listed) if listed.id == id => {}
+                Some(_) => {
+                    let reason = "the cursor is not of this key's history: begin again without it";
+                    return Err(ErrorKind::InvalidCursor { reason: reason.to_owned() }.into());
+                }
+                // It has expired meanwhile, and so have all older versions.
+                None => walk.row = None,
             }
         }
-        let (mut versions, mut next, mut bytes) = (Vec::<Version>::new(), None, 0);
+        let mut versions: Vec<Version> = Vec::new();
+        let mut next = None;
+        let mut bytes = 0;
         while let Some(version) = walk.older().await?.or_else(|| walk.take_initial()) {
             if versions.len() >= limit || bytes >= HISTORY_PAGE_BYTES {
-                next = versions.last().map(|it| it.id);
+                next = versions.last().map(|last| last.id);
                 break;
             }
             bytes += version.row.as_ref().map_or(0, |row| self.key.len() + row.value.len());
             versions.push(version);
         }
-        let (earliest_ms, tag_group) = (walk.earliest_ms(), self.present.tag_group);
-        Ok(VersionPage { versions, next, earliest_ms, tag_group })
+        let earliest_ms = walk.earliest_ms();
+        Ok(VersionPage { versions, next, earliest_ms, tag_group: self.present.tag_group })
     }
 
     /// Returns the row at a time.
@@ -95,9 +103,12 @@ impl KeyLog {
         if at_ms < self.earliest_ms {
             return Err(before_history(walk.earliest_ms(), true));
         }
-        if walk.has_met_erased || found.as_ref().is_some_and(|it| self.may_precede_gap(it.at_ms)) {
+        let may_precede_gap =
+            found.as_ref().is_some_and(|change| self.may_precede_gap(change.at_ms));
+        if walk.has_met_erased || may_precede_gap {
+            // Only a walk that skips no change detects a gap.
             walk = self.walk(u64::MAX, HISTORY_PAGE_VERSIONS_MAX);
-            found = walk.find(|it| it.at_ms.is_none_or(|ms| ms <= at_ms)).await?;
+            found = walk.find(|change| change.at_ms.is_none_or(|ms| ms <= at_ms)).await?;
         }
         match found {
             Some(version) => Ok(version.row),
@@ -109,7 +120,8 @@ impl KeyLog {
     /// Does what [`Self::row_of_version`] does, but refuses a number between two ids: it may be a write counter. The
     /// initial version has several, since its id depends on when it was listed.
     pub(super) async fn row_of_listed_version(&self, id: u64) -> Result<Option<Row>, ServiceError> {
-        let (row, index) = (self.row_of_version(id).await?, id - self.id_base);
+        let row = self.row_of_version(id).await?;
+        let index = id - self.id_base;
         match self.walk(index, 1).older().await? {
             Some(change) if change.id != index && change.row == row => Err(no_version(id)),
             _ => Ok(row),
@@ -119,60 +131,62 @@ impl KeyLog {
     /// Returns the row of an id; `None` only for that of a deletion. Any other number from before the key's creation is
     /// an error, or a rollback to a mistyped id would delete the key.
     pub(super) async fn row_of_version(&self, asked: u64) -> Result<Option<Row>, ServiceError> {
-        let id = asked
-            .checked_sub(self.id_base)
-            .ok_or_else(|| before_history(self.earliest_ms, true))?;
-        if id > self.present.index {
-            let is_of_other_generation = self.id_base > 0 && id >= RANGE_IDS;
-            if is_of_other_generation {
-                return Err(before_history(self.earliest_ms, true));
-            }
-            return Err(no_version(asked));
-        }
+        let id = self.index_of_id(asked)?;
         // An initial version has the index before the oldest change.
         let mut walk = self.walk(id.saturating_add(1), 1);
         let mut found = walk.older().await?;
-        if found.take_if(|it| it.id > id).is_some() {
+        if found.take_if(|change| change.id > id).is_some() {
             if walk.row.is_some() {
                 return Ok(walk.row);
             }
             found = walk.older().await?;
         }
-        found = found.filter(|it| it.id == id || !self.may_precede_gap(it.at_ms));
+        found = found.filter(|change| change.id == id || !self.may_precede_gap(change.at_ms));
         if found.is_none() && id >= walk.floor {
             walk = self.walk(u64::MAX, HISTORY_PAGE_VERSIONS_MAX);
-            found = walk.find(|it| it.id <= id).await?;
+            found = walk.find(|change| change.id <= id).await?;
         }
-        // Above a floor, the number of a write is no log index. A row from a gap is then known only since its end.
-        let may_be_later = walk.row.as_ref().is_some_and(|row| match row.write_index {
-            index if index < FLOOR_MIN => index > id,
-            _ => self.was_off && id <= walk.floor && Some(id) != walk.row_index,
-        });
         let row = match found {
             Some(version) if version.id == id => return Ok(version.row),
             Some(version) => version.row,
-            None if id < walk.floor || may_be_later => return Err(walk.too_old()),
+            None if id < walk.floor || walk.may_row_be_later_than(id) => return Err(walk.too_old()),
             None => walk.row.take(),
         };
         match row {
+            Some(row) => Ok(Some(row)),
             None if self.precedes_namespace(id).await? => Err(walk.too_old()),
-            row => row.map(Some).ok_or_else(|| no_version(asked)),
+            None => Err(no_version(asked)),
         }
+    }
+
+    /// Returns the log index that the id of a version stands for.
+    fn index_of_id(&self, id: u64) -> Result<u64, ServiceError> {
+        let Some(index) = id.checked_sub(self.id_base) else {
+            return Err(before_history(self.earliest_ms, true));
+        };
+        if index <= self.present.index {
+            return Ok(index);
+        }
+        let is_of_other_generation = self.id_base > 0 && index >= RANGE_IDS;
+        if is_of_other_generation {
+            return Err(before_history(self.earliest_ms, true));
+        }
+        Err(no_version(id))
     }
 
     /// Returns whether an index is before the first change of a namespace that has not always existed.
     async fn precedes_namespace(&self, index: u64) -> Result<bool, ServiceError> {
-        let (Some(Source { group, end, .. }), Some((namespace, _)), 1..) =
-            (self.sources.last().copied(), split_data_key(&self.key), self.start_ms)
-        else {
+        let Some(&Source { group, end, .. }) = self.sources.last() else { return Ok(false) };
+        let Some((namespace, _)) = split_data_key(&self.key) else { return Ok(false) };
+        if self.start_ms == 0 {
             return Ok(false);
+        }
+        let query = ReplicaQuery::IndexAt {
+            partition: data_key(namespace, b""),
+            at_ms: self.start_ms - 1,
+            at_least: end,
         };
-        let (partition, at_ms) = (data_key(namespace, b""), self.start_ms - 1);
-        match self
-            .reader
-            .query(group, ReplicaQuery::IndexAt { partition, at_ms, at_least: end }, self.deadline)
-            .await
-        {
+        match self.reader.query(group, query, self.deadline).await {
             Ok(ReplicaResponse::TimeIndex(found)) => {
                 Ok(index < found.first_later.unwrap_or(end + 1))
             }
@@ -277,7 +291,8 @@ impl Walk<'_> {
 
     /// Returns the row that precedes the oldest change, once.
     fn take_initial(&mut self) -> Option<Version> {
-        let (id, row) = (self.row_index?, self.row.take()?);
+        let id = self.row_index?;
+        let row = self.row.take()?;
         let at_ms = Some(row.modified_ms);
         Some(Version {
             id,
@@ -287,6 +302,16 @@ impl Walk<'_> {
             is_initial: true,
             expires_at_ms: None,
         })
+    }
+
+    /// Returns whether the row before all changes that were read may have been written after an index.
+    fn may_row_be_later_than(&self, index: u64) -> bool {
+        let Some(row) = &self.row else { return false };
+        if row.write_index < FLOOR_MIN {
+            return row.write_index > index;
+        }
+        // Above a floor, the number of a write is no log index. A row from a gap is then known only since its end.
+        self.log.was_off && index <= self.floor && Some(index) != self.row_index
     }
 
     fn earliest_ms(&self) -> u64 {
@@ -299,7 +324,8 @@ impl Walk<'_> {
 
     /// Reads the next changes at a replica that reaches back far enough, or else at the one with the longest history.
     async fn read(&mut self, source: Source) -> Result<KeyChanges, ServiceError> {
-        let (log, group) = (self.log, source.group);
+        let log = self.log;
+        let group = source.group;
         loop {
             let query = ReplicaQuery::KeyChanges {
                 query: KeyChangesQuery {
@@ -319,7 +345,8 @@ impl Walk<'_> {
                     return Err(ErrorKind::Resharded.into());
                 }
                 Err(ReplicaReadError::Gone { floor, all, .. }) => {
-                    (self.longest_from_ms, self.have_all_responded) = (Some(floor), all);
+                    self.longest_from_ms = Some(floor);
+                    self.have_all_responded = all;
                 }
                 Err(error) => return Err(scan_error(error)),
             }
@@ -328,65 +355,105 @@ impl Walk<'_> {
 
     /// Moves past the changes of a response, or lowers the limit so that they are read again.
     fn accept(&mut self, source: Source, found: &KeyChanges) -> Result<(), ServiceError> {
-        let decode = |row: Option<&Bytes>| {
-            let row: Result<Option<Row>, _> = row.map(Row::decode).transpose();
-            row.map_err(|error| internal(source.group, &error.to_string()))
-        };
-        let erased = self.log.erased.get(&source.group).copied().unwrap_or(0);
-        let replaced = found.replaced.iter().map(|(index, _)| *index);
-        let mut indexes = found.versions.iter().map(|it| it.index).chain(replaced);
-        self.has_met_erased |= indexes.any(|index| index <= erased);
+        let group = source.group;
+        let erased = self.log.erased.get(&group).copied().unwrap_or(0);
+        self.has_met_erased |= reaches_down_to(found, erased);
+
         // Only the first change of a response can be compared with the row that its successor replaced.
-        let mut later = found.versions.iter().skip(1);
-        let doubtful =
-            later.position(|it| it.index <= erased || self.log.may_precede_gap(it.at_ms));
+        let mut after_first = found.versions.iter().skip(1);
+        let doubtful = after_first
+            .position(|change| change.index <= erased || self.log.may_precede_gap(change.at_ms));
         if let Some(position) = doubtful {
             self.limit = position + 1;
             return Ok(());
         }
         if let Some(first) = found.versions.first()
-            && self.until_ms.is_none()
-            && (first.index <= erased
-                || (self.row_index.is_some()
-                    && self.log.may_precede_gap(first.at_ms)
-                    && decode(first.row.as_ref())? != self.row))
+            && self.is_beyond_gap(group, first, erased)?
         {
-            self.sources = &[];
-            self.floor = first.index + u64::from(first.index > erased);
-            // An erased change after the start is from a clock that was ahead, or the erased index is inexact.
-            self.floor_ms = self.log.start_ms.max(first.at_ms.unwrap_or(0));
+            self.end_at_gap(first, erased);
             return Ok(());
         }
+
         for change in &found.versions {
-            let unknown = || internal(source.group, "a change of a key has an unknown kind");
-            let (kind, row) =
-                (Kind::of(change.kind).ok_or_else(unknown)?, decode(change.row.as_ref())?);
-            let (id, at_ms) = (change.index, change.at_ms);
-            self.pending.push_back(Version {
-                id,
-                kind,
-                at_ms,
-                row,
-                is_initial: false,
-                expires_at_ms: None,
-            });
+            self.pending.push_back(version_of(group, change)?);
         }
         if let Some((index, row)) = &found.replaced {
-            (self.row_index, self.row) = (Some(index.saturating_sub(1)), decode(row.as_ref())?);
+            self.row = decode_row(group, row.as_ref())?;
+            self.row_index = Some(index.saturating_sub(1));
         }
+        self.advance(source, found);
+        Ok(())
+    }
+
+    /// Returns whether the next change is erased, or unrecorded writes separate it from those that were read.
+    fn is_beyond_gap(
+        &self,
+        group: GroupId,
+        change: &KeyVersion,
+        erased: u64,
+    ) -> Result<bool, ServiceError> {
+        if self.until_ms.is_some() {
+            return Ok(false);
+        }
+        if change.index <= erased {
+            return Ok(true);
+        }
+        if self.row_index.is_none() || !self.log.may_precede_gap(change.at_ms) {
+            return Ok(false);
+        }
+        Ok(decode_row(group, change.row.as_ref())? != self.row)
+    }
+
+    /// Ends the walk before a change that is beyond a gap.
+    fn end_at_gap(&mut self, change: &KeyVersion, erased: u64) {
+        self.sources = &[];
+        self.floor = change.index + u64::from(change.index > erased);
+        // An erased change after the start is from a clock that was ahead, or the erased index is inexact.
+        self.floor_ms = self.log.start_ms.max(change.at_ms.unwrap_or(0));
+    }
+
+    /// Moves on to the next response of a group, or to its parent after the last one.
+    fn advance(&mut self, source: Source, found: &KeyChanges) {
         let is_whole = found.floor <= source.start || found.floor_ms == 0;
         let parents = self.sources.get(1..).filter(|_| is_whole).unwrap_or_default();
-        (self.floor, self.floor_ms) = match parents.is_empty() {
-            true => (found.floor.max(source.start), found.floor_ms),
-            false => (0, 0),
-        };
+        if parents.is_empty() {
+            self.floor = found.floor.max(source.start);
+            self.floor_ms = found.floor_ms;
+        } else {
+            self.floor = 0;
+            self.floor_ms = 0;
+        }
         match found.next {
             Some(below) => self.below = below,
             None => {
-                (self.sources, self.longest_from_ms) = (parents, None);
+                self.sources = parents;
+                self.longest_from_ms = None;
                 self.have_all_responded |= !parents.is_empty();
             }
         }
-        Ok(())
     }
+}
+
+/// Returns whether a response has a change at or below an index, or the row that such a change replaced.
+fn reaches_down_to(found: &KeyChanges, index: u64) -> bool {
+    found.versions.iter().any(|change| change.index <= index)
+        || found.replaced.as_ref().is_some_and(|(replaced_at, _)| *replaced_at <= index)
+}
+
+fn version_of(group: GroupId, change: &KeyVersion) -> Result<Version, ServiceError> {
+    let Some(kind) = Kind::of(change.kind) else {
+        return Err(internal(group, "a change of a key has an unknown kind"));
+    };
+    Ok(Version {
+        id: change.index,
+        kind,
+        at_ms: change.at_ms,
+        row: decode_row(group, change.row.as_ref())?,
+        is_initial: false,
+        expires_at_ms: None,
+    })
+}
+
+fn decode_row(group: GroupId, row: Option<&Bytes>) -> Result<Option<Row>, ServiceError> {
+    row.map(Row::decode).transpose().map_err(|error| internal(group, &error.to_string()))
 }

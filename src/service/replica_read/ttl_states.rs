@@ -70,6 +70,24 @@ impl TtlVersion {
     pub(crate) fn is_lease(&self) -> bool {
         split_data_key(&self.key).is_some_and(|(namespace, _)| namespace == LEASE_LOG)
     }
+
+    /// Compares a change of the key with the one that has taken the lease of this version from it.
+    fn order_of(&self, change: &KeyVersion, row_before: Option<&Bytes>) -> ChangeOrder {
+        let row_after = change.row.as_ref();
+        if row_after.and_then(Row::lease_of) == Some(self.lease) {
+            return ChangeOrder::Earlier;
+        }
+        if row_before.and_then(Row::lease_of) == Some(self.lease) {
+            return ChangeOrder::Same;
+        }
+        // Neither row has the lease: the change is from before this version, or from after the end of its lease.
+        let row = row_after.or(row_before).and_then(|row| Row::decode(row).ok());
+        if row.is_some_and(|row| row.write_index > self.write_index) {
+            ChangeOrder::Later
+        } else {
+            ChangeOrder::Earlier
+        }
+    }
 }
 
 /// What one replica knows of the TTL of a version. Times are in milliseconds since 1970.
@@ -120,9 +138,10 @@ impl TtlState {
 
 /// Returns the TTLs in the control records among some changes.
 pub fn recorded_ttls(changes: &[Change]) -> BTreeMap<LeaseId, EndedTtl> {
-    let marks = changes.iter().filter(|change| change.change_kind == CHANGE_TTL_CONTROL);
-    marks
-        .filter_map(|mark| TtlControlRecord::decode(mark.before.as_ref()?).ok())
+    changes
+        .iter()
+        .filter(|change| change.change_kind == CHANGE_TTL_CONTROL)
+        .filter_map(|change| TtlControlRecord::decode(change.before.as_ref()?).ok())
         .flat_map(|record| record.ended())
         .collect_btree()
 }
@@ -134,19 +153,26 @@ enum Detachment {
     BeforeHistory(u64),
 }
 
+/// Where a change of a key is, compared with the change that has taken a lease from the key.
+enum ChangeOrder {
+    Earlier,
+    Same,
+    Later,
+}
+
 /// Reads the TTLs of versions in one group. Blocks.
 #[derive(Debug)]
 pub struct TtlReader<'a> {
     groups: &'a dyn LocalGroups,
     group: GroupId,
     /// The control records that were read, by index: neighbouring keys are usually written together.
-    marks: BTreeMap<u64, BTreeMap<LeaseId, EndedTtl>>,
+    records: BTreeMap<u64, BTreeMap<LeaseId, EndedTtl>>,
 }
 
 impl<'a> TtlReader<'a> {
     /// Creates a reader of the local replica of a group.
     pub fn new(groups: &'a dyn LocalGroups, group: GroupId) -> Self {
-        Self { groups, group, marks: BTreeMap::new() }
+        Self { groups, group, records: BTreeMap::new() }
     }
 
     /// Returns what has become of the TTL of a version.
@@ -171,7 +197,8 @@ impl<'a> TtlReader<'a> {
             }
             applied = present.index;
         }
-        Ok(match self.detachment(version, version.below.min(applied + 1))? {
+        let below = version.below.min(applied + 1);
+        Ok(match self.detachment(version, below)? {
             Detachment::BeforeHistory(floor_ms) => TtlState::NotFound(floor_ms),
             Detachment::Found(end) if end.kind == CHANGE_EXPIRE => TtlState::Expired(end.at_ms),
             Detachment::Found(_) if is_key_of_granted => TtlState::Unrecorded,
@@ -184,10 +211,18 @@ impl<'a> TtlReader<'a> {
         if let Some(left) = self.groups.lease_remaining(self.group, id) {
             return Ok(ceil_ms(left));
         }
+        let age_ms = self.age_by_stored_clock(lease)?;
+        Ok(lease.ttl_ms.saturating_sub(age_ms))
+    }
+
+    /// Returns the milliseconds since the last renewal of a lease; 0 if the rows of the clock are not valid.
+    fn age_by_stored_clock(&self, lease: &LeaseRow) -> Result<u64, ReadError> {
         // The reading comes first: a later one would overstate the age of a lease that was renewed meanwhile.
         let reading = self.groups.get(self.group, LEASE_CLOCK_KEY)?.value;
-        let mut rows =
-            Vec::from_iter(reading.map(|row| (Bytes::from_static(LEASE_CLOCK_KEY), row)));
+        let mut rows = Vec::new();
+        if let Some(reading) = reading {
+            rows.push((Bytes::from_static(LEASE_CLOCK_KEY), reading));
+        }
         let checkpoint = Page {
             from: lease_checkpoint_key(lease.renewed),
             to: Some(kind_rows(LEASE_CHECKPOINT).1),
@@ -197,13 +232,16 @@ impl<'a> TtlReader<'a> {
             bytes_max: 1,
             keys_only: false,
         };
-        rows.extend(
-            self.groups.page(self.group, checkpoint)?.into_iter().flat_map(|page| page.rows),
-        );
+        if let Some(page) = self.groups.page(self.group, checkpoint)? {
+            rows.extend(page.rows);
+        }
         let mut clock = StoredClock::default();
-        let is_read = rows.iter().all(|(key, row)| clock.add_row(key, row).is_ok());
-        let age_ms = if is_read { clock.age_ms(lease.renewed) } else { 0 };
-        Ok(lease.ttl_ms.saturating_sub(age_ms))
+        for (key, row) in &rows {
+            if clock.add_row(key, row).is_err() {
+                return Ok(0);
+            }
+        }
+        Ok(clock.age_ms(lease.renewed))
     }
 
     /// Returns what the lease log says of the end of a granted lease.
@@ -226,38 +264,33 @@ impl<'a> TtlReader<'a> {
             KeyChangesQuery { key: key.clone(), below, limit: 1, bytes_max: 1, until_ms: None };
         loop {
             let found = self.groups.key_changes(self.group, &query)?;
-            match found.next.filter(|_| found.versions.is_empty()) {
-                Some(next) => query.below = next,
-                None => return Ok(found),
+            match found.next {
+                Some(next) if found.versions.is_empty() => query.below = next,
+                _ => return Ok(found),
             }
         }
     }
 
     /// Searches for the change below an index that has taken the lease from the key.
     fn detachment(&self, version: &TtlVersion, mut below: u64) -> Result<Detachment, ReadError> {
-        let has_lease =
-            |row: &Option<Bytes>| row.as_ref().and_then(Row::lease_of) == Some(version.lease);
-        let (mut after, mut floor_ms, mut halves) = (0, 0, true);
+        // The change is above `after` and below `below`, if the history has it.
+        let mut after = 0;
+        let mut floor_ms = 0;
+        let mut takes_newest = true;
         while after + 1 < below {
+            let up_to = if takes_newest { below - 1 } else { after + (below - after) / 2 };
             // Usually it is one of the newest changes, so every second lookup takes the newest.
-            halves = !halves;
-            let upto = if halves { after + (below - after) / 2 } else { below - 1 };
-            let mut found = self.newest_change(&version.key, upto + 1)?;
+            takes_newest = !takes_newest;
+            let mut found = self.newest_change(&version.key, up_to + 1)?;
             floor_ms = found.floor_ms;
-            let Some((change, (_, before))) = found.versions.pop().zip(found.replaced) else {
-                after = upto;
+            let Some((change, (_, row_before))) = found.versions.pop().zip(found.replaced) else {
+                after = up_to;
                 continue;
             };
-            if has_lease(&before) && !has_lease(&change.row) {
-                return Ok(Detachment::Found(change));
-            }
-            let row = change.row.as_ref().or(before.as_ref()).and_then(|row| Row::decode(row).ok());
-            if !has_lease(&change.row)
-                && row.is_some_and(|row| row.write_index > version.write_index)
-            {
-                below = change.index;
-            } else {
-                after = upto;
+            match version.order_of(&change, row_before.as_ref()) {
+                ChangeOrder::Earlier => after = up_to,
+                ChangeOrder::Same => return Ok(Detachment::Found(change)),
+                ChangeOrder::Later => below = change.index,
             }
         }
         Ok(Detachment::BeforeHistory(floor_ms))
@@ -268,11 +301,12 @@ impl<'a> TtlReader<'a> {
         let Some((namespace, _)) = split_data_key(&version.key) else {
             return Ok(TtlState::Unrecorded);
         };
-        let ttls = match self.marks.entry(index) {
+        let ttls = match self.records.entry(index) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unread) => {
                 // A read of only the key of control records may leave out those of TTLs.
-                let (from, to) = (control_key(namespace), data_key(namespace, &[0, 0]));
+                let from = control_key(namespace);
+                let to = data_key(namespace, &[0, 0]);
                 let found = self.groups.changes(self.group, index - 1, (&from, Some(&to)), 1)?;
                 unread.insert(found.map(|entry| recorded_ttls(&entry.changes)).unwrap_or_default())
             }
