@@ -1,5 +1,8 @@
 //! Reads and writes one key of an eventual namespace on this node.
 //!
+//! Each node has its own copy of the namespace, a *shard*, and takes writes without asking the others. The *causal
+//! context* of a write names the versions that its client had read, and that the write replaces.
+//!
 //! Promises: a read returns only flushed writes; an acknowledged write is flushed on this node, and
 //! with `ack` on that many nodes. A write is made only when this node has the versions that its causal
 //! context names. Relies on the shard for the effect of a write.
@@ -12,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{SMALL_KEY_BYTES, USER_KEYS_LOOKUP};
 use crate::memory::{Reservation, view_bytes};
-use crate::overload::{REFUSAL, ReadKind, Resource, Sample};
+use crate::overload::{Permit, REFUSAL, ReadKind, Resource, Sample};
 use crate::request::{Context, IdempotencyKey};
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest, change_bytes};
@@ -66,6 +69,13 @@ pub struct EventualWriteResult {
     pub memory: Option<Reservation>,
 }
 
+/// A write that has passed admission control.
+struct AdmittedWrite<'a> {
+    permit: Permit<'a>,
+    /// Whether the permit also covers the wait for the acknowledgements of other nodes.
+    expects_acks: bool,
+}
+
 impl EventualNamespace {
     /// Reads a key. Cancel-safe.
     ///
@@ -101,7 +111,7 @@ impl EventualNamespace {
         let permit = self.admit_read(ReadKind::Key, context).await?;
         let small = self.shard.get_if(key, fits).await.map_err(read_failed);
         let small =
-            permit.finish(small, |found| found.as_ref().map_or(0, |it| view_bytes(&it.0)))?;
+            permit.finish(small, |found| found.as_ref().map_or(0, |(view, _)| view_bytes(view)))?;
         Ok(small.map(|(view, vector)| EventualRead { view, vector, memory: None }))
     }
 
@@ -153,33 +163,25 @@ impl EventualNamespace {
         }
         self.check_ack_count(write.ack)?;
         self.wait_for_seen(&key, write.seen.as_ref(), context).await?;
-        let (control, bytes) =
-            (&self.coordinator.admission_control, key.len() + change_bytes(&write.change));
-        let can_be_acked =
-            || write.ack > 1 && !self.has_custom_links && self.reachable_members() >= write.ack;
-        let admit = |resource| control.enter(resource, self.id, bytes, context);
-        let mut expects_acks = can_be_acked();
-        let resource = if expects_acks { Resource::Acks(write.ack) } else { Resource::Shards };
-        let mut permit = admit(resource).await;
-        if permit.is_none() && expects_acks && !can_be_acked() {
-            // A partition has begun meanwhile, in which the write is still made here.
-            (permit, expects_acks) = (admit(Resource::Shards).await, false);
-        }
-        let permit = permit.ok_or_else(|| control.refuse(self.id, REFUSAL))?;
+        let bytes = key.len() + change_bytes(&write.change);
+        let AdmittedWrite { permit, expects_acks } =
+            self.admit_key_write(bytes, write.ack, context).await?;
         if permit.has_waited || write.ack > 1 {
             self.coordinator.check_admission(&context.admission)?;
         }
         // Only the response to a PUT says whether it created the key.
         let is_put = matches!(write.change, KeyChange::Put { .. } | KeyChange::PutWithTtl { .. });
-        let new = (is_put && !self.shard.exists(&key).map_err(read_failed)?).then(|| key.clone());
+        let is_new = is_put && !self.shard.exists(&key).map_err(read_failed)?;
+        let new_key = is_new.then(|| key.clone());
+        let idempotency_key = match context.key_of_user() {
+            Some(idempotency_key) => Some(self.hashes(&idempotency_key)?),
+            None => None,
+        };
         let request = WriteRequest {
             key,
             change: write.change,
             context: write.seen.map(|seen| seen.dots),
-            idempotency_key: context
-                .key_of_user()
-                .map(|idempotency_key| self.hashes(&idempotency_key))
-                .transpose()?,
+            idempotency_key,
             return_view: write.return_view,
             quota: self.quota_for_writes(),
             deadline: context.deadline,
@@ -195,9 +197,36 @@ impl EventualNamespace {
         let result = result.map_err(|error| self.write_error(error))?;
         self.wait_for_acks(&result, write.ack, context).await?;
         // A set that was put without elements does not exist.
-        let exists = |key: Bytes| self.shard.exists(&key).map_err(read_failed);
-        let created = new.map(exists).transpose()?.unwrap_or(false);
+        let created = match new_key {
+            Some(key) => self.shard.exists(&key).map_err(read_failed)?,
+            None => false,
+        };
         Ok(EventualWriteResult { result, created, memory: None })
+    }
+
+    /// Waits for admission. Writes that will wait for other nodes have a queue of their own.
+    async fn admit_key_write(
+        &self,
+        bytes: usize,
+        ack: usize,
+        context: &Context,
+    ) -> Result<AdmittedWrite<'_>, ServiceError> {
+        let control = &self.coordinator.admission_control;
+        let mut expects_acks = self.can_be_acked(ack);
+        let resource = if expects_acks { Resource::Acks(ack) } else { Resource::Shards };
+        let mut permit = control.enter(resource, self.id, bytes, context).await;
+        if permit.is_none() && expects_acks && !self.can_be_acked(ack) {
+            // A partition has begun meanwhile, in which the write is still made here.
+            permit = control.enter(Resource::Shards, self.id, bytes, context).await;
+            expects_acks = false;
+        }
+        let permit = permit.ok_or_else(|| control.refuse(self.id, REFUSAL))?;
+        Ok(AdmittedWrite { permit, expects_acks })
+    }
+
+    /// Returns whether a write needs the acknowledgements of other nodes, and enough of them can be reached.
+    fn can_be_acked(&self, ack: usize) -> bool {
+        ack > 1 && !self.has_custom_links && self.reachable_members() >= ack
     }
 
     /// Deletes a key; returns `None` when it does not exist on this node and nothing was written.
@@ -236,11 +265,13 @@ impl EventualNamespace {
             let reason = "KV-Context belongs to another namespace".to_owned();
             return Err(ErrorKind::Invalid { reason }.into());
         }
-        let missing = seen
-            .map(|seen| self.shard.missing_versions(key, &seen.dots))
-            .transpose()
-            .map_err(read_failed)?;
-        let need = missing.map(|dots| Seen { namespace: self.id, dots }.vector());
+        let need = match seen {
+            Some(seen) => {
+                let missing = self.shard.missing_versions(key, &seen.dots).map_err(read_failed)?;
+                Some(Seen { namespace: self.id, dots: missing }.vector())
+            }
+            None => None,
+        };
         self.wait_for_vector(need.as_ref(), context).await
     }
 
@@ -255,11 +286,12 @@ impl EventualNamespace {
 
     /// Returns the number of nodes that can acknowledge a write now, including this one.
     fn reachable_members(&self) -> usize {
-        let (here, transport) = (self.coordinator.node, &self.coordinator.transport);
+        let here = self.coordinator.node;
+        let transport = &self.coordinator.transport;
         self.shard
             .members()
             .iter()
-            .filter(|it| **it == here || transport.suspicion(**it).is_none())
+            .filter(|member| **member == here || transport.suspicion(**member).is_none())
             .count()
     }
 
@@ -269,7 +301,9 @@ impl EventualNamespace {
         let IdempotencyKey { key, fingerprint, quoted, user } = idempotency_key;
         let (request, _) = fingerprint.split_at(8);
         let request = request.try_into().map(u64::from_le_bytes).unwrap_or_default();
-        for earlier in quoted.iter().chain(user.as_ref().map(|_| key)).map(|key| xxh3_64(key)) {
+        let without_user = user.is_some().then_some(key);
+        for earlier_form in quoted.iter().chain(without_user) {
+            let earlier = xxh3_64(earlier_form);
             // A record of another request may be that of another user.
             let found = self.shard.remembered(earlier).map_err(read_failed)?;
             if found.is_some_and(|found| found == request || user.is_none()) {
@@ -281,8 +315,8 @@ impl EventualNamespace {
         }
         // Until the upgrade is finalized, release 0.2.0 may have to find the record. Another node may
         // have learned of the finalization before this one.
-        let (routes, of_user) =
-            (self.coordinator.routing_table(), idempotency_key.number_of_user());
+        let routes = self.coordinator.routing_table();
+        let of_user = idempotency_key.number_of_user();
         let is_of_user = routes.is_some_and(|routes| routes.catalog.allows(Feature::RequestsV2))
             || self.shard.remembered(of_user).map_err(read_failed)?.is_some();
         Ok((if is_of_user { of_user } else { idempotency_key.number() }, request))

@@ -1,7 +1,8 @@
 //! Knows who leads each group and which way leads to it, and ends calls to nodes that will not answer.
 //!
 //! A node with a replica learns the leader from that replica. A node without one remembers the node
-//! that last did what only a leader can do.
+//! that last did what only a leader can do. A node is *suspected* while it does not answer, and *unfit* while it
+//! answers but is too sick to lead. A *relay* is a third node that carries calls around a broken link.
 //!
 //! Promises: a wrong leader or a false suspicion costs time, never a wrong answer: a call that is ended
 //! here has an unknown outcome. A write that cannot be repeated is ended only when another leader is
@@ -71,16 +72,21 @@ impl Leaders {
         groups: &Arc<dyn LocalGroups>,
         transport: &Arc<dyn Transport>,
     ) -> Arc<Self> {
-        let (groups, transport) = (Arc::clone(groups), Arc::clone(transport));
-        let (assessment, remembered) = (groups.assessment(), RwLock::default());
+        let groups = Arc::clone(groups);
+        let transport = Arc::clone(transport);
+        let assessment = groups.assessment();
+        let remembered = RwLock::default();
         let detours = Detours::new(Arc::clone(&transport), assessment.clone());
         Arc::new(Self { env: env.clone(), groups, transport, detours, assessment, remembered })
     }
 
     /// Returns the leader of a group, as far as this node knows.
     pub fn known(&self, group: GroupId) -> Option<NodeId> {
-        let remembered = || self.remembered(group).filter(|_| !self.groups.hosts(group));
-        self.groups.leader(group).or_else(remembered)
+        if let Some(leader) = self.groups.leader(group) {
+            return Some(leader);
+        }
+        let remembered = self.remembered(group)?;
+        if self.groups.hosts(group) { None } else { Some(remembered) }
     }
 
     /// Returns whether a node seems to have failed: neither this node nor a relay reaches it.
@@ -116,22 +122,25 @@ impl Leaders {
 
     /// Returns whether to ask a node to hold its writes: it is reached, and is fit or may still lead a group.
     pub(crate) fn is_worth_a_hold(&self, node: NodeId) -> bool {
-        let may_lead = || {
-            let catalog = self.groups.catalog().borrow().clone();
-            let mut held = catalog.iter().flat_map(|catalog| catalog.groups_on(node));
-            held.any(|group| self.known(group).is_none_or(|leader| leader == node))
-        };
         let is_unfit = self.assessment.borrow().is_unfit(node);
-        !self.is_suspected(node) && (!is_unfit || may_lead())
+        !self.is_suspected(node) && (!is_unfit || self.may_lead(node))
+    }
+
+    /// Returns whether a node has a replica of a group of which no other leader is known.
+    fn may_lead(&self, node: NodeId) -> bool {
+        let catalog = self.groups.catalog().borrow().clone();
+        let mut groups = catalog.iter().flat_map(|catalog| catalog.groups_on(node));
+        groups.any(|group| self.known(group).is_none_or(|leader| leader == node))
     }
 
     /// Returns whether the replica on this node may lag, because a broken link separates it from its leader.
     pub(crate) fn is_cut_off(&self, here: NodeId, group: GroupId) -> bool {
-        let leader = self.groups.leader(group).filter(|leader| *leader != here);
-        leader.is_some_and(|leader| {
-            let is_link_broken = self.transport.suspicion(leader).is_some();
-            self.assessment.borrow().is_cut_off(here, leader, is_link_broken)
-        })
+        let Some(leader) = self.groups.leader(group) else { return false };
+        if leader == here {
+            return false;
+        }
+        let is_link_broken = self.transport.suspicion(leader).is_some();
+        self.assessment.borrow().is_cut_off(here, leader, is_link_broken)
     }
 
     /// Returns whether a node is tried after all others, for a group with this leader.
@@ -149,7 +158,7 @@ impl Leaders {
     /// Records that a node does not lead, or cannot be reached.
     pub(crate) fn forget(&self, group: GroupId, node: NodeId) {
         if let Some(Remembered { leader, .. }) = self.remembered.read().get(&group) {
-            leader.send_if_modified(|leader| leader.take_if(|leader| *leader == node).is_some());
+            leader.send_if_modified(|leader| leader.take_if(|known| *known == node).is_some());
         }
     }
 
@@ -167,7 +176,8 @@ impl Leaders {
     pub(crate) async fn changed(&self, group: GroupId, seen: Option<NodeId>) {
         let hosts = self.groups.hosts(group);
         let is_new = |leader: &Option<NodeId>| *leader != seen && (hosts || leader.is_some());
-        let (mut suspects, mut assessment) = (self.transport.suspects(), self.assessment.clone());
+        let mut suspects = self.transport.suspects();
+        let mut assessment = self.assessment.clone();
         assessment.mark_unchanged();
         tokio::select! {
             biased;
@@ -230,7 +240,8 @@ impl Leaders {
     }
 
     /// Waits until the node is suspected and, for a request that cannot be repeated, another one leads.
-    async fn failed(&self, RemoteAttempt { node, group, is_repeatable, .. }: RemoteAttempt) {
+    async fn failed(&self, attempt: RemoteAttempt) {
+        let RemoteAttempt { node, group, is_repeatable, .. } = attempt;
         let is_successor = |leader: &Option<NodeId>| {
             leader.is_some_and(|leader| leader != node && !self.is_suspected(leader))
         };
@@ -252,8 +263,9 @@ impl Leaders {
     /// over still answers, and says for certain what became of the request.
     async fn deposed(&self, attempt: RemoteAttempt) {
         let RemoteAttempt { node, group, leader: seen, is_repeatable, .. } = attempt;
-        let is_other =
-            |leader: &Option<NodeId>| *leader != seen && leader.is_some_and(|it| it != node);
+        let is_other = |leader: &Option<NodeId>| {
+            *leader != seen && leader.is_some_and(|leader| leader != node)
+        };
         let wait = if is_repeatable { DEPOSED_WAIT_MAX } else { DEPOSED_WRITE_WAIT_MAX };
         loop {
             wait_until(self.watch(group), is_other).await;
@@ -288,7 +300,8 @@ impl Leaders {
     }
 
     fn begins_question(&self, group: GroupId) -> bool {
-        let (now, mut remembered) = (self.env.clock.now(), self.remembered.write());
+        let now = self.env.clock.now();
+        let mut remembered = self.remembered.write();
         let asked_at = &mut remembered.entry(group).or_default().asked_at;
         // Half of the interval, so that a timer that is early by this clock does not skip a question.
         let is_due = asked_at.is_none_or(|at| now.since(at) >= LEADER_SEARCH_EVERY / 2);
@@ -303,13 +316,14 @@ impl Leaders {
     }
 
     fn watch(&self, group: GroupId) -> watch::Receiver<Option<NodeId>> {
-        let remembered = || self.remembered.write().entry(group).or_default().leader.subscribe();
-        self.groups.watch_leader(group).unwrap_or_else(remembered)
+        match self.groups.watch_leader(group) {
+            Some(of_replica) => of_replica,
+            None => self.remembered.write().entry(group).or_default().leader.subscribe(),
+        }
     }
 
     fn replicas(&self, group: GroupId) -> Vec<NodeId> {
-        let catalog = self.groups.catalog().borrow().clone();
-        let replicas = catalog.and_then(|it| Some(it.hosted_group(group)?.replicas.clone()));
-        replicas.unwrap_or_default()
+        let Some(catalog) = self.groups.catalog().borrow().clone() else { return Vec::new() };
+        catalog.hosted_group(group).map(|entry| entry.replicas.clone()).unwrap_or_default()
     }
 }

@@ -6,6 +6,8 @@
 //!                  '--- wait for a new leader or a new catalog <-----'
 //! ```
 //!
+//! A *round* tries the replicas of the group in turn, the likeliest first. Between rounds the request waits.
+//!
 //! Promises: a write with an unknown outcome is never repeated, unless the group can rule out
 //! a second effect; a request that surely had no effect is repeated until the deadline. When the
 //! local catalog turns out to be too old, the node waits for a newer one and routes and encodes the
@@ -16,16 +18,16 @@
 
 pub mod lost_attempt;
 mod routed;
+mod wait;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::attempt::{Attempt, AttemptResult, classify};
-use super::forward::{ForwardError, GroupRequest, StalenessBound, describe};
+use super::forward::{ForwardError, GroupRequest, StalenessBound};
 use super::full_disk::FullDiskWaits;
 use super::route::{ReplicaRotation, RoutingTable};
 use crate::error::{ErrorKind, ServiceError};
@@ -35,7 +37,7 @@ use crate::limits::{
 use crate::overload::{Permit, Resource};
 use crate::{Context, Coordinator};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Feature;
 use tetrarch_runtime::{Backoff, boxed};
 
 pub use routed::{GroupResult, RequestRouter, Routed, RoutedRequest};
@@ -125,18 +127,9 @@ impl<'a> RetryLoop<'a> {
                 self.wait(None).await?;
                 continue;
             };
-            let is_current = |(routes, _): &Routed| routes.catalog.epoch == newest.catalog.epoch;
-            if !current.as_ref().is_some_and(is_current) {
-                self.rotation = ReplicaRotation::default();
-                if current
-                    .as_ref()
-                    .is_some_and(|(routes, _)| newest.check_same_groups(routes).is_err())
-                {
-                    self.backoff = Backoff::new(RESHARDED_PAUSE, RETRY_PAUSE_MAX);
-                }
-                if let (Some(_), Some((_, routed))) = (&self.uncertain, &*current) {
-                    self.known_index = routed.known_index();
-                }
+            let routed_by = current.as_ref().map(|(routes, _)| routes.catalog.epoch);
+            if routed_by != Some(newest.catalog.epoch) {
+                self.start_over(&newest, current.as_ref());
                 if let Some(routing) = self.route(newest, current) {
                     *current = routing.await?;
                 }
@@ -154,6 +147,18 @@ impl<'a> RetryLoop<'a> {
                 Some(result) => return Ok(result),
                 None => *current = None,
             }
+        }
+    }
+
+    /// Prepares for routing by the newest catalog. `earlier` is the request as an older one has routed it.
+    fn start_over(&mut self, newest: &RoutingTable, earlier: Option<&Routed>) {
+        self.rotation = ReplicaRotation::default();
+        let Some((routes, routed)) = earlier else { return };
+        if newest.check_same_groups(routes).is_err() {
+            self.backoff = Backoff::new(RESHARDED_PAUSE, RETRY_PAUSE_MAX);
+        }
+        if self.uncertain.is_some() {
+            self.known_index = routed.known_index();
         }
     }
 
@@ -227,10 +232,15 @@ impl<'a> RetryLoop<'a> {
             return Err(self.deadline_error(Some(group)));
         }
         let permit = self.admit(routes, routed, group, node).await?;
-        let remaining = self.remaining();
-        let (epoch, timeout_factor) = (self.epoch_seen, self.timeout_factor);
-        let may_batch = routes.catalog.allows(Feature::ForwardBatches);
-        let attempt = Attempt { node, group, epoch, leader, remaining, timeout_factor, may_batch };
+        let attempt = Attempt {
+            node,
+            group,
+            epoch: self.epoch_seen,
+            leader,
+            remaining: self.remaining(),
+            timeout_factor: self.timeout_factor,
+            may_batch: routes.catalog.allows(Feature::ForwardBatches),
+        };
         let result = attempt.run(self.coordinator, self.context, routed).await;
         if let Some(permit) = permit {
             permit.finish(attempt.sample(self.coordinator, &result));
@@ -249,21 +259,11 @@ impl<'a> RetryLoop<'a> {
             }
             AttemptResult::Next(rejection) => rejection,
         };
-        let took = remaining.saturating_sub(self.remaining());
-        let is_unanswered = matches!(rejection, ForwardError::Unknown { .. });
-        if is_unanswered && self.writes && leaders.detours.relay_to(node).is_some() {
-            self.coordinator.metrics.fast_paths.detour_lost.inc();
-        }
-        // Another attempt loses its place in the queue for a lock, so it waits longer.
-        if (is_unanswered && took >= READ_ATTEMPT_MAX * timeout_factor)
-            || rejection == ForwardError::Locked
-        {
-            self.timeout_factor = timeout_factor.saturating_mul(2);
-        }
+        self.note_missing_answer(&attempt, &rejection);
         // Other replicas would reject the request too: the catalog of this node is too old.
-        let newer = matches!(rejection, ForwardError::NotOwner { .. });
+        let needs_newer_catalog = matches!(rejection, ForwardError::NotOwner { .. });
         self.record_rejection(group, node, rejection);
-        if newer {
+        if needs_newer_catalog {
             if self.is_first_refusal {
                 // A child owns its slots one commit after the catalog says so.
                 self.backoff = Backoff::new(RESHARDED_PAUSE, RETRY_PAUSE_MAX);
@@ -273,6 +273,21 @@ impl<'a> RetryLoop<'a> {
             self.rotation = ReplicaRotation::default();
         }
         Ok(None)
+    }
+
+    /// Counts a write that was lost at a relay, and gives the next attempt more time if this one has run out of it.
+    fn note_missing_answer(&mut self, attempt: &Attempt, rejection: &ForwardError) {
+        let took = attempt.remaining.saturating_sub(self.remaining());
+        let is_unanswered = matches!(rejection, ForwardError::Unknown { .. });
+        let detours = &self.coordinator.leaders.detours;
+        if is_unanswered && self.writes && detours.relay_to(attempt.node).is_some() {
+            self.coordinator.metrics.fast_paths.detour_lost.inc();
+        }
+        let has_timed_out = is_unanswered && took >= READ_ATTEMPT_MAX * attempt.timeout_factor;
+        // Another attempt loses its place in the queue for a lock, so it waits longer.
+        if has_timed_out || *rejection == ForwardError::Locked {
+            self.timeout_factor = attempt.timeout_factor.saturating_mul(2);
+        }
     }
 
     /// Waits until a write may go to a node, and then checks that the client still has its permissions.
@@ -295,8 +310,8 @@ impl<'a> RetryLoop<'a> {
             let entered = coordinator.admission_control.enter(resource, id, cost, context).await;
             permit = Some(entered.ok_or_else(|| coordinator.not_admitted(id, [group]))?);
         }
-        let newer =
-            permit.as_ref().filter(|it| it.has_waited).and_then(|_| coordinator.routing_table());
+        let has_waited = permit.as_ref().is_some_and(|permit| permit.has_waited);
+        let newer = if has_waited { coordinator.routing_table() } else { None };
         coordinator.check_admission_by(newer.as_deref().unwrap_or(routes), &context.admission)?;
         Ok(permit)
     }
@@ -316,20 +331,27 @@ impl<'a> RetryLoop<'a> {
         leader: Option<NodeId>,
     ) -> Option<NodeId> {
         let here = self.coordinator.node;
-        let replica = || {
-            let entry = routes.catalog.groups.get(&group);
-            // The replica of a reader may only just be receiving its rows; then its age is unknown.
-            let is_read = || self.coordinator.groups.staleness(group).is_some();
-            entry.is_some_and(|entry| entry.replicas.contains(&here))
-                || (routes.catalog.is_reader_of(group, here) && is_read())
-        };
         let waits_in_vain = matches!(routed.request, GroupRequest::LockWait(_))
             && self.coordinator.leaders.is_cut_off(here, group);
-        if routed.request.is_local() && self.rotation.is_fresh() && replica() && !waits_in_vain {
+        if !self.rotation.is_fresh() {
+            return leader;
+        }
+        if routed.request.is_local() && self.has_replica(routes, group) && !waits_in_vain {
             return Some(here);
         }
-        let near = || self.coordinator.near_reader(&routes.catalog, &routed.request, group, leader);
-        if self.rotation.is_fresh() { near().or(leader) } else { leader }
+        self.coordinator.near_reader(&routes.catalog, &routed.request, group, leader).or(leader)
+    }
+
+    /// Returns whether this node has a replica of a group that can serve reads.
+    fn has_replica(&self, routes: &RoutingTable, group: GroupId) -> bool {
+        let here = self.coordinator.node;
+        let entry = routes.catalog.groups.get(&group);
+        if entry.is_some_and(|entry| entry.replicas.contains(&here)) {
+            return true;
+        }
+        // The replica of a reader may only just be receiving its rows; then its age is unknown.
+        routes.catalog.is_reader_of(group, here)
+            && self.coordinator.groups.staleness(group).is_some()
     }
 
     /// Records the known leader, and waits for a running election before other nodes are tried.
@@ -339,8 +361,8 @@ impl<'a> RetryLoop<'a> {
         group: GroupId,
     ) -> Result<(), ServiceError> {
         self.leader_seen = self.coordinator.leaders.known(group);
-        let hosts = || self.coordinator.groups.watch_leader(group).is_some();
-        if self.leader_seen.is_none() && !request.is_local() && hosts() {
+        let needs_leader = self.leader_seen.is_none() && !request.is_local();
+        if needs_leader && self.coordinator.groups.watch_leader(group).is_some() {
             self.wait(Some(group)).await?;
             self.leader_seen = self.coordinator.leaders.known(group);
         }
@@ -369,7 +391,8 @@ impl<'a> RetryLoop<'a> {
         if let ForwardError::Unknown { reason } = &rejection {
             self.uncertain = Some(reason.clone());
         }
-        let (here, leaders) = (self.coordinator.node, &self.coordinator.leaders);
+        let here = self.coordinator.node;
+        let leaders = &self.coordinator.leaders;
         if matches!(
             rejection,
             ForwardError::NotLeader { .. } | ForwardError::NotHere | ForwardError::Stopped { .. }
@@ -401,85 +424,18 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
-    /// Waits for another leader, another catalog, or the timer; returns an error after the
-    /// deadline. Boxed, because every request would be larger by this future, and few wait.
-    fn wait(&mut self, group: Option<GroupId>) -> BoxFuture<'_, Result<(), ServiceError>> {
-        self.wait_for_change(group).boxed()
-    }
-
-    async fn wait_for_change(&mut self, group: Option<GroupId>) -> Result<(), ServiceError> {
-        let remaining = self.remaining();
-        if remaining.is_zero() {
-            return Err(self.deadline_error(group));
-        }
-        self.coordinator.metrics.waited();
-        let (leaders, leader_seen) = (&self.coordinator.leaders, self.leader_seen);
-        let usual = self.backoff.pause().min(remaining);
-        let pause = group.map_or(usual, |group| leaders.pause(group, usual));
-        let leader = async {
-            match group {
-                Some(group) => leaders.changed(group, leader_seen).await,
-                None => std::future::pending().await,
-            }
-        };
-        let epoch_seen = self.epoch_seen;
-        let catalog =
-            wait_until(self.coordinator.groups.catalog(), |catalog| epoch_of(catalog) > epoch_seen);
-        tokio::select! {
-            () = leader => {}
-            () = catalog => {}
-            () = self.coordinator.env.tasks.retries_ended() => {
-                let reason = "the node is stopping".to_owned();
-                return Err(ErrorKind::Unavailable { reason }.into());
-            }
-            () = tokio::time::sleep(pause) => self.backoff.grow(),
-        }
-        Ok(())
-    }
-
     /// Returns the time that an attempt needs. A late answer would turn a certain refusal into an unknown outcome.
     fn time_needed(&self, node: NodeId) -> Duration {
         let is_retried = self.writes && self.last.is_some() && node != self.coordinator.node;
-        let distance = is_retried.then(|| self.coordinator.transport.distance(node)).flatten();
+        if !is_retried {
+            return Duration::ZERO;
+        }
+        let distance = self.coordinator.transport.distance(node);
         distance.map_or(Duration::ZERO, |round_trip| round_trip + FORWARD_MARGIN)
     }
 
     fn remaining(&self) -> Duration {
         self.context.deadline.since(self.coordinator.env.clock.now())
-    }
-
-    /// Returns the error for a passed deadline. Nothing was proposed, or every proposal surely had
-    /// no effect.
-    fn deadline_error(&self, group: Option<GroupId>) -> ServiceError {
-        let kind = match (self.last.as_deref(), group) {
-            (last @ Some(ForwardError::DiskFull), Some(group)) => {
-                ErrorKind::DiskFull { reason: describe(group, last) }
-            }
-            (Some(ForwardError::Overloaded), _) if self.coordinator.names_full_disks() => {
-                let reason = "the leader is overloaded: send less at a time; `tetrarch cluster \
-                              health` shows a backlog of keys with a TTL";
-                ErrorKind::Overloaded { reason: reason.into() }
-            }
-            (Some(ForwardError::Overloaded), _) => {
-                let reason = "the leader is overloaded, or its disk is full and it takes only \
-                              deletions: `tetrarch cluster status` shows a full disk";
-                ErrorKind::Overloaded { reason: reason.into() }
-            }
-            (_, None) => ErrorKind::Unavailable { reason: "this node knows no catalog yet".into() },
-            (Some(ForwardError::NotCaughtUp), _) => {
-                ErrorKind::SessionBehind { asked: self.session_index }
-            }
-            (None, Some(group)) if self.coordinator.groups.leader(group).is_some() => {
-                let reason = format!("the deadline passed before group {group} took the request");
-                ErrorKind::Unavailable { reason }
-            }
-            (last, Some(group)) => ErrorKind::Unavailable { reason: describe(group, last) },
-        };
-        let error = ServiceError::from(kind);
-        match group {
-            Some(group) => error.with_group(group, self.coordinator.groups.leader(group)),
-            None => error,
-        }
     }
 }
 
@@ -489,8 +445,4 @@ pub async fn wait_until<T>(mut watch: watch::Receiver<T>, condition: impl FnMut(
     if watch.wait_for(condition).await.is_err() {
         std::future::pending::<()>().await;
     }
-}
-
-fn epoch_of(catalog: &Option<Arc<Catalog>>) -> u64 {
-    catalog.as_ref().map_or(0, |catalog| catalog.epoch)
 }
