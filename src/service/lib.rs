@@ -1,14 +1,26 @@
-//! The coordinator of client requests: finds the group and the node that can execute a request, and
-//! executes it there within the deadline, with at most one forward.
+//! Executes the requests of clients: finds the group and the node that can execute a request, and executes it there
+//! within its deadline. Any node takes any request. The HTTP and etcd APIs call [`Service`], whose clones share one
+//! [`Coordinator`] with the state of this node.
 //!
-//! ```text
-//!   get, lock_get -> read_index --------> execute_local   the local replica, at the read index
-//!      '-----.                                 ^
-//!   write, txn, batch, lease_*, lock_*,        |
-//!   namespaces ----------> execute_with_retry -'
-//!   route                         '-----> FORWARD  `rpc_server` of another node
-//!   eventual namespaces: `shards`, on this node alone
-//! ```
+//! **Where a key is.** A key of a linearizable namespace hashes to a *slot*, and a range of slots belongs to a *group*:
+//! one Raft instance with a leader and *replicas* on several nodes. The *catalog* lists the nodes, namespaces and
+//! groups, and its version is the *epoch*. A *routing table* is one catalog with an index from slots to groups. It may
+//! be out of date: a group then rejects the request, and this node routes it again by a newer one.
+//!
+//! **Writes** ([`keys`], [`locks`]) pass admission control ([`overload`]), and become a *command* that the leader
+//! proposes to its log. If another node leads, this one *forwards* the command to it ([`routing`]). The receiver
+//! executes or rejects it, and never chooses a node itself. A third node may *relay* the write on its way: a near voter
+//! if the leader is distant, or any node around a broken link. After a rejection, this node tries the next replica or
+//! waits for a new leader. Writes to several groups commit atomically through [`transactions`].
+//!
+//! **Reads.** For a linearizable read, a follower asks the leader for its *read index*, waits until it has applied the
+//! log that far, and reads locally. A node without a replica forwards the read. Reads that may be stale need no leader.
+//! [`scan`], [`watch`] and [`history`] read each group at any replica that is new enough ([`replica_read`]).
+//!
+//! **Eventual namespaces** ([`eventual`]) have no groups. Each node has a copy, a *shard*, and serves requests alone.
+//!
+//! **Errors.** A request has a [`Context`]: its deadline, its client's rights, and perhaps an *idempotency key*, by
+//! which a group recognizes a repetition. Each error has an [`Outcome`]: the request was applied, was not, or may be.
 //!
 //! Promises: a command is proposed a second time only if the first proposal surely had no effect,
 //! or if an idempotency key keeps the second from having one; every error states its outcome; no

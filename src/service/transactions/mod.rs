@@ -1,11 +1,32 @@
-//! Transactions across groups; `model::transaction` describes the protocol.
+//! Transactions across groups: two-phase commit with locks. `model::transaction` has the commands and the rows.
+//!
+//! **The protocol** (`plan`, `coordinate`, `settle`). The node that receives a transaction is its *coordinator*. It
+//! divides the transaction into one *part* for each group. The group of the lowest slot is the *primary*, and the
+//! others are *participants*. In one *attempt*, each participant locks its keys, stores its changes as an *intent*, and
+//! votes (`Prepare`). The primary then logs the *decision* (`Commit`), which is the commit point. To *settle* is to
+//! carry the decision out: `Finish` applies an intent, `Release` drops it, and `Forget` at last removes the decision.
+//!
+//! **Contention at the coordinator** (`admission`, `turns`, `batch`). Locks are held for several Raft round trips, so
+//! the transactions of one node that need the same keys queue before they take any. A `Claim` registers the keys of a
+//! transaction, so that others find its queue. A *turn* is the right to make an attempt. Waiting transactions usually
+//! share a turn as the *members* of a *batch*, with one round of locks and one decision. A waiter that may join a batch
+//! is a `Contender`. Within a batch it is a `Seat`, which collects the *ballot* (the vote) of each participant and a
+//! `Verdict`: committed, or declined by a group. A `Call` ends the wait of a transaction:
 //!
 //! ```text
-//!   Service::txn ---> plan ---> coordinate ---> Prepare, Commit, Finish at the leaders
-//!   turns, batch           transactions of this node that contend for keys take turns, or commit together
-//!   leader: key_queues     commands and reads wait there for locks
-//!   leader: resolver       ends the transactions that their coordinators have left
+//!   Turn       make an attempt by yourself now
+//!   Ended      a batch has made the attempt: here is the result or the failure
+//!   Again      queue again
+//!   Doubtful   queue again, with others that were rejected on top of writes that did not commit
+//!   Alone      queue again, and join no batch: for a repetition, or to find your own error
+//!   TooLate    give up: the queue is full, or the turn would end after the deadline
 //! ```
+//!
+//! **At the leaders.** Commands and reads that meet a lock wait in `key_queues`. The `resolver` finds intents whose
+//! coordinator has gone, asks the primary for the decision, and settles them. Without a decision, the primary aborts.
+//!
+//! `replay` answers a repeated request from the groups' idempotency records. `snapshot` finds one index of each group
+//! at which a scan sees each transaction whole or not at all.
 //!
 //! Promises: transactions are strictly serializable with all linearizable reads and writes of single keys.
 //! Timers affect only how soon keys become free.
