@@ -27,7 +27,7 @@ use crate::cluster::{Cluster, GroupState};
 use crate::history::Recorder;
 use crate::nemesis::gray::{self, BANDWIDTH, CPU, DISK, GRAY, Gray, LINK};
 use crate::nemesis::{Fault, FaultEffect, Outcome, Plan};
-use crate::run::{Target, TestOptions};
+use crate::options::{Target, TestOptions};
 use check::{Limits, Trial};
 use observe::Watcher;
 

@@ -22,7 +22,7 @@ use crate::api::ApiError;
 use crate::checker::recovery::RecoveryProbes;
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::cluster::{Backend, Cluster, LinkBlock};
-use crate::run::{Target, TestOptions};
+use crate::options::{Target, TestOptions};
 use crate::workload::terms::FAILOVER;
 use trial::Trial;
 

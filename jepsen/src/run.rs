@@ -12,7 +12,6 @@
 mod after_faults;
 mod counters;
 mod observer;
-mod options;
 pub mod output_dir;
 mod start;
 mod verdicts;
@@ -24,8 +23,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-pub use options::{RunError, Target, TestOptions};
 
 use crate::api::{Api, Variations, VariationsCount};
 use crate::availability;
@@ -44,6 +41,7 @@ use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
 use crate::isolation::{Isolation, Schedule};
 use crate::nemesis::{Deadline, FaultEffect, Goal, Plan, Timing};
+use crate::options::{self, RunError, Target, TestOptions};
 use crate::pacing::Pacing;
 use crate::progress::Progress;
 use crate::report::{self, LogFinding, RunSummary};

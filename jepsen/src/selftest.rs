@@ -28,8 +28,9 @@ use crate::checker::verdict::{Validity, Verdict};
 use crate::cluster::Backend;
 use crate::jobs::{self, JobError, Pool};
 use crate::nemesis::gray::GRAY;
+use crate::options::{Target, TestOptions};
 use crate::progress::Progress;
-use crate::run::{self, Finished, Target, TestOptions};
+use crate::run::{self, Finished};
 pub use cases::SelfTestCase;
 
 /// The text in the server's version that shows that it has planted bugs.

@@ -16,7 +16,7 @@ use super::observe::{REQUEST_PAUSE, Sample, Seen, nanos};
 use super::{DEAD, DEAD_LOADED, NAME, comparison};
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::nemesis::gray::{BANDWIDTH, CPU, DISK};
-use crate::report::Quantiles;
+use crate::quantiles::Quantiles;
 
 /// The bound for faults of connections.
 const BROKEN_BOUND: Duration = Duration::from_secs(3);

@@ -16,9 +16,9 @@ use serde_json::json;
 
 use crate::api::VariationsCount;
 use crate::checker::verdict::{Validity, Verdict};
+use crate::history::faults::{CLIENT_PAUSE, Outcome, Window, is_fault, windows};
 use crate::history::{History, Kind};
 use crate::nemesis::{MOVING, SLOW};
-use crate::report::{CLIENT_PAUSE, Outcome, Window, is_fault, windows};
 
 const NAME: &str = "coverage";
 /// How long an instantaneous fault counts as in force, in nanoseconds.

@@ -8,7 +8,7 @@ use tetrarch_units::parse_duration;
 
 use crate::checker::Budget;
 use crate::cluster::Backend;
-use crate::run::{Target, TestOptions};
+use crate::options::{Target, TestOptions};
 
 /// How link faults are injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

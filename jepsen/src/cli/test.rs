@@ -6,8 +6,9 @@ use serde_json::json;
 use super::args::RunArgs;
 use super::print;
 use crate::checker::verdict::Validity;
+use crate::options::RunError;
 use crate::progress::Progress;
-use crate::run::{self, RunError};
+use crate::run;
 use crate::{nemesis, workload};
 
 /// The arguments of `test`.

@@ -18,8 +18,9 @@ use super::test::{known_nemesis, known_workload};
 use crate::checker::verdict::Validity;
 use crate::history::History;
 use crate::jobs::{self, Pool};
+use crate::options::{RunError, TestOptions};
 use crate::report::{RunSummary, matrix};
-use crate::run::{self, RunError, TestOptions};
+use crate::run;
 use crate::{nemesis, workload};
 
 /// How many times longer than `--time-limit` the run of a workload with cases may take.

@@ -8,6 +8,7 @@
 //! is unknown (it may take effect at any later time; its process does nothing more).
 
 mod edn;
+pub mod faults;
 mod jsonl;
 mod recorder;
 mod scanner;

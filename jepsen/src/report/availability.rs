@@ -9,11 +9,11 @@ use std::io;
 use maud::{Markup, html};
 use plotters::prelude::{Color, LineSeries};
 
-use super::faults::Window;
 use super::format;
 use super::plots::{self, FAIL, LEFT, OK, Series, WIDTH, across, tenths};
 use crate::availability::{Election, Figures};
 use crate::history::Value;
+use crate::history::faults::Window;
 
 /// The maximum number of groups whose leaders are drawn.
 const GROUPS_MAX: usize = 40;

@@ -10,9 +10,8 @@
 //! harness. Relies on: maud for escaped markup, plotters for axes and lines.
 
 mod availability;
-mod faults;
 mod format;
-mod latency;
+mod impact;
 pub mod matrix;
 mod page;
 mod plots;
@@ -23,8 +22,6 @@ mod timeline;
 use std::io;
 use std::path::Path;
 
-pub use faults::{CLIENT_PAUSE, Outcome, Window, is_fault, windows};
-pub use latency::Quantiles;
 pub use summary::{Ended, FaultSummary, LogFinding, OperationSummary, RunSummary};
 
 use crate::checker::verdict::Verdict;

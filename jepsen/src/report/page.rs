@@ -6,13 +6,14 @@ use std::io;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::faults::{self, ImpactMeter, Window};
+use super::impact::ImpactMeter;
 use super::plots::{self, Series};
+use super::summary::RunSummary;
 use super::{availability, format, sections};
 use crate::availability::Figures;
 use crate::checker::verdict::Verdict;
 use crate::history::History;
-use crate::report::RunSummary;
+use crate::history::faults::{self, Window};
 
 const STYLE: &str = include_str!("style.css");
 

@@ -17,9 +17,10 @@ use plotters::coord::ranged1d::ValueFormatter;
 use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
-use super::faults::Window;
 use super::format;
+use crate::history::faults::Window;
 use crate::history::{History, Kind};
+use crate::quantiles::Quantiles;
 
 /// The width of every plot, in SVG units; the page scales it.
 pub(super) const WIDTH: u32 = 1000;
@@ -196,7 +197,7 @@ pub(super) fn quantiles(series: &Series, windows: &[Window]) -> io::Result<Marku
         .into_iter()
         .filter(|(index, _)| *index < whole)
         .filter_map(|(index, took)| {
-            let q = super::latency::Quantiles::of(took)?;
+            let q = Quantiles::of(took)?;
             Some((index, [q.p50_ms, q.p95_ms, q.p99_ms, q.max_ms]))
         })
         .collect();

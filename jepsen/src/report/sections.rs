@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use maud::{Markup, PreEscaped, html};
 use serde_json::Value as Json;
 
-use super::faults::{ImpactMeter, Outcome, Window};
 use super::format::{self, verdict_name};
+use super::impact::ImpactMeter;
+use super::summary::{Ended, OperationSummary, RunSummary};
 use super::timeline::{self, TimelineView};
 use crate::availability::Figures;
 use crate::checker::verdict::{Anomaly, Validity, Verdict};
+use crate::history::faults::{Outcome, Window};
 use crate::history::{Event, Kind, Operation};
-use crate::report::{Ended, OperationSummary, RunSummary};
 
 /// The maximum number of anomalies with a picture; further ones have only their text.
 const PICTURES_MAX: usize = 6;

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::faults::{self, Outcome};
-use super::latency::Quantiles;
 use crate::checker::verdict::{Validity, Verdict};
+use crate::history::faults::{self, Outcome};
 use crate::history::{History, Kind};
+use crate::quantiles::Quantiles;
 
 /// The summary of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

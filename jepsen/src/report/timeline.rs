@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 
-use super::faults::Window;
 use super::format;
 use super::plots::tenths;
 use crate::checker::verdict::Anomaly;
+use crate::history::faults::Window;
 use crate::history::{Kind, Operation, Process, Value};
 
 /// The maximum number of operations of the anomaly that are drawn.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::{Target, TestOptions};
 use crate::api::Api;
 use crate::checker::liveness::{self, Scope};
 use crate::checker::recovery::RecoveryProbes;
@@ -10,6 +9,7 @@ use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::voters::Voters;
 use crate::checker::{replicas, verification};
 use crate::cluster::ClusterError;
+use crate::options::{Target, TestOptions};
 
 /// Checks that every group works again.
 pub(super) async fn recovery(

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Target, TestOptions};
 use crate::checker::voters::SYSTEM_GROUP;
 use crate::cluster::Cluster;
 use crate::nemesis::{LATE_REPLIES, LOST_RELAYS, LOST_REPLIES};
+use crate::options::{Target, TestOptions};
 use crate::workload::{FastPath, Workload};
 
 /// Followers answer and relay in groups with this many voters.

@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::RunError;
 use super::counters::Counters;
 use crate::checker::access::{AccessFindings, AccessProbes};
 use crate::checker::moves::Moves;
 use crate::cluster::Cluster;
+use crate::options::RunError;
 
 /// The pause between two looks.
 const EVERY: Duration = Duration::from_millis(500);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::output_dir::RunDirectory;
-use super::{RunError, Target, TestOptions, options};
 use crate::api::ETCD_NAMESPACE;
 use crate::availability;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::nemesis::{MOVE_HOME, Plan};
+use crate::options::{self, RunError, Target, TestOptions};
 use crate::workload::Workload;
 
 /// Groups per node. They are few, so that each has many writes and takes several checkpoints.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::RunError;
 use crate::checker::verdict::{Anomaly, Validity, Verdict};
 use crate::checker::{Budget, Checker};
 use crate::history::History;
+use crate::options::RunError;
 use crate::report::LogFinding;
 
 /// How much longer than its budget the run waits for a checker.

@@ -26,9 +26,9 @@ use crate::checker::anomalies::int;
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::{Budget, Checker};
 use crate::completion::{Completion, OperationOutcome};
+use crate::history::faults::{self, windows};
 use crate::history::{Event, History, Kind, Value};
 use crate::nemesis::MOVING;
-use crate::report::{self, windows};
 use crate::workload::{ClientId, Task, Workload};
 
 /// The number of keys that are written, so that every group has writes.
@@ -150,7 +150,7 @@ impl Checker for TermsNeverFall {
     fn check(&self, history: &History, _: Budget) -> Verdict {
         let operations = history.operations();
         let moves = windows(history).into_iter().filter(|window| {
-            window.outcome != report::Outcome::Skipped && MOVING.contains(&window.name.as_str())
+            window.outcome != faults::Outcome::Skipped && MOVING.contains(&window.name.as_str())
         });
         let until = moves.map(|window| window.begin).min().unwrap_or(u64::MAX);
         let readings = operations.iter().filter_map(|operation| {

@@ -16,8 +16,8 @@ use super::lost_disks::LostDisks;
 use crate::checker::anomalies::{Findings, at, ended, extra_number, number, shows, text};
 use crate::checker::verdict::Verdict;
 use crate::checker::{Budget, Checker};
+use crate::history::faults::{Outcome, Window, windows};
 use crate::history::{History, Kind, Operation, Value};
-use crate::report::{Outcome, Window, windows};
 use crate::workload::eventual::ack_ttl::type_of;
 
 const MILLISECOND: u64 = 1_000_000;

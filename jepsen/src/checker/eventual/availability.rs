@@ -18,8 +18,8 @@ use super::partition_latency::{CutOff, latencies};
 use crate::checker::anomalies::{Findings, ended, extra, extra_number, shows};
 use crate::checker::verdict::Verdict;
 use crate::checker::{Budget, Checker};
+use crate::history::faults::{Outcome, Window, windows};
 use crate::history::{Event, History, Kind, Operation, Value};
-use crate::report::{Outcome, Window, windows};
 
 /// Faults that affect only links, and no node itself.
 const LINKS: &[&str] = &["partition", "packet"];
@@ -106,7 +106,7 @@ fn is_fault(window: &Window) -> bool {
     // The cluster may have accepted a removal of which the nemesis saw no effect.
     let began =
         window.has_effect() || window.outcome == Outcome::Failed && leaving(window).is_some();
-    began && crate::report::is_fault(name) && !HARMLESS.contains(&name)
+    began && crate::history::faults::is_fault(name) && !HARMLESS.contains(&name)
 }
 
 /// Returns the node that was asked to leave, or is replaced while it runs. It never comes back.

@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::lost_disks::LostDisks;
 use super::version_vector::{Dot, VersionVector};
 use crate::checker::anomalies::{at, ended, extra, extra_number, text};
+use crate::history::faults::{Outcome, windows};
 use crate::history::{Event, History, Kind, Operation, Value};
-use crate::report::{Outcome, windows};
 
 /// A write that was not refused.
 #[derive(Clone, Debug)]

@@ -19,8 +19,8 @@ use super::lost_disks::LostDisks;
 use crate::checker::anomalies::{Findings, at, ended, extra, number, shows, text};
 use crate::checker::verdict::Verdict;
 use crate::checker::{Budget, Checker};
+use crate::history::faults::windows;
 use crate::history::{Event, History, Kind, Operation, Value};
-use crate::report::windows;
 
 /// Events of the nemesis during which no node need miss more writes than the logs keep.
 const WITHOUT_ABSENCE: &[&str] = &[

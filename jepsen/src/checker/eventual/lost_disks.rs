@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use crate::checker::anomalies::ended;
+use crate::history::faults::windows;
 use crate::history::{History, Kind, Operation, Value};
-use crate::report::windows;
 
 /// Faults that remove a disk or a part of it.
 const TAKING: &[&str] = &["replace", "files"];
@@ -24,7 +24,8 @@ impl LostDisks {
         let mut until: BTreeMap<i64, u64> = BTreeMap::new();
         let taken = windows(history).into_iter().filter(|window| {
             // A fault that failed halfway may still have removed the disk.
-            let began = window.has_effect() || window.outcome == crate::report::Outcome::Failed;
+            let began =
+                window.has_effect() || window.outcome == crate::history::faults::Outcome::Failed;
             began && TAKING.contains(&window.name.as_str())
         });
         for window in taken {

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value as Json, json};
 
 use crate::checker::anomalies::ended;
+use crate::history::faults::Window;
 use crate::history::{Operation, Value};
-use crate::report::Window;
 
 /// Latencies in nanoseconds.
 #[derive(Debug, Default)]
@@ -130,9 +130,9 @@ pub(super) fn latencies(times: &mut [u64]) -> Json {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::faults::windows;
     use crate::history::test_script::Script;
     use crate::history::{Kind, Process};
-    use crate::report::windows;
 
     fn cut(pairs: &[(&str, &[i64])]) -> Value {
         let pairs = pairs.iter().map(|(from, to)| (Value::from(*from), Value::from(to.to_vec())));

@@ -3,8 +3,8 @@
 //! A node with a full disk drops its oldest changes, so a gap also excuses the versions from before it.
 
 use super::span::{SECOND, Span, acknowledged};
+use crate::history::faults::{Outcome, Window, windows};
 use crate::history::{History, Kind, Operation, Value};
-use crate::report::{Outcome, Window, windows};
 use crate::workload::restore::{HISTORY_OFF, ORDERED, layout_of};
 
 /// How long a node may take to notice that its disk has space again.

@@ -7,8 +7,8 @@
 
 use super::span::{MILLISECOND, SECOND, Span, acknowledged, intersection, merged};
 use super::writes::Version;
+use crate::history::faults::{CLIENT_PAUSE, Outcome, is_fault, windows};
 use crate::history::{History, Operation};
-use crate::report::{CLIENT_PAUSE, Outcome, is_fault, windows};
 
 /// How much a reported time left may be too high.
 const ESTIMATE_ERROR: u64 = 500 * MILLISECOND;

@@ -41,18 +41,18 @@ pub enum Target {
 
 impl Target {
     /// Returns the topology of eventual namespaces: `zones` if the run gives zones to the nodes.
-    pub(super) fn topology(&self) -> &'static str {
+    pub(crate) fn topology(&self) -> &'static str {
         let Self::Start { flags, .. } = self else { return "mesh" };
         if flags.iter().any(|flag| flag.starts_with("--zone=")) { "zones" } else { "mesh" }
     }
 
     /// Returns whether the nodes treat each other as distant.
-    pub(super) fn is_distant(&self) -> bool {
+    pub(crate) fn is_distant(&self) -> bool {
         matches!(self, Self::Start { link_delay, .. } if link_delay.saturating_mul(2) >= DISTANT)
     }
 
     /// Returns whether the idle groups of every node quiesce; those of an older release or of distant nodes may not.
-    pub(super) fn groups_quiesce(&self) -> bool {
+    pub(crate) fn groups_quiesce(&self) -> bool {
         let Self::Start { older_binary: None, flags, environment, .. } = self else { return false };
         let variables = environment.iter().map(|(name, text)| format!("{name}={text}"));
         let is_off =
@@ -67,7 +67,7 @@ impl Target {
     }
 
     /// Returns whether the cluster is the run's own, and compares its replicas by itself.
-    pub(super) fn can_verify(&self) -> bool {
+    pub(crate) fn can_verify(&self) -> bool {
         let Self::Start { binary, older_binary: None, .. } = self else { return false };
         has_flag(binary, "--verify-every")
     }
@@ -256,12 +256,12 @@ impl TestOptions {
     }
 
     /// Returns whether the server is in the directory of Cargo's unoptimized build.
-    pub(super) fn is_unoptimized(&self) -> bool {
+    pub(crate) fn is_unoptimized(&self) -> bool {
         matches!(&self.target, Target::Start { binary, .. } if binary.ends_with("debug/tetrarch"))
     }
 
     /// Returns the version that the server's binary reports, and that of the older release.
-    pub(super) async fn version(&self) -> String {
+    pub(crate) async fn version(&self) -> String {
         let Target::Start { binary, older_binary, .. } = &self.target else { return String::new() };
         let version = output_of(tokio::process::Command::new(binary).arg("--version")).await;
         let Some(older) = older_binary else { return version };
@@ -271,7 +271,7 @@ impl TestOptions {
 }
 
 /// Returns the git revision of the harness, if its checkout still exists.
-pub(super) fn revision() -> String {
+pub(crate) fn revision() -> String {
     let output = std::process::Command::new("git")
         .args(["-C", env!("CARGO_MANIFEST_DIR"), "describe", "--always", "--dirty"])
         .stderr(Stdio::null())
@@ -288,7 +288,7 @@ async fn output_of(command: &mut tokio::process::Command) -> String {
 
 /// Returns settings with which logs are trimmed and replicas are compared within a short run. Flags and
 /// the environment override them, and a release ignores those that it does not know.
-pub(super) fn short_run_settings(steady: bool) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn short_run_settings(steady: bool) -> impl Iterator<Item = (String, String)> {
     let settings = [("TETRARCH_CHECKPOINT_AFTER_MIB", "1"), ("TETRARCH_LOG_KEEP_ENTRIES", "16")];
     let settings =
         settings.into_iter().filter(move |_| !steady).chain([("TETRARCH_VERIFY_EVERY", "2s")]);

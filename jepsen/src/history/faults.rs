@@ -1,14 +1,18 @@
-//! Determines when each fault was in force, and its effect on the clients.
+//! Determines when each fault was in force.
 //!
-//! Plots shade these windows, and the table of faults measures them. This harness records
-//! `start-X`/`stop-X` with an `effect`; other histories also have `start`/`stop`, `pause`/`resume`
-//! or `kill`/`start`, and two events for every nemesis operation, at its beginning and at its end.
+//! Checkers ask which faults an operation met, and the report shades and measures these windows.
+//! This harness records `start-X`/`stop-X` with an `effect`; other histories also have
+//! `start`/`stop`, `pause`/`resume` or `kill`/`start`, and two events for every nemesis operation,
+//! at its beginning and at its end.
 //!
 //! Promises: every nemesis event that begins a fault is in exactly one window; a window without an
 //! end in the history lasts to the end of the history. Faults without effect are included, and
 //! marked.
 
 use crate::history::{Event, History, Kind, Value};
+
+/// In nanoseconds, as the times of events.
+const MILLISECOND: u64 = 1_000_000;
 
 /// The event during which clients start no operations, so that groups become quiesced.
 pub const CLIENT_PAUSE: &str = "silence";
@@ -133,7 +137,7 @@ fn window(name: &str, event: &Event, is_instant: bool) -> Window {
     Window {
         name: name.to_owned(),
         value: event.value.clone(),
-        attempted: took.map(|took| event.time.saturating_sub(took.saturating_mul(SECOND / 1000))),
+        attempted: took.map(|took| event.time.saturating_sub(took.saturating_mul(MILLISECOND))),
         begin: event.time,
         end: event.time,
         // A fault without effect has no duration either.
@@ -184,108 +188,5 @@ fn outcome_of(event: &Event) -> (Outcome, Option<String>) {
     (outcome, why.or_else(|| event.error.clone()))
 }
 
-/// The effect of a fault on the clients.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Impact {
-    /// Successful operations per second while it lasted; `None` for an instantaneous fault.
-    pub(super) ok_per_second: Option<f64>,
-    /// The longest time without a successful operation, from the beginning of the fault to the
-    /// recovery.
-    pub(super) silence: u64,
-    /// The time from the end of the fault until a second had half the usual rate; `None` if that
-    /// did not happen.
-    pub(super) recovered: Option<u64>,
-}
-
-/// Measures faults by the successful operations.
-#[derive(Debug)]
-pub(super) struct ImpactMeter {
-    ok: Vec<u64>,
-    baseline: f64,
-}
-
-const SECOND: u64 = 1_000_000_000;
-const STEP: u64 = SECOND / 10;
-
-impl ImpactMeter {
-    /// Creates a meter for a history and its windows.
-    pub(super) fn new(history: &History, windows: &[Window]) -> Self {
-        let mut ok: Vec<u64> = history
-            .operations()
-            .iter()
-            .filter(|operation| operation.kind() == Kind::Ok)
-            .filter_map(|operation| operation.complete.map(|event| event.time))
-            .collect();
-        ok.sort_unstable();
-        let meter = Self { ok, baseline: 0.0 };
-        let baseline = meter.baseline_rate(windows);
-        Self { baseline, ..meter }
-    }
-
-    /// Returns the median number of successful operations per second without faults.
-    pub(super) fn baseline(&self) -> f64 {
-        self.baseline
-    }
-
-    fn baseline_rate(&self, windows: &[Window]) -> f64 {
-        let seconds = self.ok.last().map_or(0, |last| last / SECOND);
-        let usual = |without_faults: bool| {
-            let mut counts: Vec<usize> = (0..seconds)
-                .map(|second| (second * SECOND, (second + 1) * SECOND))
-                .filter(|(from, to)| {
-                    !without_faults
-                        || !windows
-                            .iter()
-                            .any(|w| w.has_effect() && w.begin < *to && w.end >= *from)
-                })
-                .map(|(from, to)| self.count(from, to))
-                .collect();
-            counts.sort_unstable();
-            counts.get(counts.len() / 2).map(|count| *count as f64)
-        };
-        usual(true).or_else(|| usual(false)).unwrap_or(self.ok.len() as f64)
-    }
-
-    fn count(&self, from: u64, to: u64) -> usize {
-        self.ok.partition_point(|t| *t < to) - self.ok.partition_point(|t| *t < from)
-    }
-
-    /// Returns the effect of a fault.
-    pub(super) fn impact(&self, window: &Window) -> Impact {
-        let recovered = self.recovered(window.end);
-        let until = window.end + recovered.unwrap_or(0);
-        let seconds = (window.end - window.begin) as f64 / 1e9;
-        let ok_per_second = window
-            .lasts()
-            .then(|| self.count(window.begin, window.end) as f64 / seconds.max(0.001));
-        Impact { ok_per_second, silence: self.silence(window.begin, until), recovered }
-    }
-
-    fn recovered(&self, end: u64) -> Option<u64> {
-        let last = *self.ok.last()?;
-        let mut from = end;
-        while from <= last {
-            if self.count(from, from + SECOND) as f64 >= self.baseline / 2.0 {
-                return Some(from - end);
-            }
-            from += STEP;
-        }
-        None
-    }
-
-    fn silence(&self, from: u64, to: u64) -> u64 {
-        let first = self.ok.partition_point(|t| *t < from);
-        let mut quiet = 0;
-        let mut previous = from;
-        for time in self.ok.iter().skip(first).copied().take_while(|t| *t <= to) {
-            quiet = quiet.max(time - previous);
-            previous = time;
-        }
-        // The first success after `to` ends the last gap, however late it is.
-        let next = self.ok.get(self.ok.partition_point(|t| *t <= to)).copied().unwrap_or(to);
-        quiet.max(next.saturating_sub(previous))
-    }
-}
-
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

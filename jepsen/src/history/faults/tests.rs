@@ -1,12 +1,11 @@
-//! Tests of the windows of histories, including those of other tools, and of their effect on
-//! clients.
+//! Tests of the windows of histories, including those of other tools.
 
 use std::collections::BTreeMap;
 
 use super::*;
 use crate::history::Process;
 
-fn nemesis(time: u64, f: &str, effect: Option<&str>) -> Event {
+pub(crate) fn nemesis(time: u64, f: &str, effect: Option<&str>) -> Event {
     let mut extra = BTreeMap::new();
     if let Some(effect) = effect {
         extra.insert("effect".to_owned(), Value::Keyword(effect.to_owned()));
@@ -26,7 +25,7 @@ fn nemesis(time: u64, f: &str, effect: Option<&str>) -> Event {
     }
 }
 
-fn history(events: Vec<Event>) -> History {
+pub(crate) fn history(events: Vec<Event>) -> History {
     let events =
         (0..).zip(events).map(|(index, event)| Event { index, ..event }).collect::<Vec<_>>();
     History { events }
@@ -92,50 +91,4 @@ fn doubled_nemesis_events_form_one_window() {
             ("bump".to_owned(), 50, 51, true),
         ]
     );
-}
-
-/// Returns a history in which an operation succeeds every 10 ms, except from 5 s to 9.5 s.
-fn with_an_outage() -> History {
-    let mut events = vec![nemesis(5 * SECOND, "start-kill", Some("installed"))];
-    events.push(nemesis(8 * SECOND, "stop-kill", Some("installed")));
-    for turn in (0..2_000).filter(|turn| !(500..950).contains(turn)) {
-        for (kind, after) in [(Kind::Invoke, 0), (Kind::Ok, 1_000_000)] {
-            let mut event = nemesis(turn * SECOND / 100 + after, "read", None);
-            event.process = Process::Client(1);
-            event.kind = kind;
-            events.push(event);
-        }
-    }
-    events.sort_by_key(|event| event.time);
-    history(events)
-}
-
-#[test]
-fn outage_and_recovery_count_ok_operations() {
-    let history = with_an_outage();
-    let windows = windows(&history);
-    let meter = ImpactMeter::new(&history, &windows);
-    assert_eq!(meter.baseline(), 100.0);
-    let impact = meter.impact(&windows[0]);
-    assert_eq!(impact.ok_per_second, Some(0.0));
-    // Half the usual rate within a second: from 9.0 s on, 50 of 100 operations are in the following
-    // second.
-    let recovered = impact.recovered.unwrap();
-    assert!((900_000_000..=1_100_000_000).contains(&recovered), "{recovered}");
-    assert!((4_490_000_000..=4_510_000_000).contains(&impact.silence), "{}", impact.silence);
-}
-
-#[test]
-fn missing_recovery_is_reported() {
-    let mut history = with_an_outage();
-    history.events.retain(|event| event.time <= 8 * SECOND);
-    let windows = windows(&history);
-    assert_eq!(ImpactMeter::new(&history, &windows).impact(&windows[0]).recovered, None);
-}
-
-#[test]
-fn an_empty_history_has_neither_windows_nor_rates() {
-    let history = History::default();
-    assert_eq!(windows(&history), []);
-    assert_eq!(ImpactMeter::new(&history, &[]).baseline(), 0.0);
 }
