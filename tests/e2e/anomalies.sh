@@ -4,17 +4,9 @@
 # here and not by luck. Fails if one does not show, or does not heal as it is promised.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-binary=${TETRARCH_BINARY:-target/release/tetrarch}
-[ -x "$binary" ] || cargo build --release --quiet
-work=$(mktemp -d)
 port=${PORT:-7601}
-"$binary" dev --data-dir "$work/data" --base-port "$port" >"$work/dev.log" 2>&1 &
-dev=$!
-trap 'kill $dev 2>/dev/null; wait $dev 2>/dev/null || true; rm -rf "$work"' EXIT
-at() { echo "http://127.0.0.1:$((port + $1 - 1))"; }
-for i in 1 2 3; do
-  for _ in $(seq 300); do curl -fs "$(at $i)/readyz" >/dev/null && break; sleep 0.2; done
-done
+. tests/kit/cluster.sh
+start_cluster 3
 
 log() { printf '\n== %s\n' "$*"; }
 links='[{"from":1,"to":2,"mode":"manual"},{"from":2,"to":1,"mode":"manual"},{"from":1,"to":3,"mode":"manual"},{"from":3,"to":1,"mode":"manual"}]'

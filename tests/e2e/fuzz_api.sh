@@ -9,10 +9,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 seconds=${1:-120}
 seed=${2:-$RANDOM}
-binary=${TETRARCH_BINARY:-target/release/tetrarch}
-[ -x "$binary" ] || cargo build --release --quiet
-work=$(mktemp -d)
-trap 'kill "$dev" 2>/dev/null; wait "$dev" 2>/dev/null; [ -n "${KEEP:-}" ] || rm -rf "$work"' EXIT
+port=${PORT:-7301}
+. tests/kit/cluster.sh
 
 if ! command -v schemathesis >/dev/null; then
   echo "installing schemathesis into a virtual environment"
@@ -21,14 +19,7 @@ if ! command -v schemathesis >/dev/null; then
   PATH="$work/venv/bin:$PATH"
 fi
 
-port=${PORT:-7301}
-"$binary" dev --data-dir "$work/data" --base-port "$port" >"$work/dev.log" 2>&1 &
-dev=$!
-for _ in $(seq 300); do
-  curl -fs "http://127.0.0.1:$port/readyz" >/dev/null && break
-  sleep 0.2
-done
-curl -fs "http://127.0.0.1:$port/readyz" >/dev/null || { cat "$work/dev.log"; exit 1; }
+start_cluster 3
 
 echo "seed $seed; replay: tests/e2e/fuzz_api.sh $seconds $seed"
 export SCHEMATHESIS_HOOKS="$PWD/tests/e2e/fuzz_hooks.py" PYTHONDONTWRITEBYTECODE=1

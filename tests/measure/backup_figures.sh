@@ -9,13 +9,9 @@ cd "$(dirname "$0")/../.."
 keys=${1:-1000000}
 [[ $keys =~ ^[1-9][0-9]*$ ]] || { echo "KEYS must be a positive number" >&2; exit 2; }
 [ -x /usr/bin/time ] || { echo "/usr/bin/time is missing: Debian has it in the package time" >&2; exit 2; }
-binary=${TETRARCH_BINARY:-target/release/tetrarch}
-[ -x "$binary" ] || cargo build --release --quiet
-binary=$(realpath "$binary")
-work=$(mktemp -d)
-trap 'kill $(jobs -p) 2>/dev/null || true; wait; [ -n "${KEEP:-}" ] || rm -rf "$work"' EXIT
 port=${PORT:-7401}
-url=http://127.0.0.1:$port
+. tests/kit/cluster.sh
+url=$(at 1)
 nodes=()
 
 # start NAME: starts a new cluster, and waits until it is ready.
@@ -26,10 +22,7 @@ start() {
       --founders "$founders" >"$work/$1-$node.log" 2>&1 &
     nodes+=($!)
   done
-  for node in 0 1 2; do
-    curl -fs -o /dev/null --retry 120 --retry-delay 1 --retry-all-errors "http://127.0.0.1:$((port + node))/readyz" ||
-      { tail "$work/$1"-*.log; exit 1; }
-  done
+  for node in 1 2 3; do await_ready "$node"; done
 }
 
 # stop NAME: stops the cluster, and removes its data.

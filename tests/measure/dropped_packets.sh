@@ -10,19 +10,15 @@ cd "$(dirname "$0")/../.."
 runs=${1:-5}
 [[ $runs =~ ^[1-9][0-9]*$ ]] || { echo "RUNS must be a positive number" >&2; exit 2; }
 for tool in ip jq; do command -v "$tool" >/dev/null || { echo "$tool is missing" >&2; exit 2; }; done
-binary=${TETRARCH_BINARY:-target/release/tetrarch}
-[ -x "$binary" ] || cargo build --release --quiet
-binary=$(realpath "$binary")
-work=$(mktemp -d)
+. tests/kit/cluster.sh
 near=tetrarch-near-$$ far=tetrarch-far-$$ switch=tetrarch-switch-$$
-clean_up() {
+remove_network() {
   local name
   jobs -p | xargs -r kill -9 2>/dev/null || true
   wait 2>/dev/null
-  rm -rf "$work"
   for name in $near $far $switch; do ip netns del "$name" || true; done
 }
-trap clean_up EXIT
+trap 'remove_network; clean_up' EXIT
 
 # The switch loses the packets, so that neither end sees a link go down.
 ip netns add $switch

@@ -10,37 +10,19 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 keys=${1:-200000}
 writes=${2:-1000000}
-binary=${TETRARCH_BINARY:-target/release/tetrarch}
-[ -x "$binary" ] || cargo build --release --quiet
-binary=$(realpath "$binary")
-work=$(mktemp -d)
 port=${PORT:-7501}
 limit=${LIMIT:-600}
-trap 'stop; [ -n "${KEEP:-}" ] || rm -rf "$work"' EXIT
+. tests/kit/cluster.sh
+trap 'resume; clean_up' EXIT
 
 curl() { command curl --max-time "$limit" "$@"; }
-at() { echo "http://127.0.0.1:$((port + $1 - 1))"; }
-node() { pgrep -f "serve .*--listen 127.0.0.1:$((port + $1 - 1))( |\$)" | head -1; }
-rss() { awk '$1 == "VmRSS:" { print $2 * 1024 }' "/proc/$(node "$1")/status"; }
+rss() { awk '$1 == "VmRSS:" { print $2 * 1024 }' "/proc/$(pid_of "$1")/status"; }
 disk() { du -sb "$work/data/node-$1" 2>/dev/null | cut -f1; }
 since() { awk -v a="$1" -v b="$(date +%s.%N)" 'BEGIN { printf "%.1f", b - a }'; }
 metric() { curl -fs "$(at "$1")/metrics" | awk -v m="$2" 'index($1, m) == 1 { s += $2 } END { printf "%.0f", s }'; }
-ready() {
-  for _ in $(seq 600); do curl -fs "$(at "$1")/readyz" >/dev/null && return; sleep 0.2; done
-  cat "$work"/*.log; exit 1
-}
-start() { # nodes
-  rm -rf "$work/data"
-  "$binary" dev --nodes "$1" --data-dir "$work/data" --base-port "$port" >"$work/dev.log" 2>&1 &
-  dev=$!
-  for i in $(seq "$1"); do ready "$i"; done
-}
-stop() {
-  # A stopped node would not end.
+resume() { # A paused node would not end.
   [ -z "${pid:-}" ] || kill -CONT "$pid" 2>/dev/null || true
   pid=
-  [ -z "${dev:-}" ] || { kill "$dev" 2>/dev/null && wait "$dev" 2>/dev/null || true; }
-  dev=
 }
 make() { # name, type, more of the JSON
   curl -fs -o /dev/null -d "{\"name\":\"$1\",\"mode\":\"eventual\",\"type\":\"$2\"${3:-}}" "$(at 1)/v1/namespaces"
@@ -63,7 +45,7 @@ load() { # namespace, from, to
 }
 
 cpu() { # microseconds that the nodes have used
-  for i in 1 2 3; do cat "/proc/$(node "$i")/stat"; done |
+  for i in 1 2 3; do cat "/proc/$(pid_of "$i")/stat"; done |
     awk -v hz="$(getconf CLK_TCK)" '{ s += $14 + $15 } END { printf "%.0f", s * 1e6 / hz }'
 }
 batch() { # namespace; lines from the input
@@ -92,7 +74,7 @@ cost() { # label, operations, command
 patches=${PATCHES:-1500}
 scans=$((4 * patches))
 echo "== CPU of 3 nodes an operation, in microseconds; patches with Prefer: return=minimal"
-start 3
+start_cluster 3
 for type in set map; do
   make "$type" "$type"
   additions "$type" 0 10 10 | as_batch "$type" 10
@@ -112,21 +94,21 @@ make queue lww
 load queue 0 31000
 settle queue
 cost "first key" "$scans" first_keys "$scans"
-pid=$(node 3)
+pid=$(pid_of 3)
 kill -STOP "$pid"
 seq -f '{"delete":"key-%08g"}' 0 29999 | batch queue
 cost "first key after 30,000 deletions, a node away" "$scans" first_keys "$scans"
-kill -CONT "$pid"
+resume
 for _ in $(seq "$limit"); do [ "$(metric 1 tetrarch_eventual_open_removals)" != 0 ] || break; sleep 1; done
 settle queue
 cost "first key after 30,000 deletions" "$scans" first_keys "$scans"
-stop
+stop_cluster
 [ -z "${ONLY_CPU:-}" ] || exit 0
 
 echo "== memory and disk a key, 3 nodes, $keys keys of 12 bytes with values of 128, at node 2"
 printf '%-8s %18s %18s\n' type 'memory in all, B' 'disk beyond, B'
 for type in lww mv; do
-  start 3
+  start_cluster 3
   make figures "$type"
   before=$(rss 2); was=$(disk 2)
   load figures 0 "$keys"
@@ -134,12 +116,12 @@ for type in lww mv; do
   after=$(rss 2); is=$(disk 2)
   awk -v t="$type" -v m="$((after - before))" -v d="$((is - was))" -v k="$keys" \
     'BEGIN { printf "%-8s %18.0f %18.0f\n", t, m / k, d / k - 140 }'
-  stop
+  stop_cluster
 done
 
 echo "== bytes between nodes a write of 140 bytes, all nodes together, 5 nodes, 20,000 writes at node 1"
 printf '%-8s %12s %12s %14s\n' topology 'a write' 'vectors/s' "seconds to all"
-start 5
+start_cluster 5
 for shape in mesh ring hub; do
   case $shape in hub) json=',"topology":{"hub":1}' ;; *) json=",\"topology\":\"$shape\"" ;; esac
   make "by-$shape" lww "$json"
@@ -152,25 +134,25 @@ for shape in mesh ring hub; do
   awk -v s="$shape" -v o="$(($(sum ops) - ops))" -v v="$(($(sum vectors) - vectors))" -v t="$took" \
     'BEGIN { printf "%-8s %12.0f %12.0f %14s\n", s, o / 20000, v / t, t }'
 done
-stop
+stop_cluster
 
 for log in "" 1048576; do
   echo "== catching up after an absence of $writes writes, 3 nodes, log of ${log:-the default number of} KiB"
-  TETRARCH_EVENTUAL_LOG_KIB=${log:-65536} start 3
+  TETRARCH_EVENTUAL_LOG_KIB=${log:-65536} start_cluster 3
   make missed lww
   load missed 0 1000
   settle missed
   # dev starts again what dies: a stopped process is an absence that lasts as long as we like.
-  pid=$(node 3)
+  pid=$(pid_of 3)
   kill -STOP "$pid"
   begun=$(date +%s.%N)
   load missed 0 "$writes"
   echo "  written at node 1 in $(since "$begun") s"
-  kill -CONT "$pid"
+  resume
   begun=$(date +%s.%N)
   settle missed
   took=$(since "$begun")
   awk -v t="$took" -v w="$writes" 'BEGIN { printf "  caught up in %s s: %.0f writes a second\n", t, w / t }'
   echo "  state syncs: $(metric 3 tetrarch_convergence_state_syncs_total)"
-  stop
+  stop_cluster
 done

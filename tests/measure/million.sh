@@ -5,18 +5,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 keys=${1:-1000000}
-binary=${TETRARCH_BINARY:-target/release/tetrarch}
-[ -x "$binary" ] || cargo build --release --quiet
-binary=$(realpath "$binary")
-work=$(mktemp -d)
-trap 'kill $(jobs -p) 2>/dev/null; wait 2>/dev/null; [ -n "${KEEP:-}" ] || rm -rf "$work"' EXIT
 port=${PORT:-7401}
-url=http://127.0.0.1:$port
-
-"$binary" dev --data-dir "$work/data" --base-port "$port" >"$work/dev.log" 2>&1 &
-for _ in $(seq 300); do curl -fs "$url/readyz" >/dev/null && break; sleep 0.2; done
-curl -fs "$url/readyz" >/dev/null || { cat "$work/dev.log"; exit 1; }
-node=$(pgrep -f "serve .*--listen 127.0.0.1:$port( |$)" | head -1)
+. tests/kit/cluster.sh
+url=$(at 1)
+start_cluster 3
+node=$(pid_of 1)
 
 rss() { awk -v f="$2:" '$1 == f { print int($2 / 1024) }' "/proc/$1/status"; }
 since() { awk -v a="$1" -v b="$(date +%s.%N)" 'BEGIN { printf "%.1f", b - a }'; }
@@ -30,7 +23,7 @@ took=$(since "$start")
 awk -v n="$keys" -v t="$took" 'BEGIN { printf "  %s s, %d keys/s\n", t, n / t }'
 
 echo "single PUTs beside it, 64 connections"
-"$binary" bench kv --endpoint "$url,http://127.0.0.1:$((port + 1)),http://127.0.0.1:$((port + 2))" --connections 64 --puts 100 --no-idempotency --duration 10s --value-size 100 || true
+"$binary" bench kv --endpoint "$url,$(at 2),$(at 3)" --connections 64 --puts 100 --no-idempotency --duration 10s --value-size 100 || true
 
 echo "scan by NDJSON while writes go on"
 (while :; do "$binary" bench kv --endpoint "$url" --connections 8 --puts 100 --duration 5s --value-size 100 >/dev/null 2>&1 || sleep 1; done) &
