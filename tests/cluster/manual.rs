@@ -128,14 +128,12 @@ pages! {
     keys_run_as_printed: "guides/keys.md", Dev;
     transactions_run_as_printed: "guides/transactions.md", Dev;
     watches_run_as_printed: "guides/watches.md", Dev;
-    whole_transactions_run_as_printed: "guides/whole-transactions.md", Dev;
     history_runs_as_printed: "guides/history.md", Dev;
     locks_run_as_printed: "guides/locks.md", Dev;
     retries_run_as_printed: "guides/retries.md", Dev;
     clients_run_as_printed: "guides/clients.md", Dev;
     recipes_run_as_printed: "guides/recipes.md", Dev;
     multi_master_runs_as_printed: "guides/multi-master.md", Dev;
-    sessions_and_feeds_run_as_printed: "guides/sessions-and-feeds.md", Dev;
     import_runs_as_printed: "guides/import.md", Dev;
     sizing_runs_as_printed: "guides/sizing.md", Dev;
     monitoring_runs_as_printed: "guides/monitoring.md", Dev;
