@@ -1,38 +1,45 @@
-//! Copies the rows of a local replica of a parent to its children.
+//! Copies the rows of a group that is being split or merged (a *parent*) to the groups that replace it (its
+//! *children*).
 //!
-//! The copier walks through the rows, and sends those again that change behind it, until the parent is sealed.
+//! A copier is a task at one replica of the parent, which goes on serving. It has three phases:
+//!
+//! 1. `walk` reads all rows in key order, a *portion* at a time. It proposes each portion to the children as *imports*.
+//! 2. `follow` sends the rows again that have changed since they were read, in rounds, until the parent is *sealed*:
+//!    the seal is the log entry after which the parent accepts no writes.
+//! 3. `finish` sends the last changed rows, and then a summary of the parent to each child.
+//!
+//! The leader of the system group starts and polls a copier with a [`CopyOrder`].
 //!
 //! Promises: a copier that reports its end has sent every row as the parent had it at its seal. It holds one
-//! portion of rows at a time. Relies on: `changed_rows`.
+//! portion of rows at a time. Relies on: `changed_rows`, which records the keys that change during the copy.
+
+mod import;
+mod portion;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::limits::{
-    CALL_MAX, CHANGED_BYTES_DUE, COPIER_TICK, IMPORT_MAX, LONG_ROUNDS_MAX, PORTION_BYTES_MAX,
-    PORTION_BYTES_MIN, PORTION_DELAY_MAX, PORTION_LATENCY_STEP, PORTION_RECORDS_MAX,
-    PORTION_ROWS_MAX, PORTION_ROWS_MIN, SHORT_ROUND_MAX, SHRINKING_ROUNDS,
+    CALL_MAX, CHANGED_BYTES_DUE, COPIER_TICK, LONG_ROUNDS_MAX, PORTION_BYTES_MAX, SHORT_ROUND_MAX,
+    SHRINKING_ROUNDS,
 };
-use super::messages::step;
 use crate::maintenance::lease_checkpoints::NANOS_PER_MS;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
-use crate::raft::proposal_queue::command_bytes_max;
 use crate::raft::state_machine::StoredRows;
-use tetrarch_model::apply::reshard::{Exporter, namespace_of};
-use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardReply, Summary};
-use tetrarch_model::rows::{IDEMPOTENCY, RECORD};
-use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, SlotRange, View};
-use tetrarch_placement::{Catalog, Feature, slot_of};
+use import::{ChildImport, ImportReply};
+use portion::{PortionSize, first_excess_record, portion_rows};
+use tetrarch_model::reshard::{GroupUsage, MovedRow, ReshardReply};
+use tetrarch_model::{GroupId, OWNED_KEY, SlotRange, View};
+use tetrarch_placement::{Feature, Operation};
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{CollectBTree, Instant};
-use tetrarch_storage::state::Page;
+use tetrarch_storage::state::{Page, PageRows};
 
 /// Starts a copier unless it runs, and asks for its status.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -78,7 +85,8 @@ pub(crate) async fn order(groups: &Arc<Groups>, order: CopyOrder) -> CopyStatus 
         let mut copiers = groups.reshard_tasks.copiers.lock();
         let key = (order.operation, order.parent);
         if !copiers.contains_key(&key) {
-            copiers.extend(start(groups, order).map(|handle| (key, handle)));
+            let Some(handle) = start(groups, order) else { return CopyStatus::default() };
+            copiers.insert(key, handle);
         }
         let Some(handle) = copiers.get(&key) else { return CopyStatus::default() };
         if order.seal.is_some() {
@@ -87,22 +95,20 @@ pub(crate) async fn order(groups: &Arc<Groups>, order: CopyOrder) -> CopyStatus 
         handle.status.clone()
     };
     if order.seal.is_some() {
-        drop(tokio::time::timeout(CALL_MAX, status.wait_for(|status| status.end.is_some())).await);
+        let ended = status.wait_for(|status| status.end.is_some());
+        drop(tokio::time::timeout(CALL_MAX, ended).await);
     }
     status.borrow().clone()
 }
 
+/// Spawns a copier; `None` if this node lacks the operation or the rows of the parent.
 fn start(groups: &Arc<Groups>, order: CopyOrder) -> Option<CopierHandle> {
     let catalog = groups.catalog().borrow().clone()?;
     let operation = catalog.running_operation().filter(|running| running.id == order.operation)?;
-    let (parent, slots) =
-        (groups.group(order.parent)?, catalog.groups.get(&order.parent)?.range()?);
+    let parent = groups.group(order.parent)?;
+    let slots = catalog.groups.get(&order.parent)?.range()?;
     // The exporter needs the ownership to tell the leases of the parent from remote ones.
     groups.state().get(order.parent.0, OWNED_KEY).ok()?.value?;
-    let children = operation.children.iter().filter_map(|(id, entry)| {
-        let range = entry.range().filter(|range| range.overlaps(slots))?;
-        Some(Child { id: *id, range, sequence: 0, fastest_import: Duration::MAX })
-    });
     let (status, reported) =
         watch::channel(CopyStatus { has_begun: true, ..CopyStatus::default() });
     let (seal, sealed) = watch::channel(None);
@@ -112,7 +118,7 @@ fn start(groups: &Arc<Groups>, order: CopyOrder) -> Option<CopierHandle> {
         groups: Arc::clone(groups),
         operation: operation.id,
         parent,
-        children: children.collect(),
+        children: children_of(operation, slots),
         status,
     };
     groups.env().tasks.spawn("copier", async move {
@@ -127,6 +133,19 @@ fn start(groups: &Arc<Groups>, order: CopyOrder) -> Option<CopierHandle> {
     Some(CopierHandle { status: reported, seal })
 }
 
+/// Returns the children of an operation that get some of these slots.
+fn children_of(operation: &Operation, slots: SlotRange) -> Vec<Child> {
+    let mut children = Vec::new();
+    for (id, entry) in &operation.children {
+        if let Some(range) = entry.range()
+            && range.overlaps(slots)
+        {
+            children.push(Child { id: *id, range, sequence: 0, fastest_import: Duration::MAX });
+        }
+    }
+    children
+}
+
 struct Child {
     id: GroupId,
     range: SlotRange,
@@ -136,42 +155,8 @@ struct Child {
     fastest_import: Duration,
 }
 
-/// Returns the most rows of the next portion. Each portion waits for its imports, so distant nodes and slow disks
-/// need larger ones.
-fn portion_rows(children: &[Child]) -> usize {
-    // The first import also waits for the child's election.
-    let measured = children.iter().filter(|child| child.sequence > 1);
-    let latency = measured.map(|child| child.fastest_import).max().unwrap_or_default();
-    let steps = latency.as_millis() / PORTION_LATENCY_STEP.as_millis();
-    let rows = usize::try_from(steps).unwrap_or(usize::MAX).saturating_mul(PORTION_ROWS_MIN);
-    rows.clamp(PORTION_ROWS_MIN, PORTION_ROWS_MAX)
-}
-
-/// Returns the position of the first idempotency record that does not fit into a portion with these row keys.
-fn first_excess_record<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Option<usize> {
-    let mut records =
-        keys.enumerate().filter(|(_, key)| matches!(key.first(), Some(&(RECORD | IDEMPOTENCY))));
-    records.nth(PORTION_RECORDS_MAX).map(|(position, _)| position)
-}
-
-/// The bytes of the next portion of a walk.
-struct PortionSize {
-    bytes: usize,
-    fastest: Duration,
-}
-
-impl PortionSize {
-    const FIRST: Self = Self { bytes: PORTION_BYTES_MIN, fastest: Duration::MAX };
-
-    fn adapt(&mut self, took: Duration) {
-        self.fastest = self.fastest.min(took);
-        let is_slow = took > self.fastest + PORTION_DELAY_MAX;
-        let bytes = if is_slow { self.bytes / 2 } else { self.bytes * 2 };
-        self.bytes = bytes.clamp(PORTION_BYTES_MIN, PORTION_BYTES_MAX);
-    }
-}
-
 struct Copier {
+    /// A random number, by which a child tells the imports of this copier from those after a restart.
     id: u64,
     /// When the copy has begun, if the children can add its time to the ages of leases.
     began: Option<Instant>,
@@ -192,52 +177,83 @@ impl Copier {
     ) -> Result<CopyReport, String> {
         self.walk().await?;
         let seal = self.follow(&mut sealed).await?;
-        // The time after the seal does not count, since nobody can renew a lease in it.
-        let now = self.groups.env().clock.now();
-        let took = self
-            .began
-            .map(|began| MovedRow::CopyTime(now.0.saturating_sub(began.0) / NANOS_PER_MS));
-        let (parent, deadline) = (self.parent.id(), self.groups.env().clock.now() + CALL_MAX);
-        self.groups
-            .wait_applied(parent, seal, deadline)
-            .await
-            .map_err(|error| error.to_string())?;
-        self.send_changed().await?;
-        let ranges: Vec<SlotRange> = self.children.iter().map(|child| child.range).collect();
-        let (usage, summaries) = self
-            .export(None, move |exporter| {
-                let summaries = ranges.iter().map(|range| {
-                    exporter
-                        .summary(*range, seal)
-                        .map(|it| (Vec::from_iter(took.clone()), Some(it)))
-                });
-                Ok((exporter.usage()?, summaries.collect::<Result<Vec<_>, _>>()?))
-            })
-            .await?;
-        // A replica that was removed or replaced meanwhile has shown other rows.
-        self.parent.changed_rows().take(self.operation)?;
-        if !self.groups.group(parent).is_some_and(|now| Arc::ptr_eq(&now, &self.parent)) {
-            return Err("its replica was removed".to_owned());
+        self.finish(seal).await
+    }
+
+    fn now(&self) -> Instant {
+        self.groups.env().clock.now()
+    }
+
+    /// Sends all rows once.
+    async fn walk(&mut self) -> Result<(), String> {
+        let mut position = Some(Bytes::new());
+        let mut size = PortionSize::FIRST;
+        while let Some(from) = position {
+            // The end of the page is not known yet, so changes of all keys are recorded during the read.
+            self.parent.changed_rows().set_position(self.operation, None);
+            let page = self.read_page(from, size.bytes).await?;
+            position = next_position(&page);
+            let changed_bytes =
+                self.parent.changed_rows().set_position(self.operation, position.clone());
+            self.send_page(page, &mut size).await?;
+            if changed_bytes >= CHANGED_BYTES_DUE {
+                self.send_changed().await?;
+            }
         }
-        let children =
-            self.import(summaries).await?.into_iter().map(|(child, index, reply)| match reply {
-                ReshardReply::Imported(usage) => Ok((child, (index, usage))),
-                other => Err(format!("group {child} has answered {other:?}")),
-            });
-        Ok(CopyReport { usage, children: children.collect::<Result<_, _>>()? })
+        Ok(())
+    }
+
+    /// Reads one portion of the parent's rows, from a key on.
+    async fn read_page(&self, from: Bytes, bytes_max: usize) -> Result<PageRows, String> {
+        let limit = portion_rows(&self.children);
+        let request =
+            Page { from, to: None, reverse: false, at: None, limit, bytes_max, keys_only: false };
+        let groups = Arc::clone(&self.groups);
+        let parent = self.parent.id();
+        let read = self.groups.env().tasks.blocking(move || groups.page(parent, request)).await;
+        let mut page = match read {
+            Ok(Ok(page)) => page,
+            Ok(Err(trimmed)) => return Err(trimmed.to_string()),
+            Err(error) => return Err(error.to_string()),
+        };
+        if let Some(end) = first_excess_record(page.rows.iter().map(|(key, _)| key)) {
+            page.rows.truncate(end);
+            page.more = true;
+        }
+        Ok(page)
+    }
+
+    /// Sends a page within the node's copy limit, and adapts the size of the next one to the time that this took.
+    async fn send_page(&mut self, page: PageRows, size: &mut PortionSize) -> Result<(), String> {
+        let bytes: usize = page.rows.iter().map(|(key, row)| key.len() + row.len()).sum();
+        self.groups.pace.wait(bytes).await;
+        let began = self.now();
+        let imports_before = self.imports_sent();
+        let rows: Rows = page.rows.into_iter().map(|(key, row)| (key, Some(row))).collect();
+        self.send(rows).await?;
+        if self.imports_sent() > imports_before {
+            size.adapt(self.now().since(began));
+        }
+        self.status.send_modify(|status| status.bytes += bytes as u64);
+        Ok(())
+    }
+
+    fn imports_sent(&self) -> u64 {
+        self.children.iter().map(|child| child.sequence).sum()
     }
 
     /// Sends the changed rows in rounds until the parent is sealed, and returns the index of the seal. Requests will
     /// wait for as long as one round takes.
     async fn follow(&mut self, sealed: &mut watch::Receiver<Option<u64>>) -> Result<u64, String> {
-        let (mut rounds, mut long_rounds) = (0_u64, 0);
+        let mut rounds = 0_u64;
+        let mut long_rounds = 0;
         loop {
             if let Some(seal) = *sealed.borrow_and_update() {
                 return Ok(seal);
             }
-            let began = self.groups.env().clock.now();
+            let began = self.now();
             let portions = self.send_changed().await?;
-            let took = self.groups.env().clock.now().since(began);
+            let took = self.now().since(began);
             rounds += 1;
             let is_short = portions <= 1 || (rounds > SHRINKING_ROUNDS && took <= SHORT_ROUND_MAX);
             self.status.send_modify(|status| status.has_caught_up = is_short);
@@ -254,184 +270,109 @@ impl Copier {
         }
     }
 
-    fn imports(&self) -> u64 {
-        self.children.iter().map(|child| child.sequence).sum()
-    }
-
-    /// Sends all rows once.
-    async fn walk(&mut self) -> Result<(), String> {
-        let mut position = Some(Bytes::new());
-        let mut size = PortionSize::FIRST;
-        while let Some(from) = position {
-            self.parent.changed_rows().set_position(self.operation, None);
-            let (limit, bytes_max) = (portion_rows(&self.children), size.bytes);
-            let page = Page {
-                from,
-                to: None,
-                reverse: false,
-                at: None,
-                limit,
-                bytes_max,
-                keys_only: false,
-            };
-            let (groups, parent) = (Arc::clone(&self.groups), self.parent.id());
-            let page = self.groups.env().tasks.blocking(move || groups.page(parent, page)).await;
-            let mut page =
-                page.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-            if let Some(end) = first_excess_record(page.rows.iter().map(|(key, _)| key)) {
-                page.rows.truncate(end);
-                page.more = true;
-            }
-            let last = page.rows.last().filter(|_| page.more);
-            position = last.map(|(key, _)| [key, &[0][..]].concat().into());
-            let changed = self.parent.changed_rows().set_position(self.operation, position.clone());
-            let bytes: usize = page.rows.iter().map(|(key, row)| key.len() + row.len()).sum();
-            self.groups.pace.wait(bytes).await;
-            let (began, imports) = (self.groups.env().clock.now(), self.imports());
-            self.send(page.rows.into_iter().map(|(key, row)| (key, Some(row))).collect()).await?;
-            if self.imports() > imports {
-                size.adapt(self.groups.env().clock.now().since(began));
-            }
-            self.status.send_modify(|status| status.bytes += bytes as u64);
-            if changed >= CHANGED_BYTES_DUE {
-                self.send_changed().await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Sends the rows that have changed until now, and returns the number of portions.
     async fn send_changed(&mut self) -> Result<usize, String> {
         let mut keys: VecDeque<Bytes> =
             self.parent.changed_rows().take(self.operation)?.into_iter().collect();
         let mut portions = 0;
         while !keys.is_empty() && !planted::active(Bug::CopyMissesChanges) {
-            let (groups, group) = (Arc::clone(&self.groups), self.parent.id());
+            let groups = Arc::clone(&self.groups);
+            let group = self.parent.id();
             let rows_max = portion_rows(&self.children);
             let rows_max = first_excess_record(keys.iter().take(rows_max)).unwrap_or(rows_max);
             let read = self.groups.env().tasks.blocking(move || {
-                let (view, mut rows, mut bytes) =
-                    (StoredRows { state: groups.state(), group }, Rows::new(), 0);
-                while rows.len() < rows_max && bytes < PORTION_BYTES_MAX {
-                    let Some(key) = keys.pop_front() else { break };
-                    let row = view.get(&key).map_err(|error| error.to_string())?;
-                    bytes += key.len() + row.as_ref().map_or(0, Bytes::len);
-                    rows.push((key, row));
-                }
-                Ok::<_, String>((rows, keys))
+                let parent = StoredRows { state: groups.state(), group };
+                let rows = read_portion(&parent, &mut keys, rows_max);
+                (rows, keys)
             });
-            let rows;
-            (rows, keys) = read.await?;
-            self.send(rows).await?;
+            let (rows, unread_keys) = read.await;
+            keys = unread_keys;
+            self.send(rows?).await?;
             portions += 1;
         }
         Ok(portions)
     }
 
-    async fn send(&mut self, mut rows: Rows) -> Result<(), String> {
-        let newest = rows.iter().filter_map(|(key, _)| namespace_of(key)).max();
-        // A row may fill a command, so a long one goes alone.
-        let bytes_max = command_bytes_max(self.groups.log()) / 4;
-        while !rows.is_empty() {
-            let mut children: Vec<(SlotRange, Vec<MovedRow>)> =
-                self.children.iter().map(|child| (child.range, Vec::new())).collect();
-            let export = self.export(newest, move |exporter| {
-                // A record may take a long reply along.
-                let mut bytes = 0;
-                let length = |row: &Option<Bytes>| row.as_ref().map_or(0, Bytes::len);
-                while let Some((key, row)) =
-                    rows.pop_if(|(_, row)| bytes == 0 || bytes + length(row) < bytes_max)
-                {
-                    bytes += exporter.add(&key, row.as_ref(), &mut children)?;
-                }
-                Ok((children.into_iter().map(|(_, rows)| (rows, None)).collect(), rows))
-            });
-            let mut imports: Vec<(Vec<MovedRow>, _)>;
-            (imports, rows) = export.await?;
-            let catalog = self.groups.catalog().borrow().clone();
-            if catalog.is_some_and(|catalog| catalog.allows(Feature::SharedQuotas)) {
-                for (moved, _) in imports.iter_mut().filter(|(moved, _)| !moved.is_empty()) {
-                    moved.insert(0, MovedRow::CountsOverhead);
-                }
-            }
-            self.import(imports).await?;
-        }
-        Ok(())
-    }
-
-    /// Runs a function with the exporter, by a catalog that knows the namespaces up to `newest`.
-    async fn export<T: Send + 'static>(
-        &self,
-        newest: Option<NamespaceId>,
-        work: impl FnOnce(Exporter<'_>) -> Result<T, tetrarch_model::ApplyError> + Send + 'static,
-    ) -> Result<T, String> {
-        let knows = |catalog: &Option<Arc<Catalog>>| {
-            catalog.as_ref().is_some_and(|catalog| newest < Some(catalog.next_namespace))
-        };
-        let mut catalog = self.groups.catalog();
-        let found = tokio::time::timeout(CALL_MAX, catalog.wait_for(knows)).await;
-        let found = found.ok().and_then(|found| found.ok()?.clone());
-        let catalog = found.ok_or("the catalog of its node is behind")?;
-        let (groups, group) = (Arc::clone(&self.groups), self.parent.id());
-        let began = self.began;
-        let run = move || {
-            let layouts: BTreeMap<_, _> =
-                catalog.entries().map(|entry| (entry.id, entry.layout)).collect_btree();
-            let locate = |id, key: &[u8]| {
-                layouts.get(&id).map(|layout| (slot_of(id, *layout, key), layout.is_ordered()))
+    /// Sends what has changed up to the seal, and then the summaries.
+    async fn finish(&mut self, seal: u64) -> Result<CopyReport, String> {
+        // The time after the seal does not count, since nobody can renew a lease in it.
+        let copy_time = self.copy_time();
+        let deadline = self.now() + CALL_MAX;
+        let applied = self.groups.wait_applied(self.parent.id(), seal, deadline).await;
+        applied.map_err(|error| error.to_string())?;
+        self.send_changed().await?;
+        let (usage, summaries) = self.summarize(seal, copy_time).await?;
+        self.check_same_replica()?;
+        let mut children = BTreeMap::new();
+        for ImportReply { child, index, reply } in self.import(summaries).await? {
+            match reply {
+                ReshardReply::Imported(child_usage) => children.insert(child, (index, child_usage)),
+                other => return Err(format!("group {child} has answered {other:?}")),
             };
-            let view = &StoredRows { state: groups.state(), group };
-            let allows_records_v3 = catalog.allows(Feature::RecordsV3);
-            let clock = &groups.env().clock;
-            let passed = began
-                .map(|began| move || clock.now().0.saturating_sub(began.0).div_ceil(NANOS_PER_MS));
-            let copy_clock = passed.as_ref().map(|passed| passed as &dyn Fn() -> u64);
-            work(Exporter { view, locate: &locate, allows_records_v3, copy_clock })
-        };
-        self.groups.env().tasks.blocking(run).await.map_err(|error| error.to_string())
+        }
+        Ok(CopyReport { usage, children })
     }
 
-    /// Sends each child its import, unless that is empty. Returns the indexes and replies.
-    async fn import(
-        &mut self,
-        imports: Vec<(Vec<MovedRow>, Option<Summary>)>,
-    ) -> Result<Vec<(GroupId, u64, ReshardReply)>, String> {
-        let (groups, parent, copier) = (&self.groups, self.parent.id(), self.id);
-        let began = groups.env().clock.now();
-        let mut sent = Vec::new();
-        for (child, (rows, summary)) in self.children.iter_mut().zip(imports) {
-            if !rows.is_empty() || summary.is_some() {
-                let import = Import { parent, copier, sequence: child.sequence, rows, summary };
-                let (id, import) = (child.id, Reshard::Import(Box::new(import)));
-                child.sequence += 1;
-                sent.push(async move {
-                    let (index, reply) = step(groups, id, import, began + IMPORT_MAX).await?;
-                    let took = groups.env().clock.now().since(began);
-                    child.fastest_import = child.fastest_import.min(took);
-                    Ok::<_, String>((id, index, reply))
-                });
+    /// Returns the row that tells the children how long the copy has taken, if they can read it.
+    fn copy_time(&self) -> Option<MovedRow> {
+        let now = self.now();
+        let nanos = now.0.saturating_sub(self.began?.0);
+        Some(MovedRow::CopyTime(nanos / NANOS_PER_MS))
+    }
+
+    /// Returns the usage of the sealed parent, and the last import of each child.
+    async fn summarize(
+        &self,
+        seal: u64,
+        copy_time: Option<MovedRow>,
+    ) -> Result<(GroupUsage, Vec<ChildImport>), String> {
+        let ranges: Vec<SlotRange> = self.children.iter().map(|child| child.range).collect();
+        let export = self.export(None, move |exporter| {
+            let usage = exporter.usage()?;
+            let mut imports = Vec::new();
+            for range in ranges {
+                let summary = exporter.summary(range, seal)?;
+                let rows = Vec::from_iter(copy_time.clone());
+                imports.push(ChildImport { rows, summary: Some(summary) });
             }
+            Ok((usage, imports))
+        });
+        export.await
+    }
+
+    /// Fails if the replica was removed or replaced during the copy, since it has then shown other rows.
+    fn check_same_replica(&self) -> Result<(), String> {
+        // This fails after the installation of a snapshot.
+        self.parent.changed_rows().take(self.operation)?;
+        match self.groups.group(self.parent.id()) {
+            Some(present) if Arc::ptr_eq(&present, &self.parent) => Ok(()),
+            _ => Err("its replica was removed".to_owned()),
         }
-        try_join_all(sent).await
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn portions_stay_small_on_slow_links_but_not_on_long_ones() {
-        let largest = |round_trip_ms: usize, bytes_per_ms: usize| {
-            let mut size = PortionSize::FIRST;
-            let next = |_| {
-                let took_ms = round_trip_ms + size.bytes / bytes_per_ms;
-                size.adapt(Duration::from_millis(took_ms as u64));
-                size.bytes
-            };
-            (0..20).map(next).max().unwrap()
-        };
-        assert_eq!(largest(1, 100), 2 * PORTION_BYTES_MIN);
-        assert_eq!([largest(1, 100_000), largest(600, 10_000)], [PORTION_BYTES_MAX; 2]);
+/// Returns the smallest key after the rows of a page; `None` after the last page.
+fn next_position(page: &PageRows) -> Option<Bytes> {
+    if !page.more {
+        return None;
     }
+    let (last_key, _) = page.rows.last()?;
+    Some([last_key, &[0][..]].concat().into())
+}
+
+/// Takes keys from the front of a queue and reads their rows, until a portion is full. Blocks the thread.
+fn read_portion(
+    parent: &StoredRows<'_>,
+    keys: &mut VecDeque<Bytes>,
+    rows_max: usize,
+) -> Result<Rows, String> {
+    let mut rows = Rows::new();
+    let mut bytes = 0;
+    while rows.len() < rows_max && bytes < PORTION_BYTES_MAX {
+        let Some(key) = keys.pop_front() else { break };
+        let row = parent.get(&key).map_err(|error| error.to_string())?;
+        bytes += key.len() + row.as_ref().map_or(0, Bytes::len);
+        rows.push((key, row));
+    }
+    Ok(rows)
 }

@@ -1,24 +1,36 @@
-//! Plans reshardings and takes their steps, at the leader of the system group.
+//! Plans the splits and merges of groups and takes their steps, at the leader of the system group.
+//!
+//! An *operation* replaces some groups (the *parents*) by new ones (the *children*). The catalog has at most one. At
+//! each tick the driver reads the catalog, and takes the step that follows from it:
+//!
+//! ```text
+//!   no operation   drop the parents of past operations that are no longer needed, and begin the next operation
+//!   running        poll the copiers, the tasks that copy the rows; once all have caught up, seal the parents, commit
+//!   aborted        unseal the parents, and end the operation
+//! ```
+//!
+//! A *sealed* parent accepts no writes, so its requests wait until the commit or the abort.
 //!
 //! Promises: everything that a later driver needs is in the catalog, and each step may be repeated. Parents are
 //! unsealed only after the catalog has the abort. An operation whose parents stay sealed for long is aborted,
 //! and at once if a copier is suspected while they may be sealed.
 
-use std::collections::BTreeMap;
+mod seal;
+
 use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
 
-use super::copier::{CopyOrder, CopyReport};
+use super::copier::{CopyOrder, CopyStatus};
 use super::limits::{
-    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, COPIER_SILENCE_MAX, DRAIN_MAX, DRIVER_REST,
-    DRIVER_TICK, IMPORT_MAX, RETRY_FIRST, SEALED_MAX, STEP_ROUND_TRIPS, SUGGESTION_STABLE,
+    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, COPIER_SILENCE_MAX, DRIVER_REST, DRIVER_TICK,
+    IMPORT_MAX, SUGGESTION_STABLE,
 };
 use super::messages::{self, ReshardProgress, ReshardStage, step};
 use super::{activation, retired};
 use crate::compat::replica_moves::propose;
 use crate::raft::groups::Groups;
-use tetrarch_model::reshard::{BASE_DISTANCE, GroupUsage, Reshard, ReshardReply};
+use tetrarch_model::reshard::{BASE_DISTANCE, Reshard};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::resharding::policy::{self, NextOperation, ReshardPlan};
 use tetrarch_placement::{
@@ -36,44 +48,47 @@ pub async fn run(groups: Arc<Groups>) {
 }
 
 async fn drive(groups: &Arc<Groups>) {
-    let (mut changes, mut driver) = (groups.catalog(), None);
+    let mut changes = groups.catalog();
+    let mut driver: Option<Driver> = None;
     loop {
-        let catalog =
-            changes.borrow_and_update().clone().filter(|it| it.allows(Feature::Resharding));
-        let running = catalog.as_ref().and_then(|catalog| Some(catalog.running_operation()?.id));
-        // A copier may have been started by a newer catalog than this one.
-        let epoch = catalog.as_ref().map_or(0, |catalog| catalog.epoch);
-        groups
-            .reshard_tasks
-            .copiers
-            .lock()
-            .retain(|(id, _), _| Some(*id) == running || *id > epoch);
+        let catalog = changes.borrow_and_update().clone();
+        let catalog = catalog.filter(|catalog| catalog.allows(Feature::Resharding));
+        end_past_copiers(groups, catalog.as_deref());
+        let mut has_operation = false;
         if let Some(catalog) = &catalog {
             retired::observe(groups, catalog);
+            has_operation = catalog.resharding.operation.is_some();
         }
-        let has_operation = catalog.as_ref().is_some_and(|it| it.resharding.operation.is_some());
         let is_leading = groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
-        let progress = match catalog.filter(|_| is_leading) {
-            Some(catalog) => {
-                Some(driver.get_or_insert_with(|| Driver::new(groups)).act(&catalog).await)
-            }
-            None => driver.take().and(None),
-        };
-        let is_busy = |it: &ReshardProgress| {
-            matches!(it.stage, ReshardStage::Copying | ReshardStage::Undoing)
-        };
-        // A new leader must soon unseal what the last one has left.
-        let pause = if has_operation || progress.as_ref().is_some_and(is_busy) {
-            DRIVER_TICK
+        let progress = if let Some(catalog) = catalog.filter(|_| is_leading) {
+            let driver = driver.get_or_insert_with(|| Driver::new(groups));
+            Some(driver.act(&catalog).await)
         } else {
-            DRIVER_REST
+            driver = None;
+            None
         };
+        // Followers tick fast too: a new leader must soon unseal what the last one has left.
+        let is_active = has_operation || progress.as_ref().is_some_and(is_busy);
+        let pause = if is_active { DRIVER_TICK } else { DRIVER_REST };
         *groups.reshard_tasks.progress.lock() = progress;
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             Ok(()) = changes.changed() => {}
         }
     }
+}
+
+/// Ends the copiers on this node whose operation no longer runs.
+fn end_past_copiers(groups: &Groups, catalog: Option<&Catalog>) {
+    let running = catalog.and_then(Catalog::running_operation).map(|operation| operation.id);
+    // A copier may have been started by a newer catalog than this one.
+    let epoch = catalog.map_or(0, |catalog| catalog.epoch);
+    let mut copiers = groups.reshard_tasks.copiers.lock();
+    copiers.retain(|(operation, _), _| Some(*operation) == running || *operation > epoch);
+}
+
+fn is_busy(progress: &ReshardProgress) -> bool {
+    matches!(progress.stage, ReshardStage::Copying | ReshardStage::Undoing)
 }
 
 struct Driver {
@@ -91,14 +106,12 @@ struct Driver {
 
 impl Driver {
     fn new(groups: &Arc<Groups>) -> Self {
-        let (now, backoff) =
-            (groups.env().clock.now(), Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX));
-        let groups = Arc::clone(groups);
+        let now = groups.env().clock.now();
         Self {
-            groups,
+            groups: Arc::clone(groups),
             heard: now,
             may_be_sealed: true,
-            backoff,
+            backoff: Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX),
             paused_until: now,
             suggested: None,
         }
@@ -108,11 +121,14 @@ impl Driver {
         self.groups.env().clock.now()
     }
 
+    /// Proposes a change of the catalog; returns whether it was made.
     async fn change(&self, command: ReshardCommand) -> bool {
         let is_made = propose(&self.groups, &CatalogCommand::Reshard(command)).await;
         // Requests wait for this entry at all nodes.
         let index = self.groups.state().applied_index(GroupId::SYSTEM.0);
-        self.groups.group(GroupId::SYSTEM).inspect(|system| system.want_commit(index));
+        if let Some(system) = self.groups.group(GroupId::SYSTEM) {
+            system.want_commit(index);
+        }
         is_made
     }
 
@@ -121,7 +137,8 @@ impl Driver {
             Some(operation) if operation.is_aborted => self.undo(operation).await,
             Some(operation) => return self.advance(catalog, operation).await,
             None => {
-                (self.heard, self.may_be_sealed) = (self.now(), false);
+                self.heard = self.now();
+                self.may_be_sealed = false;
                 self.drop_old_parents(catalog).await;
                 self.plan(catalog).await
             }
@@ -157,7 +174,8 @@ impl Driver {
     /// Returns another number of groups for each node, once it is due.
     fn new_groups_per_node(&mut self, catalog: &Catalog, facts: &ClusterFacts) -> Option<u64> {
         let Some(GroupCount::Auto(present)) = catalog.resharding.wanted else { return None };
-        let ((least, suggested), now) = (policy::groups_per_node(catalog, facts)?, self.now());
+        let (least, suggested) = policy::groups_per_node(catalog, facts)?;
+        let now = self.now();
         self.suggested.take_if(|(known, _)| *known != suggested);
         let (_, since) = *self.suggested.get_or_insert((suggested, now));
         let is_due = suggested != present && now.since(since) >= SUGGESTION_STABLE;
@@ -181,52 +199,67 @@ impl Driver {
     /// Fails if a copier is on an unfit node, for which all requests would wait after the seal.
     fn check_copiers<'a>(&self, mut nodes: impl Iterator<Item = &'a NodeId>) -> Result<(), String> {
         let assessment = self.groups.fitness().assessment();
-        nodes.find(|node| assessment.is_unfit(**node)).map_or(Ok(()), |node| {
-            Err(format!("node {node} is slow or unreachable; `tetrarch cluster health` says why"))
-        })
+        match nodes.find(|node| assessment.is_unfit(**node)) {
+            Some(node) => Err(format!(
+                "node {node} is slow or unreachable; `tetrarch cluster health` says why"
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Asks the copiers how far they are, and replaces the parents once all have caught up.
     async fn advance(&mut self, catalog: &Catalog, operation: &Operation) -> ReshardProgress {
-        let ask = |(parent, node): (&GroupId, &NodeId)| {
-            let order = CopyOrder { operation: operation.id, parent: *parent, seal: None };
-            messages::copy(&self.groups, *node, order)
-        };
-        let statuses = try_join_all(operation.parents.iter().map(ask)).await;
+        let statuses = self.ask_copiers(operation).await;
         let facts = self.groups.placement_view().facts();
         let total_bytes = operation.parents.keys().map(|parent| facts.bytes(*parent)).sum();
-        let copied_bytes = statuses.iter().flatten().map(|status| status.bytes).sum();
-        let failure =
-            statuses.iter().flatten().zip(operation.parents.keys()).find_map(|(status, parent)| {
-                let reason = status.end.as_ref()?.as_ref().err()?;
-                Some(format!("the copy of group {parent} has failed: {reason}"))
-            });
-        let failure = lacks_space(operation, &facts).or(failure);
-        let result = match (statuses, failure.or_else(|| facts.divergence())) {
-            (_, Some(reason)) => Err(reason),
-            (Ok(all), None)
-                if all.iter().all(|status| status.has_caught_up || status.end.is_some()) =>
-            {
-                self.replace_parents(catalog, operation).await
-            }
-            (Ok(all), None) if all.iter().all(|status| status.has_begun) => {
-                self.heard = self.now();
-                Ok(())
-            }
-            (Ok(_), None) if self.now().since(self.heard) > IMPORT_MAX => {
-                Err("a copier does not begin".to_owned())
-            }
-            (Err(reason), None)
-                if self.may_be_sealed || self.now().since(self.heard) > COPIER_SILENCE_MAX =>
-            {
-                Err(reason)
-            }
-            _ => Ok(()),
+        let answered = statuses.as_deref().unwrap_or_default();
+        let copied_bytes = answered.iter().map(|status| status.bytes).sum();
+        let failure = lacks_space(operation, &facts)
+            .or_else(|| copy_failure(operation, answered))
+            .or_else(|| facts.divergence());
+        let result = match (failure, statuses) {
+            (Some(reason), _) => Err(reason),
+            (None, Ok(statuses)) => self.act_on_statuses(catalog, operation, &statuses).await,
+            (None, Err(_)) if self.may_wait_for_copiers() => Ok(()),
+            (None, Err(reason)) => Err(reason),
         };
         if let Err(reason) = result {
             self.abort(operation, reason).await;
         }
         ReshardProgress { stage: ReshardStage::Copying, copied_bytes, total_bytes }
+    }
+
+    /// Returns the status of each parent's copier, in the order of the parents. This starts those that do not run.
+    async fn ask_copiers(&self, operation: &Operation) -> Result<Vec<CopyStatus>, String> {
+        let mut calls = Vec::new();
+        for (parent, node) in &operation.parents {
+            let order = CopyOrder { operation: operation.id, parent: *parent, seal: None };
+            calls.push(messages::copy(&self.groups, *node, order));
+        }
+        try_join_all(calls).await
+    }
+
+    /// Takes the next step after all copiers have answered. An error is the reason for an abort.
+    async fn act_on_statuses(
+        &mut self,
+        catalog: &Catalog,
+        operation: &Operation,
+        statuses: &[CopyStatus],
+    ) -> Result<(), String> {
+        if statuses.iter().all(|status| status.has_caught_up || status.end.is_some()) {
+            return self.replace_parents(catalog, operation).await;
+        }
+        if statuses.iter().all(|status| status.has_begun) {
+            self.heard = self.now();
+        } else if self.now().since(self.heard) > IMPORT_MAX {
+            return Err("a copier does not begin".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the operation goes on although a copier does not answer.
+    fn may_wait_for_copiers(&self) -> bool {
+        !self.may_be_sealed && self.now().since(self.heard) <= COPIER_SILENCE_MAX
     }
 
     /// Proposes the abort of an operation, and warns if the catalog then has it. The proposal changes nothing
@@ -236,7 +269,7 @@ impl Driver {
             .await;
         let catalog = self.groups.catalog().borrow().clone();
         let newest = catalog.as_ref().and_then(|catalog| catalog.resharding.operation.as_ref());
-        if newest.is_some_and(|it| it.id == operation.id && it.is_aborted) {
+        if newest.is_some_and(|newest| newest.id == operation.id && newest.is_aborted) {
             tracing::warn!(reason, "resharding is aborted: the old groups go on");
         }
     }
@@ -250,99 +283,30 @@ impl Driver {
         self.check_copiers(operation.parents.values())?;
         self.may_be_sealed = true;
         let copying: Vec<NodeId> = operation.parents.values().copied().collect();
-        let (began, copies) = tokio::select! {
+        let sealed = tokio::select! {
             biased;
             sealed = self.seal_parents(operation) => sealed?,
             reason = messages::suspicion(&self.groups, &copying) => return Err(reason),
         };
         let newest = self.groups.catalog().borrow().clone();
-        let indexes = verified(newest.as_deref().unwrap_or(catalog), operation, &copies)?;
+        let indexes = sealed.verify(newest.as_deref().unwrap_or(catalog), operation)?;
         if !self.change(ReshardCommand::Commit { operation: operation.id, indexes }).await {
             return Err("the catalog did not take the commit".to_owned());
         }
         activation::activate(&self.groups, operation.children.keys().copied()).await;
-        let paused_ms = self.now().since(began).as_millis();
+        let paused_ms = self.now().since(sealed.began).as_millis();
         tracing::info!(children = ?operation.children.keys(), paused_ms, "resharding is committed");
         self.backoff = Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX);
         Ok(())
     }
 
-    /// Returns when the seals began, and for each parent the index of its seal with the report of its copier.
-    async fn seal_parents(
-        &self,
-        operation: &Operation,
-    ) -> Result<(Instant, Vec<(u64, CopyReport)>), String> {
-        let limit = |least| self.groups.time_limit(least, STEP_ROUND_TRIPS);
-        // This finds a child without a leader before requests wait for it, and wakes the quiesced ones.
-        let deadline = self.now() + IMPORT_MAX;
-        let probed = operation
-            .children
-            .keys()
-            .map(|child| step(&self.groups, *child, Reshard::Probe, deadline));
-        try_join_all(probed).await?;
-        let deadline = self.now() + limit(DRAIN_MAX);
-        try_join_all(
-            operation.parents.keys().map(|parent| self.drain(operation, *parent, deadline)),
-        )
-        .await?;
-        let (began, limit) = (self.now(), limit(SEALED_MAX));
-        let copies = operation
-            .parents
-            .iter()
-            .map(|(parent, node)| self.seal(operation, *parent, *node, began + limit));
-        let copies = tokio::time::timeout(limit, try_join_all(copies)).await;
-        let copies = copies.map_err(|_elapsed| "the last rows were not copied in time")??;
-        Ok((began, copies))
-    }
-
-    async fn drain(
-        &self,
-        operation: &Operation,
-        parent: GroupId,
-        deadline: Instant,
-    ) -> Result<(), String> {
-        let drain = Reshard::Drain { operation: operation.id };
-        while step(&self.groups, parent, drain.clone(), deadline).await?.1
-            == ReshardReply::HasIntents
-        {
-            if self.now() + RETRY_FIRST * 2 >= deadline {
-                return Err(format!("the transactions of group {parent} did not end in time"));
-            }
-            tokio::time::sleep(RETRY_FIRST).await;
-        }
-        Ok(())
-    }
-
-    /// Seals a parent, and returns the index of the seal with the report of its copier.
-    async fn seal(
-        &self,
-        operation: &Operation,
-        parent: GroupId,
-        copier: NodeId,
-        deadline: Instant,
-    ) -> Result<(u64, CopyReport), String> {
-        let seal = Reshard::Seal { operation: operation.id, base: operation.base };
-        let (_, ReshardReply::Sealed(index)) = step(&self.groups, parent, seal, deadline).await?
-        else {
-            return Err(format!("group {parent} cannot be sealed"));
-        };
-        let order = CopyOrder { operation: operation.id, parent, seal: Some(index) };
-        loop {
-            if let Some(report) = messages::copy(&self.groups, copier, order).await?.end {
-                let report = report
-                    .map_err(|reason| format!("the copy of group {parent} has failed: {reason}"));
-                return Ok((index, report?));
-            }
-            tokio::time::sleep(RETRY_FIRST).await;
-        }
-    }
-
+    /// Unseals the parents of an aborted operation, and ends it once all are unsealed.
     async fn undo(&mut self, operation: &Operation) -> ReshardStage {
         let deadline = self.now() + CALL_MAX;
-        let unseal = |parent: &GroupId| {
+        let unseals = operation.parents.keys().map(|parent| {
             step(&self.groups, *parent, Reshard::Unseal { operation: operation.id }, deadline)
-        };
-        if join_all(operation.parents.keys().map(unseal)).await.iter().all(Result::is_ok) {
+        });
+        if join_all(unseals).await.iter().all(Result::is_ok) {
             self.paused_until = self.now() + self.backoff.pause();
             self.backoff.grow();
             self.change(ReshardCommand::End(operation.id)).await;
@@ -353,20 +317,30 @@ impl Driver {
     /// Drops the parents whose history has expired or is lost with their nodes, and those that a node cannot keep.
     async fn drop_old_parents(&self, catalog: &Catalog) {
         let facts = self.groups.placement_view().facts();
-        let is_unwanted = |past: &Lineage| retired::is_unwanted(catalog, &facts, past);
-        let is_over = |past: &&Lineage| {
-            let is_lost = |parent: &GroupId| catalog.is_parent_lost(*parent, &facts);
-            retired::age(&self.groups, past) >= catalog.longest_history()
-                || is_unwanted(past)
-                || past.parents.keys().any(is_lost)
-        };
-        if let Some(past) = catalog.resharding.lineage.iter().rfind(is_over) {
-            if is_unwanted(past) {
+        let lineage = &catalog.resharding.lineage;
+        if let Some(past) = lineage.iter().rfind(|past| self.may_drop(catalog, &facts, past)) {
+            if retired::is_unwanted(catalog, &facts, past) {
                 tracing::warn!(groups = ?past.parents.keys(), "dropping retired groups with their history: a node has no room for them, or their only copy is damaged");
             }
             self.change(ReshardCommand::DropParents(past.id)).await;
         }
     }
+
+    fn may_drop(&self, catalog: &Catalog, facts: &ClusterFacts, past: &Lineage) -> bool {
+        retired::age(&self.groups, past) >= catalog.longest_history()
+            || retired::is_unwanted(catalog, facts, past)
+            || past.parents.keys().any(|parent| catalog.is_parent_lost(*parent, facts))
+    }
+}
+
+/// Returns why the first copier that has failed did so. `statuses` is in the order of the parents.
+fn copy_failure(operation: &Operation, statuses: &[CopyStatus]) -> Option<String> {
+    for (parent, status) in operation.parents.keys().zip(statuses) {
+        if let Some(Err(reason)) = &status.end {
+            return Some(format!("the copy of group {parent} has failed: {reason}"));
+        }
+    }
+    None
 }
 
 /// Names a node whose disk has no space for the children. Only a leader refuses imports itself.
@@ -374,35 +348,4 @@ fn lacks_space(operation: &Operation, facts: &ClusterFacts) -> Option<String> {
     let mut nodes = operation.children.values().flat_map(|child| &child.replicas);
     let node = nodes.find(|node| facts.scarce_disks.contains(node))?;
     Some(format!("the disk of node {node} has no room for the new groups"))
-}
-
-/// Returns the indexes for the commit, if the children have as many keys and bytes as their parents.
-fn verified(
-    catalog: &Catalog,
-    operation: &Operation,
-    copies: &[(u64, CopyReport)],
-) -> Result<BTreeMap<GroupId, u64>, String> {
-    let mut children: BTreeMap<GroupId, &(u64, GroupUsage)> = BTreeMap::new();
-    for (child, found) in copies.iter().flat_map(|(_, report)| &report.children) {
-        let newest = children.entry(*child).or_insert(found);
-        *newest = if found.0 > newest.0 { found } else { newest };
-    }
-    for entry in catalog.entries() {
-        let sum = |all: &mut dyn Iterator<Item = &GroupUsage>| {
-            let of = all.filter_map(|usage| usage.get(&entry.id));
-            of.fold([0; 3], |[keys, bytes, counter], it| {
-                [keys + it.keys, bytes + it.bytes, it.counter.max(counter)]
-            })
-        };
-        let old = sum(&mut copies.iter().map(|(_, report)| &report.usage));
-        let new = sum(&mut children.values().map(|(_, usage)| usage));
-        if old != new {
-            let id = entry.id;
-            return Err(format!(
-                "keys, bytes and revision of namespace {id} are {old:?} before, and {new:?} after"
-            ));
-        }
-    }
-    let seals = operation.parents.keys().copied().zip(copies.iter().map(|(seal, _)| *seal));
-    Ok(seals.chain(children.into_iter().map(|(child, (index, _))| (child, *index))).collect_btree())
 }

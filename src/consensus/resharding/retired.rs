@@ -1,8 +1,12 @@
-//! Limits what retired parents keep: their leaders remove the namespaces whose history has passed, and a node asks
-//! the driver to drop those that it has no space for, or cannot read.
+//! Limits the disk space of *retired parents*: groups that a split or merge has replaced, and that stay only to serve
+//! the history from before it.
 //!
-//! Promises: rows are removed only after all replicas of the parent know of the commit, so that no data directory
-//! has a catalog in which a parent without its rows serves.
+//! Namespaces keep their history for different times. The leader of a retired parent *purges* it: it removes the rows
+//! of each namespace whose time has passed. A node that has no space for a parent, or cannot read it, reports it as
+//! *unwanted*. The leader of the system group then decides whether all nodes drop it early.
+//!
+//! Promises: rows are removed only after all replicas of the parent know that it was replaced, so that no data
+//! directory has a catalog in which a parent without its rows serves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,14 +39,17 @@ pub(super) struct Retired {
 /// Notes the operations of a catalog, and the pressure of the disk.
 pub(super) fn observe(groups: &Groups, catalog: &Catalog) {
     groups.state().set_copying(catalog.resharding.operation.is_some());
-    let (now, mut known) = (groups.env().clock.now(), groups.reshard_tasks.retired.lock());
-    let seen = |past: &Lineage| (past.id, known.first_seen.get(&past.id).copied().unwrap_or(now));
-    let first_seen: BTreeMap<_, _> = catalog.resharding.lineage.iter().map(seen).collect_btree();
-    let is_scarce = first_seen == known.first_seen
-        && catalog.resharding.operation.is_none()
-        && groups.disk_pressure() >= DiskPressure::Scarce;
-    *known =
-        Retired { first_seen, scarce_since: is_scarce.then(|| known.scarce_since.unwrap_or(now)) };
+    let now = groups.env().clock.now();
+    let mut known = groups.reshard_tasks.retired.lock();
+    let mut first_seen = BTreeMap::new();
+    for past in &catalog.resharding.lineage {
+        let seen = known.first_seen.get(&past.id).copied().unwrap_or(now);
+        first_seen.insert(past.id, seen);
+    }
+    let has_same_groups = first_seen == known.first_seen && catalog.resharding.operation.is_none();
+    let is_scarce = has_same_groups && groups.disk_pressure() >= DiskPressure::Scarce;
+    let scarce_since = is_scarce.then_some(known.scarce_since.unwrap_or(now));
+    *known = Retired { first_seen, scarce_since };
 }
 
 /// Returns for how long an operation has been committed, at least.
@@ -56,29 +63,44 @@ pub(super) fn age(groups: &Groups, past: &Lineage) -> Duration {
 pub(crate) fn unwanted_parent(groups: &Groups) -> Option<GroupId> {
     let catalog = groups.catalog().borrow().clone()?;
     let parents = catalog.resharding.lineage.iter().flat_map(|past| past.parents.keys().copied());
-    let mut own = parents.filter(|id| catalog.assigns_replica(*id, groups.node()));
-    let is_lost = |id: &GroupId| {
-        rebuild::is_needed(groups, *id) && !rebuild::is_possible(&catalog, *id, groups.node())
-    };
-    own.clone().find(is_lost).or_else(|| {
-        let (since, state) = (groups.reshard_tasks.retired.lock().scarce_since?, groups.state());
-        let bytes: u64 =
-            own.clone().map(|id| state.group_bytes(id.0) + state.disk_bytes(id.0).1).sum();
-        let is_due = groups.env().clock.now().since(since) >= DROP_SCARCE_FOR;
-        own.next().filter(|_| is_due && bytes >= DROP_BYTES_MIN)
-    })
+    let own: Vec<GroupId> =
+        parents.filter(|id| catalog.assigns_replica(*id, groups.node())).collect();
+    let lost = own.iter().copied().find(|id| is_lost(groups, &catalog, *id));
+    lost.or_else(|| oldest_if_scarce(groups, &own))
+}
+
+/// Returns whether the replica here is damaged, and no other one can replace it.
+fn is_lost(groups: &Groups, catalog: &Catalog, parent: GroupId) -> bool {
+    rebuild::is_needed(groups, parent) && !rebuild::is_possible(catalog, parent, groups.node())
+}
+
+/// Returns the first of these parents if the disk has long been scarce, and they are large enough to matter.
+fn oldest_if_scarce(groups: &Groups, parents: &[GroupId]) -> Option<GroupId> {
+    let scarce_since = groups.reshard_tasks.retired.lock().scarce_since?;
+    let state = groups.state();
+    let mut bytes = 0;
+    for parent in parents {
+        let row_bytes = state.group_bytes(parent.0);
+        let (_, history_bytes) = state.disk_bytes(parent.0);
+        bytes += row_bytes + history_bytes;
+    }
+    let is_due = groups.env().clock.now().since(scarce_since) >= DROP_SCARCE_FOR;
+    if is_due && bytes >= DROP_BYTES_MIN { parents.first().copied() } else { None }
 }
 
 /// Returns whether a node cannot keep a parent of an operation, and all nodes should therefore drop it. A long history
 /// is not given up for the disks of a minority.
 pub(super) fn is_unwanted(catalog: &Catalog, facts: &ClusterFacts, past: &Lineage) -> bool {
-    let may_stay = || {
-        catalog.longest_history() > Duration::from_millis(SHORT_HISTORY_MS_MAX)
-            && !catalog.groups.values().any(|entry| quorum_needs_space(&entry.replicas, facts))
-    };
     past.parents.iter().any(|(id, (entry, _))| {
-        facts.unwanted_parents.contains(id) && (entry.replicas.len() == 1 || !may_stay())
+        let is_only_copy = entry.replicas.len() == 1;
+        facts.unwanted_parents.contains(id) && (is_only_copy || !keeps_history(catalog, facts))
     })
+}
+
+/// Returns whether the history is long, and every group has a quorum without the scarce disks.
+fn keeps_history(catalog: &Catalog, facts: &ClusterFacts) -> bool {
+    catalog.longest_history() > Duration::from_millis(SHORT_HISTORY_MS_MAX)
+        && !catalog.groups.values().any(|entry| quorum_needs_space(&entry.replicas, facts))
 }
 
 /// Returns whether a group has a scarce disk, and no quorum without such disks.
@@ -93,7 +115,10 @@ pub(super) async fn purge_parents(groups: &Arc<Groups>) {
     loop {
         tokio::time::sleep(DRIVER_REST).await;
         let catalog = groups.catalog().borrow().clone();
-        let Some(catalog) = catalog.filter(|it| it.allows(Feature::RetiredPurge)) else { continue };
+        let Some(catalog) = catalog else { continue };
+        if !catalog.allows(Feature::RetiredPurge) {
+            continue;
+        }
         for past in &catalog.resharding.lineage {
             for (parent, (entry, _)) in &past.parents {
                 let unneeded = unneeded(groups, &catalog, *parent, age(groups, past));
@@ -119,8 +144,10 @@ fn unneeded(
     if !leads || age + PURGE_GAIN_MIN >= catalog.longest_history() {
         return Vec::new();
     }
-    let kept_ms: BTreeMap<_, _> =
-        catalog.entries().map(|it| (it.id, it.history_ms.max(HISTORY_KEPT_MIN_MS))).collect_btree();
+    let kept_ms: BTreeMap<_, _> = catalog
+        .entries()
+        .map(|entry| (entry.id, entry.history_ms.max(HISTORY_KEPT_MIN_MS)))
+        .collect_btree();
     let (from, to) = rows::kind_rows(rows::FIGURES);
     // Rows that cannot be read stay until the parent is dropped.
     let usage = StoredRows { state: groups.state(), group: parent }.scan(&from, &to, usize::MAX);
@@ -128,6 +155,7 @@ fn unneeded(
     stored.filter(|id| kept_ms.get(id).is_none_or(|ms| age >= Duration::from_millis(*ms))).collect()
 }
 
+/// Returns whether the other replicas of a parent have a catalog that is at least as new as this one.
 async fn all_know(groups: &Groups, catalog: &Catalog, parent: GroupId, nodes: &[NodeId]) -> bool {
     let others = nodes.iter().filter(|node| **node != groups.node());
     let asked = others.map(|node| prepared_replica(groups, *node, parent, catalog.epoch));
@@ -139,11 +167,15 @@ async fn purge(
     parent: GroupId,
     namespaces: Vec<NamespaceId>,
 ) -> Result<(), String> {
-    let deadline = || groups.env().clock.now() + CALL_MAX;
     for namespace in namespaces {
-        while step(groups, parent, Reshard::Purge(namespace), deadline()).await?.1
-            == ReshardReply::HasRows
-        {}
+        // Each command removes a limited number of rows.
+        loop {
+            let deadline = groups.env().clock.now() + CALL_MAX;
+            let (_, reply) = step(groups, parent, Reshard::Purge(namespace), deadline).await?;
+            if reply != ReshardReply::HasRows {
+                break;
+            }
+        }
         tracing::info!(group = %parent, %namespace, "removed the rows of a retired group that no history needs");
     }
     Ok(())
