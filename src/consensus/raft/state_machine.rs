@@ -1,5 +1,8 @@
-//! Applies committed entries to the state: decodes and applies them without side effects, then
-//! stores the effects together with the applied log id.
+//! The Raft state machine of a group: applies committed log entries to its rows, a batch at a time.
+//!
+//! A command is computed without side effects. Its *effects*, the rows that it changes, are then stored together with
+//! the id of the last applied entry. The state machine of the system group also keeps the *catalog*, the cluster's
+//! record of its nodes, groups and namespaces, and publishes each new version to the rest of the node.
 //!
 //! Promises: effects and the applied log id change in one step under the group's lock, so that a
 //! read reflects exactly one index. A reply is sent only after its effects are visible. An index
@@ -14,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -35,7 +38,7 @@ use crate::follower_commit::replies::LocalReplies;
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::maintenance::lease_table::LeaseTable;
 use crate::resharding::changed_rows::ChangedRows;
-use tetrarch_model::{self as model, Command, GroupId, MetadataCache, Reply, View};
+use tetrarch_model::{self as model, Command, GroupId, LeaseEvent, MetadataCache, Reply, View};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Tasks;
 use tetrarch_runtime::planted::{self, Bug};
@@ -46,6 +49,23 @@ use tetrarch_storage::{Applied, Effect, StorageError};
 /// The channel that holds a node's copy of the catalog.
 pub type CatalogSender = Arc<watch::Sender<Option<Arc<Catalog>>>>;
 
+/// The catalog in the state machine of the system group.
+#[derive(Debug)]
+struct AppliedCatalog {
+    sender: CatalogSender,
+    /// As of the last applied entry; `None` before the first catalog.
+    current: Option<Arc<Catalog>>,
+}
+
+/// What the entries of a batch have changed so far, apart from the rows.
+struct BatchState {
+    log_id: Option<LogId>,
+    membership: EncodedMembership,
+    catalog: Option<Arc<Catalog>>,
+    cache: MetadataCache,
+    lease_events: Vec<LeaseEvent>,
+}
+
 /// The state machine of one group.
 #[derive(Debug)]
 pub struct StateMachine {
@@ -54,9 +74,8 @@ pub struct StateMachine {
     tasks: Tasks,
     log_id: Option<LogId>,
     membership: EncodedMembership,
-    /// Only in the system group: the channel on which the catalog is published, and the catalog as
-    /// applied.
-    catalog: Option<(CatalogSender, Option<Arc<Catalog>>)>,
+    /// Only in the system group.
+    catalog: Option<AppliedCatalog>,
     leases: Arc<LeaseTable>,
     in_use: TaskTrackerToken,
     requests: Arc<RequestCounters>,
@@ -93,7 +112,7 @@ impl StateMachine {
             tasks,
             log_id: None,
             membership: EncodedMembership::new(StoredMembership::default()),
-            catalog: catalog.map(|sender| (sender, None)),
+            catalog: catalog.map(|sender| AppliedCatalog { sender, current: None }),
             leases,
             in_use: TaskTracker::new().token(),
             requests: Arc::default(),
@@ -131,21 +150,23 @@ impl StateMachine {
         Arc::clone(&self.changed_rows)
     }
 
+    /// Reads from the stored state all that this state machine keeps in memory.
     fn load(&mut self) -> Result<(), io::Error> {
-        let (log_id, membership) = match self.state.applied(self.group.0) {
-            Some(applied) => {
-                let stored = decode_applied_state(&applied.metadata)?;
-                self.leader_changes.load(&applied.metadata);
-                (stored.log_id, stored.membership)
-            }
-            None => (None, StoredMembership::default()),
-        };
-        self.log_id = log_id;
-        self.membership = EncodedMembership::new(membership);
-        if let Some((sender, current)) = &mut self.catalog {
+        if let Some(applied) = self.state.applied(self.group.0) {
+            let stored = decode_applied_state(&applied.metadata)?;
+            self.leader_changes.load(&applied.metadata);
+            self.log_id = stored.log_id;
+            self.membership = EncodedMembership::new(stored.membership);
+        } else {
+            self.log_id = None;
+            self.membership = EncodedMembership::new(StoredMembership::default());
+        }
+        if let Some(AppliedCatalog { sender, current }) = &mut self.catalog {
             let stored = self.state.get(self.group.0, model::CATALOG_KEY)?.value;
-            let catalog = stored.map(|bytes| Catalog::decode(&bytes)).transpose();
-            *current = catalog.map_err(invalid)?.map(Arc::new);
+            *current = match stored {
+                Some(bytes) => Some(Arc::new(Catalog::decode(&bytes).map_err(invalid)?)),
+                None => None,
+            };
             if current.is_some() {
                 sender.send_replace(current.clone());
             }
@@ -158,6 +179,32 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Applies entries, and sends each reply to the task that waits for it. At the leader that is the proposer, through
+    /// the entry's responder. At a follower it is a request that this node has forwarded to the leader.
+    fn apply_and_reply(
+        &mut self,
+        entries: &[Entry],
+        responders: Vec<Option<ApplyResponder<TypeConfig>>>,
+    ) -> Result<(), io::Error> {
+        let forwarded = self.local_replies.awaited(entries);
+        let replies = self.apply_batch(entries, |position| {
+            let has_responder = responders.get(position).is_some_and(Option::is_some);
+            has_responder || forwarded.binary_search(&position).is_ok()
+        })?;
+        let mut replies = replies.into_iter();
+        for (position, (entry, responder)) in entries.iter().zip(responders).enumerate() {
+            if responder.is_none() && forwarded.binary_search(&position).is_err() {
+                continue;
+            }
+            let reply = replies.next().expect("each awaited entry has a reply");
+            match responder {
+                Some(responder) => responder.send(CommandReply(reply)),
+                None => self.local_replies.send(entry.log_id, reply),
+            }
+        }
+        Ok(())
+    }
+
     /// Applies entries in order, and returns the encoded replies to those for which a task waits.
     pub(super) fn apply_batch(
         &mut self,
@@ -165,77 +212,101 @@ impl StateMachine {
         is_awaited: impl Fn(usize) -> bool,
     ) -> Result<Vec<Bytes>, io::Error> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
-        let (group, mut log_id) = (self.group, self.log_id);
-        let mut membership = self.membership.clone();
-        let mut catalog = self.catalog.as_ref().and_then(|(_, current)| current.clone());
-        let is_system = self.catalog.is_some();
-        self.leader_changes.record(log_id, entries);
-        self.state.prefetch(group.0, entries.iter().flat_map(rows_to_prefetch));
-        let replies = self.state.apply(group.0, |applying| {
+        let mut batch = BatchState {
+            log_id: self.log_id,
+            membership: self.membership.clone(),
+            catalog: self.catalog.as_ref().and_then(|catalog| catalog.current.clone()),
+            cache: MetadataCache::default(),
+            lease_events: Vec::new(),
+        };
+        self.leader_changes.record(self.log_id, entries);
+        self.state.prefetch(self.group.0, entries.iter().flat_map(rows_to_prefetch));
+        let replies = self.state.apply(self.group.0, |applying| {
             let mut replies = Vec::with_capacity(entries.len());
-            let mut cache = MetadataCache::default();
-            let mut leases = Vec::new();
-            for (at, entry) in entries.iter().enumerate() {
-                // A gap would skip a command on this replica alone, and the replica would diverge
-                // for good.
-                let expected = log_id.map_or(0, |id: LogId| id.index + 1);
-                assert_eq!(
-                    entry.log_id.index, expected,
-                    "group {group}: applying out of order, the log has a gap or a repeat"
-                );
-                log_id = Some(entry.log_id);
-                let reply = match &entry.payload {
-                    EntryPayload::Blank => Reply::None,
-                    EntryPayload::Membership(new) => {
-                        membership =
-                            EncodedMembership::new(StoredMembership::new(log_id, new.clone()));
-                        Reply::None
-                    }
-                    EntryPayload::Normal(payload) => {
-                        let system = is_system.then_some(&mut catalog);
-                        let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
-                        let position = EntryPosition {
-                            group,
-                            index,
-                            term_start: planted::since(group.0, term, index),
-                            requests: &self.requests,
-                            changed_rows: &self.changed_rows,
-                            work_meter: self.work_meter.as_deref(),
-                        };
-                        if planted::active(Bug::ApplyTwice)
-                            && !is_system
-                            && planted::few(group.0, 256)
-                        {
-                            let first = position.apply(&mut cache, applying, &payload.0, None)?;
-                            leases.extend(first.leases);
-                        }
-                        let done = position.apply(&mut cache, applying, &payload.0, system)?;
-                        leases.extend(done.leases);
-                        done.reply
-                    }
-                };
-                if is_awaited(at) {
+            for (position, entry) in entries.iter().enumerate() {
+                let reply = self.apply_entry(&mut batch, applying, entry)?;
+                if is_awaited(position) {
                     replies.push(reply.encode());
                 }
             }
-            flush(&mut cache, applying, last.log_id.index, &self.has_transactions)?;
-            self.set_applied(applying, last.log_id, &membership);
+            flush(&mut batch.cache, applying, last.log_id.index, &self.has_transactions)?;
+            self.set_applied(applying, last.log_id, &batch.membership);
             // Published before the applied index is visible, so that a task that waits for an index
             // finds its leases and its catalog.
-            self.leases.apply(&leases);
-            let epoch = |catalog: &Option<Arc<Catalog>>| catalog.as_ref().map(|c| c.epoch);
-            if let Some((sender, current)) = &self.catalog
-                && epoch(&catalog) != epoch(current)
-            {
-                sender.send_replace(catalog.clone());
-            }
+            self.publish(&batch);
             Ok(replies)
         })?;
-        if let Some((_, current)) = &mut self.catalog {
-            *current = catalog;
+        if let Some(catalog) = &mut self.catalog {
+            catalog.current = batch.catalog;
         }
-        (self.log_id, self.membership) = (log_id, membership);
+        self.log_id = batch.log_id;
+        self.membership = batch.membership;
         Ok(replies)
+    }
+
+    fn apply_entry(
+        &self,
+        batch: &mut BatchState,
+        applying: &mut Applying<'_>,
+        entry: &Entry,
+    ) -> Result<Reply, StorageError> {
+        // A gap would skip a command on this replica alone, and the replica would diverge for good.
+        let expected = batch.log_id.map_or(0, |id| id.index + 1);
+        assert_eq!(
+            entry.log_id.index, expected,
+            "group {}: applying out of order, the log has a gap or a repeat",
+            self.group
+        );
+        batch.log_id = Some(entry.log_id);
+        match &entry.payload {
+            EntryPayload::Blank => Ok(Reply::None),
+            EntryPayload::Membership(new) => {
+                let stored = StoredMembership::new(batch.log_id, new.clone());
+                batch.membership = EncodedMembership::new(stored);
+                Ok(Reply::None)
+            }
+            EntryPayload::Normal(command) => {
+                self.apply_command(batch, applying, entry.log_id, &command.0)
+            }
+        }
+    }
+
+    fn apply_command(
+        &self,
+        batch: &mut BatchState,
+        applying: &mut Applying<'_>,
+        log_id: LogId,
+        command: &Bytes,
+    ) -> Result<Reply, StorageError> {
+        let group = self.group;
+        let is_system = self.catalog.is_some();
+        let position = EntryPosition {
+            group,
+            index: log_id.index,
+            term_start: planted::since(group.0, log_id.leader_id.term, log_id.index),
+            requests: &self.requests,
+            changed_rows: &self.changed_rows,
+            work_meter: self.work_meter.as_deref(),
+        };
+        if planted::active(Bug::ApplyTwice) && !is_system && planted::few(group.0, 256) {
+            let first = position.apply(&mut batch.cache, applying, command, None)?;
+            batch.lease_events.extend(first.leases);
+        }
+        let catalog = is_system.then_some(&mut batch.catalog);
+        let outcome = position.apply(&mut batch.cache, applying, command, catalog)?;
+        batch.lease_events.extend(outcome.leases);
+        Ok(outcome.reply)
+    }
+
+    /// Shows the leases and the catalog after a batch to the rest of the node.
+    fn publish(&self, batch: &BatchState) {
+        self.leases.apply(&batch.lease_events);
+        let Some(applied) = &self.catalog else { return };
+        let old_epoch = applied.current.as_ref().map(|catalog| catalog.epoch);
+        let new_epoch = batch.catalog.as_ref().map(|catalog| catalog.epoch);
+        if new_epoch != old_epoch {
+            applied.sender.send_replace(batch.catalog.clone());
+        }
     }
 
     fn set_applied(&self, applying: &mut Applying<'_>, id: LogId, members: &EncodedMembership) {
@@ -313,7 +384,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let Some(held) = &mut self.held {
                 held.wait_for(|held| !held).await.expect("the test keeps the sender");
             }
-            let (mut batch, mut responders) = (Vec::new(), Vec::new());
+            let mut batch = Vec::new();
+            let mut responders = Vec::new();
             let mut next = Some(first);
             while let Some(item) = next {
                 let (entry, responder) = item?;
@@ -330,20 +402,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 let state = self.state.clone();
                 self.tasks.blocking(move || state.wait_out_write_stall()).await?;
             }
-            let forwarded = self.local_replies.awaited(&batch);
-            let is_forwarded = |at: usize| forwarded.binary_search(&at).is_ok();
-            let is_awaited =
-                |at| responders.get(at).is_some_and(Option::is_some) || is_forwarded(at);
-            let replies = self.apply_batch(&batch, is_awaited)?;
-            let all = batch.iter().zip(responders).enumerate();
-            let awaited =
-                all.filter(|(at, (_, responder))| responder.is_some() || is_forwarded(*at));
-            for ((_, (entry, responder)), reply) in awaited.zip(replies) {
-                match responder {
-                    Some(responder) => responder.send(CommandReply(reply)),
-                    None => self.local_replies.send(entry.log_id, reply),
-                }
-            }
+            self.apply_and_reply(&batch, responders)?;
         }
         Ok(())
     }
@@ -362,7 +421,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: Checkpoint,
     ) -> Result<(), io::Error> {
-        let (state, group) = (self.state.clone(), self.group);
+        let state = self.state.clone();
+        let group = self.group;
         // The new rows are visible before they are loaded.
         self.has_transactions.store(true, Ordering::Release);
         self.changed_rows.note_snapshot();
