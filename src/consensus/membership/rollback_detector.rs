@@ -2,19 +2,27 @@
 //! restored from an old copy.
 //!
 //! Why it exists: an old copy lacks votes and entries that it acknowledged; its vote could elect a
-//! leader that lacks committed writes. The batch number (LSN) of its log is then below one that it
-//! has sent to another node before. Every reply to a Raft call carries the LSN. Only leaders make such
-//! calls, so each node also polls its peers. The highest LSN per node is kept in memory and in this node's own log.
+//! leader that lacks committed writes.
 //!
-//! A copy that has run elsewhere may have any LSN. So a directory also names the process that wrote each batch
-//! (`starts`), which must be the one that this node has seen. A copy of an idle node lacks nothing. It waits while the
-//! original is connected, and the original is asked to write a batch, which makes the copy an old one.
+//! A log numbers the batches that it writes, and that number is its *LSN*. In a handshake, a node makes a *claim*: its
+//! directory, its process, and its LSN. An old copy claims a lower LSN than this node has seen from it before. Every
+//! reply to a Raft call carries the LSN. Only leaders make such calls, so each node also polls its peers. The highest
+//! LSN of each peer is kept in memory, and as a *note* in this node's own log.
+//!
+//! Two kinds of copies need more than the LSN:
+//!
+//! * A copy that has run elsewhere may have any LSN. So a claim also lists the earlier processes of the directory, its
+//!   *starts*. They tell which process wrote each batch, and that must be the one that this node has seen.
+//! * A copy of an idle node lacks nothing. It is refused while the original is connected, and the original is asked
+//!   to write a batch, which makes the copy an old one.
 //!
 //! A peer that could prove which node it is, and did not, has a record of its own: what it says never
 //! counts against the node that it names, once that node proves itself.
 //!
-//! Promises: `seen` never decreases. Does not promise: to detect a copy that is so recent that no
-//! live node has seen a newer LSN (docs/internals/decisions/membership.md describes the consequences).
+//! Promises: the LSN recorded for a directory never decreases. Does not promise: to detect a copy that is so recent
+//! that no live node has seen a newer LSN (docs/internals/decisions/membership.md describes the consequences).
+
+mod peer_log;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,9 +33,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::starts::{read_starts, writer_of};
-use crate::limits::{PEER_STARTS_KEPT_MAX, ROLLBACK_NOTE_EVERY, ROLLBACK_POLL_EVERY};
+use crate::limits::ROLLBACK_POLL_EVERY;
 use crate::raft::codec;
 use crate::rpc_channels::{CHECK_LEADER, OUTDATE_COPIES};
+use peer_log::PeerLogState;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Admission, HandshakeRejection, Hello, Transport};
@@ -35,32 +44,6 @@ use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_storage::Disk;
 use tetrarch_storage::log::{GroupState, Log, OfflineLog};
-
-#[derive(Clone, Debug, Default)]
-struct PeerLogState {
-    incarnation: Option<Incarnation>,
-    run: Option<u64>,
-    lsn: u64,
-    /// The process that wrote this batch, or an earlier one if the directory has forgotten that.
-    writer: u64,
-    /// A process that was resumed from a snapshot of its memory.
-    resumed: Option<u64>,
-    /// Held by the connections with the accepted process.
-    admission: Weak<()>,
-    /// Whether another process has claimed to be this node meanwhile.
-    is_contested: bool,
-    /// The LSN at which its process began; 0 if that was before this node's start.
-    recovered: u64,
-    noted: u64,
-    /// The LSN at the last poll.
-    polled: u64,
-    /// The last LSN that was the same at two polls.
-    settled: u64,
-    /// The last claim that was accepted.
-    claim: Option<PeerLogClaim>,
-    /// The last processes of its directory, the accepted one included.
-    starts: Vec<FlushedBatch>,
-}
 
 /// The state of a node that is kept in this node's log: its directory, the process that wrote its newest known
 /// batch, and the LSN of that batch. Its last starts follow, which releases up to 0.4.0 ignore.
@@ -78,15 +61,17 @@ pub fn noted_lsns(log: &OfflineLog) -> BTreeMap<NodeId, (Incarnation, u64)> {
 
 /// Returns whether a stopped node has known another copy of a node's directory, which has written other batches.
 pub fn has_noted_a_fork(log: &OfflineLog, node: NodeId, disk: &dyn Disk, found_lsn: u64) -> bool {
-    let differs = || {
-        let note = log.notes().remove(&node.0)?;
-        let ((noted, _, lsn), theirs) =
-            codec::decode::<(PeerLogNote, Vec<_>)>("starts of a peer", &note).ok()?;
-        let (_, own) = read_starts(disk).ok()?.filter(|(incarnation, _)| *incarnation == noted)?;
-        let shared = lsn.min(found_lsn);
-        Some(writer_of(&theirs, shared)? != writer_of(&own, shared)?)
-    };
-    differs() == Some(true)
+    let Some(note) = log.notes().remove(&node.0) else { return false };
+    let decoded = codec::decode::<(PeerLogNote, Vec<FlushedBatch>)>("starts of a peer", &note);
+    let Ok(((noted_incarnation, _run, noted_lsn), noted_starts)) = decoded else { return false };
+    let Ok(Some((found_incarnation, found_starts))) = read_starts(disk) else { return false };
+    if found_incarnation != noted_incarnation {
+        return false;
+    }
+    let shared_lsn = noted_lsn.min(found_lsn);
+    let Some(noted_writer) = writer_of(&noted_starts, shared_lsn) else { return false };
+    let Some(found_writer) = writer_of(&found_starts, shared_lsn) else { return false };
+    noted_writer != found_writer
 }
 
 /// Returns the vote and the ends of each group's log. Their sizes would not show an entry that is purged at once.
@@ -117,7 +102,8 @@ struct SeenLogs {
 impl RollbackDetector {
     /// Reads the notes of earlier processes from the log.
     pub fn open(log: Log) -> Self {
-        let (mut proven, mut earlier_runs) = (BTreeMap::new(), BTreeMap::new());
+        let mut proven = BTreeMap::new();
+        let mut earlier_runs = BTreeMap::new();
         for (node, bytes) in log.notes() {
             match codec::decode::<PeerLogNote>("note about a peer's log", &bytes) {
                 Ok((incarnation, run, lsn)) => {
@@ -155,33 +141,21 @@ impl RollbackDetector {
     /// Asks the peers for their LSNs while this node's log grows, and stores them. Never returns.
     #[boxed]
     pub async fn poll(self: Arc<Self>, transport: Arc<dyn Transport>) {
-        let (mut polled_at, no_claims) = (None, Vec::new());
+        let mut polled_at_lsn = None;
         // What the log had of each group at the last two polls. Notes do not change that.
         let mut earlier_states = [None, None];
         loop {
             self.outdate_copies(&*transport).await;
-            let own = self.log.as_ref().map(Log::flushed_lsn);
-            if std::mem::replace(&mut polled_at, own) != own {
-                let peers: Vec<NodeId> = self.seen.lock().proven.keys().copied().collect();
-                let (detector, transport, no_claims) = (&*self, &*transport, &no_claims);
-                let connected = peers.into_iter().filter(|peer| transport.is_connected(*peer));
-                join_all(connected.map(|peer| async move {
-                    let timeout =
-                        ROLLBACK_POLL_EVERY + transport.round_trip(peer).unwrap_or_default();
-                    if let Ok(reply) = CHECK_LEADER.call(transport, peer, no_claims, timeout).await
-                    {
-                        detector.record_flushed(peer, reply.lsn);
-                    }
-                }))
-                .await;
+            let own_lsn = self.log.as_ref().map(Log::flushed_lsn);
+            if own_lsn != polled_at_lsn {
+                polled_at_lsn = own_lsn;
+                self.ask_for_lsns(&*transport).await;
             }
             let states = self.log.as_ref().map(group_states);
             let has_entries = earlier_states.iter().any(|earlier| *earlier != states);
             earlier_states.swap(0, 1);
             earlier_states[1] = states;
-            let is_due =
-                |peer: &PeerLogState| peer.needs_note() || (has_entries && peer.lsn > peer.noted);
-            if self.seen.lock().proven.values().any(is_due) {
+            if self.is_store_due(has_entries) {
                 self.store();
             }
             self.settle();
@@ -189,12 +163,44 @@ impl RollbackDetector {
         }
     }
 
+    /// Asks each connected peer for its LSN, and records it.
+    async fn ask_for_lsns(&self, transport: &dyn Transport) {
+        let peers: Vec<NodeId> = self.seen.lock().proven.keys().copied().collect();
+        let connected = peers.into_iter().filter(|peer| transport.is_connected(*peer));
+        join_all(connected.map(|peer| self.ask_for_lsn(transport, peer))).await;
+    }
+
+    async fn ask_for_lsn(&self, transport: &dyn Transport, peer: NodeId) {
+        let timeout = ROLLBACK_POLL_EVERY + transport.round_trip(peer).unwrap_or_default();
+        // A leadership check of no group does nothing, but its reply has the LSN.
+        let no_groups = Vec::new();
+        if let Ok(reply) = CHECK_LEADER.call(transport, peer, &no_groups, timeout).await {
+            self.record_flushed(peer, reply.lsn);
+        }
+    }
+
+    /// Returns whether the notes must be written. Without new entries not every change is: a note is a batch too, so
+    /// idle nodes would note each other's notes for ever.
+    fn is_store_due(&self, has_entries: bool) -> bool {
+        let seen = self.seen.lock();
+        seen.proven.values().any(|peer| peer.needs_note() || (has_entries && peer.lsn > peer.noted))
+    }
+
+    /// Returns the nodes of which a second process has appeared since the last call.
+    fn take_contested(&self) -> Vec<NodeId> {
+        let mut contested = Vec::new();
+        for (node, peer) in &mut self.seen.lock().proven {
+            if peer.is_contested {
+                peer.is_contested = false;
+                contested.push(*node);
+            }
+        }
+        contested
+    }
+
     /// Lets each node of which a second process has appeared write a batch.
     async fn outdate_copies(&self, transport: &dyn Transport) {
-        let take = |(node, peer): (&NodeId, &mut PeerLogState)| {
-            std::mem::take(&mut peer.is_contested).then_some(*node)
-        };
-        let contested: Vec<NodeId> = self.seen.lock().proven.iter_mut().filter_map(take).collect();
+        let contested = self.take_contested();
         join_all(contested.into_iter().map(|peer| async move {
             let timeout = ROLLBACK_POLL_EVERY + transport.round_trip(peer).unwrap_or_default();
             if let Ok(lsn) = OUTDATE_COPIES.call(transport, peer, &(), timeout).await {
@@ -205,11 +211,13 @@ impl RollbackDetector {
         .await;
     }
 
+    /// Records the LSNs that have not changed since the last poll.
     fn settle(&self) {
         for peer in self.seen.lock().proven.values_mut() {
-            if std::mem::replace(&mut peer.polled, peer.lsn) == peer.lsn {
+            if peer.polled == peer.lsn {
                 peer.settled = peer.lsn;
             }
+            peer.polled = peer.lsn;
         }
     }
 
@@ -229,11 +237,17 @@ impl RollbackDetector {
     /// Returns a connected node of which the sender of a hello has known another copy.
     pub(super) fn disputed_node(&self, theirs: &Hello) -> Option<NodeId> {
         let seen = self.seen.lock();
-        let mut connected =
-            seen.proven.iter().filter(|(_, peer)| peer.admission.strong_count() > 0);
-        connected.find_map(|(node, peer)| {
-            peer.claim.as_ref()?.lacks(*theirs.lineage.seen.get(node)?).then_some(*node)
-        })
+        for (node, peer) in &seen.proven {
+            let is_connected = peer.admission.strong_count() > 0;
+            if is_connected
+                && let Some(claim) = &peer.claim
+                && let Some(their_newest) = theirs.lineage.seen.get(node)
+                && claim.lacks(*their_newest)
+            {
+                return Some(*node);
+            }
+        }
+        None
     }
 
     /// Returns whether a directory that lacks a known batch has written others in its place. An old disk has not, since
@@ -241,17 +255,18 @@ impl RollbackDetector {
     pub(super) fn has_forked(&self, node: NodeId, claim: &PeerLogClaim) -> bool {
         let seen = self.seen.lock();
         let Some(peer) = seen.proven.get(&node) else { return false };
-        let (lsn, is_resumed) = (claim.flushed_lsn, peer.resumed == Some(claim.run));
+        let is_resumed = peer.resumed == Some(claim.run);
+        if is_resumed || planted::active(Bug::OfflineBatchesCount) || claim.run == peer.writer {
+            return false;
+        }
+        let lsn = claim.flushed_lsn;
+        let has_written_since_start = lsn > claim.recovered_lsn;
+        if has_written_since_start || lsn >= peer.lsn {
+            return true;
+        }
         // A directory that has a batch of a process also names that process.
-        let known_writer = writer_of(&peer.starts, lsn);
-        !is_resumed
-            && !planted::active(Bug::OfflineBatchesCount)
-            && claim.run != peer.writer
-            && (lsn > claim.recovered_lsn
-                || lsn >= peer.lsn
-                || known_writer.is_some_and(|writer| {
-                    claim.writer_of(lsn) != Some(writer) && peer.starts.len() > 1
-                }))
+        let Some(known_writer) = writer_of(&peer.starts, lsn) else { return false };
+        claim.writer_of(lsn) != Some(known_writer) && peer.starts.len() > 1
     }
 
     /// Returns the process of [`Self::accepted_claim`].
@@ -266,7 +281,9 @@ impl RollbackDetector {
     pub(crate) fn accepted_claim(&self, node: NodeId) -> Option<(PeerLogClaim, bool)> {
         let seen = self.seen.lock();
         let peer = seen.unproven.get(&node).or_else(|| seen.proven.get(&node))?;
-        Some((peer.run.and(peer.claim.clone())?, !seen.unproven.contains_key(&node)))
+        let claim = peer.run.and(peer.claim.clone())?;
+        let is_proven = !seen.unproven.contains_key(&node);
+        Some((claim, is_proven))
     }
 
     /// Compares a node's reply with what it had reported before the request. A process whose LSN has decreased
@@ -275,18 +292,17 @@ impl RollbackDetector {
         if reply.process_id == before.process_id
             && reply.lsn < before.lsn
             && let Some(peer) = self.seen.lock().proven.get_mut(&node)
+            && peer.run == Some(reply.process_id)
         {
-            peer.resumed = peer.run.take_if(|run| *run == reply.process_id).or(peer.resumed);
+            peer.resumed = peer.run.take();
         }
     }
 
     /// Returns whether a known process claims less than it had reported at least one poll interval ago.
     pub fn is_outdated(&self, node: NodeId, claim: &PeerLogClaim) -> bool {
-        self.seen
-            .lock()
-            .proven
-            .get(&node)
-            .is_some_and(|peer| peer.run == Some(claim.run) && claim.flushed_lsn < peer.settled)
+        let seen = self.seen.lock();
+        let Some(peer) = seen.proven.get(&node) else { return false };
+        peer.run == Some(claim.run) && claim.flushed_lsn < peer.settled
     }
 
     /// Writes what was seen of the peers to this node's log.
@@ -318,7 +334,8 @@ impl RollbackDetector {
     ) -> Result<(), HandshakeRejection> {
         let mut seen = self.seen.lock();
         let Some(peer) = seen.proven.get_mut(&node) else { return Ok(()) };
-        let (checked, is_noted) = (peer.check(claim), peer.noted == peer.lsn);
+        let checked = peer.check(claim);
+        let is_noted = peer.noted == peer.lsn;
         drop(seen);
         // The next process of this node must come to the same result.
         if checked.is_err() && !is_noted {
@@ -333,7 +350,8 @@ impl RollbackDetector {
         node: NodeId,
         claim: PeerLogClaim,
     ) -> Result<Admission, HandshakeRejection> {
-        let (mut seen, run) = (self.seen.lock(), claim.run);
+        let mut seen = self.seen.lock();
+        let run = claim.run;
         seen.unproven.remove(&node);
         let admission = seen.proven.entry(node).or_default().verify(claim)?;
         if self.earlier_runs.get(&node) == Some(&run) {
@@ -354,69 +372,6 @@ impl RollbackDetector {
             .entry(node)
             .or_insert(PeerLogState { admission: Weak::new(), ..proven })
             .verify(claim)
-    }
-}
-
-impl PeerLogState {
-    /// The first batch of a process is always noted: it outdates all copies of the stopped node.
-    fn needs_note(&self) -> bool {
-        self.lsn >= self.noted + ROLLBACK_NOTE_EVERY
-            || (self.noted..self.lsn).contains(&self.recovered)
-    }
-
-    fn newest(&self) -> Option<(Incarnation, FlushedBatch)> {
-        Some((self.incarnation?, FlushedBatch { process_id: self.writer, lsn: self.lsn }))
-    }
-
-    fn advance(&mut self, lsn: u64) {
-        if lsn > self.lsn {
-            self.writer =
-                self.claim.as_ref().and_then(|claim| claim.writer_of(lsn)).unwrap_or(self.writer);
-            self.lsn = lsn;
-        }
-    }
-
-    fn check(&mut self, claim: &PeerLogClaim) -> Result<(), HandshakeRejection> {
-        // Handshakes of one process may overtake one another.
-        if self.incarnation != Some(claim.incarnation) || self.run == Some(claim.run) {
-            return Ok(());
-        }
-        if self.resumed == Some(claim.run)
-            || claim.flushed_lsn < self.lsn
-            || self.newest().is_some_and(|it| claim.lacks(it))
-        {
-            return Err(HandshakeRejection::RolledBack {
-                seen_lsn: self.lsn,
-                found_lsn: claim.recovered_lsn,
-            });
-        }
-        if self.admission.strong_count() > 0 && !planted::active(Bug::CopyReplacesOriginal) {
-            self.is_contested = true;
-            return Err(HandshakeRejection::Duplicate);
-        }
-        Ok(())
-    }
-
-    fn verify(&mut self, claim: PeerLogClaim) -> Result<Admission, HandshakeRejection> {
-        self.check(&claim)?;
-        if self.incarnation != Some(claim.incarnation) {
-            // Another directory for this node id: the catalog decides whether it is accepted at
-            // all.
-            *self = Self { incarnation: Some(claim.incarnation), ..Self::default() };
-        }
-        if self.run != Some(claim.run) {
-            (self.run, self.recovered) = (Some(claim.run), claim.recovered_lsn);
-            let earlier =
-                claim.starts.iter().skip(claim.starts.len().saturating_sub(PEER_STARTS_KEPT_MAX));
-            self.starts = earlier
-                .copied()
-                .chain([FlushedBatch { process_id: claim.run, lsn: claim.recovered_lsn }])
-                .collect();
-        }
-        let (lsn, admission) = (claim.flushed_lsn, self.admission.upgrade().unwrap_or_default());
-        (self.claim, self.admission) = (Some(claim), Arc::downgrade(&admission));
-        self.advance(lsn);
-        Ok(admission)
     }
 }
 
@@ -446,8 +401,10 @@ impl PeerLogClaim {
         if lsn > self.recovered_lsn {
             return Some(self.run);
         }
-        let is_ignored = [Bug::CopyReplacesOriginal, Bug::OfflineBatchesCount].map(planted::active);
-        writer_of(&self.starts, lsn).filter(|_| is_ignored == [false; 2])
+        if planted::active(Bug::CopyReplacesOriginal) || planted::active(Bug::OfflineBatchesCount) {
+            return None;
+        }
+        writer_of(&self.starts, lsn)
     }
 
     /// Returns whether a batch was written in another copy of this directory.

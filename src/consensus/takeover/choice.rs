@@ -1,4 +1,8 @@
-//! Decides from the answers to one poll whether a replica takes over, and which. Pure.
+//! Decides whether a group needs an election at once, and which replica campaigns in it. Pure.
+//!
+//! A replica that doubts its leader *polls* the other voters. Each answers with its vote, the end of its log, and
+//! whether it has lost its leader too. If a quorum has, the replica with the longest log *takes over*: it campaigns
+//! without waiting for Raft's election timeout.
 //!
 //! Promises: a replica is chosen only if a quorum, in both halves of a joint membership, has lost its
 //! leader and would vote for that replica, and no replica that has answered campaigns or follows a newer
@@ -27,9 +31,12 @@ pub(super) enum Choice {
 
 /// Returns whether the nodes that meet a condition are a majority of each set of voters.
 pub(super) fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(NodeId) -> bool) -> bool {
-    let is_majority =
-        |set: &BTreeSet<u64>| set.iter().filter(|id| counts(NodeId(**id))).count() > set.len() / 2;
-    !voters.is_empty() && voters.iter().all(is_majority)
+    !voters.is_empty() && voters.iter().all(|set| is_majority(set, &counts))
+}
+
+fn is_majority(voters: &BTreeSet<u64>, counts: impl Fn(NodeId) -> bool) -> bool {
+    let counted = voters.iter().filter(|id| counts(NodeId(**id))).count();
+    counted > voters.len() / 2
 }
 
 /// Evaluates a poll that the replica on `node` has made.
@@ -39,57 +46,87 @@ pub(super) fn choose(
     voters: &[BTreeSet<u64>],
     answers: &Answers,
 ) -> Choice {
-    let state = |node: NodeId| answers.get(&node).copied().flatten();
-    let Some(own) = state(node) else { return Choice::Wait };
-    let leader = state(NodeId(own.vote.node_id));
-    if leader.is_some_and(|leader| leader.activity == Activity::Leads && leader.vote == own.vote) {
+    let Some(own) = state_of(node, answers) else { return Choice::Wait };
+    if let Some(leader) = state_of(NodeId(own.vote.node_id), answers)
+        && leader.activity == Activity::Leads
+        && leader.vote == own.vote
+    {
         return Choice::LeaderIsWell;
     }
-    // A candidate for which a quorum has voted waits only for their disks. A replica with a longer log may have the
-    // candidate's vote too, but only from a rejection.
-    let is_electing = |candidate: &ReplicaState| match candidate.activity {
-        Activity::Campaigns => true,
-        Activity::Overdue => {
-            let has_voted = |voter: ReplicaState| {
-                voter.vote == candidate.vote && voter.last_log <= candidate.last_log
-            };
-            is_quorum(voters, |node| state(node).is_some_and(has_voted))
-        }
-        Activity::Follows | Activity::Leads => false,
-    };
-    if answers.values().flatten().any(is_electing) {
+    if answers.values().flatten().any(|replica| is_being_elected(replica, voters, answers)) {
         return Choice::Wait;
     }
-    let supporter = |node: NodeId| {
-        state(node)
-            .filter(|voter| voter.eligibility >= Eligibility::Vote && has_lost(voter, answers))
-    };
-    let all: BTreeSet<NodeId> = voters.iter().flatten().copied().map(NodeId).collect_btree();
-    let mut eligible: Vec<_> = all.iter().filter_map(|id| Some((*id, supporter(*id)?))).collect();
-    eligible.retain(|(_, voter)| voter.eligibility > Eligibility::Vote);
+    let eligible = eligible_replicas(voters, answers);
     let Some((chosen, candidate)) = best(group, eligible) else { return Choice::Wait };
-    let is_newer = |other: &ReplicaState| other.vote > candidate.vote && !has_lost(other, answers);
-    let grants = |voter: ReplicaState| {
-        voter.last_log <= candidate.last_log || planted::active(Bug::ShorterLogCampaigns)
-    };
-    let can_win = is_quorum(voters, |node| supporter(node).is_some_and(grants));
-    if can_win && !answers.values().flatten().any(is_newer) {
+    let can_win = is_quorum(voters, |voter| would_vote_for(voter, &candidate, answers));
+    if can_win && !has_newer_leader(&candidate, answers) {
         Choice::Candidate(chosen)
     } else {
         Choice::Wait
     }
 }
 
+/// Returns the state of a node's replica; `None` if the node has none, or has not answered.
+fn state_of(node: NodeId, answers: &Answers) -> Option<ReplicaState> {
+    answers.get(&node).copied().flatten()
+}
+
+/// Returns whether a replica is in an election that another candidate would only disturb.
+fn is_being_elected(replica: &ReplicaState, voters: &[BTreeSet<u64>], answers: &Answers) -> bool {
+    match replica.activity {
+        Activity::Campaigns => true,
+        // A candidate for which a quorum has voted waits only for their disks.
+        Activity::Overdue => is_quorum(voters, |voter| has_voted_for(voter, replica, answers)),
+        Activity::Follows | Activity::Leads => false,
+    }
+}
+
+fn has_voted_for(node: NodeId, candidate: &ReplicaState, answers: &Answers) -> bool {
+    let Some(voter) = state_of(node, answers) else { return false };
+    // A replica with a longer log may have the candidate's vote too, but only from a rejection.
+    voter.vote == candidate.vote && voter.last_log <= candidate.last_log
+}
+
+/// Returns the state of a node's replica if it may vote and has lost its leader.
+fn leaderless_voter(node: NodeId, answers: &Answers) -> Option<ReplicaState> {
+    let voter = state_of(node, answers)?;
+    (voter.eligibility >= Eligibility::Vote && has_lost(&voter, answers)).then_some(voter)
+}
+
+/// Returns the voters that have lost their leader and may campaign, in the order of their ids.
+fn eligible_replicas(voters: &[BTreeSet<u64>], answers: &Answers) -> Vec<(NodeId, ReplicaState)> {
+    let nodes: BTreeSet<NodeId> = voters.iter().flatten().copied().map(NodeId).collect_btree();
+    let mut eligible = Vec::new();
+    for node in nodes {
+        if let Some(voter) = leaderless_voter(node, answers)
+            && voter.eligibility > Eligibility::Vote
+        {
+            eligible.push((node, voter));
+        }
+    }
+    eligible
+}
+
+fn would_vote_for(node: NodeId, candidate: &ReplicaState, answers: &Answers) -> bool {
+    let Some(voter) = leaderless_voter(node, answers) else { return false };
+    voter.last_log <= candidate.last_log || planted::active(Bug::ShorterLogCampaigns)
+}
+
+/// Returns whether a replica has a newer vote than the candidate, and has not lost the node of that vote.
+fn has_newer_leader(candidate: &ReplicaState, answers: &Answers) -> bool {
+    answers.values().flatten().any(|other| other.vote > candidate.vote && !has_lost(other, answers))
+}
+
 /// Returns whether a replica is without a leader: it suspects the node of its vote, or that node has
 /// answered that it has given up, as after a restart.
 fn has_lost(replica: &ReplicaState, answers: &Answers) -> bool {
-    let has_given_up = |answer: &Option<ReplicaState>| {
-        answer.is_none_or(|leader| {
-            leader.vote >= replica.vote
-                && matches!(leader.activity, Activity::Follows | Activity::Overdue)
-        })
-    };
-    replica.suspects || answers.get(&NodeId(replica.vote.node_id)).is_some_and(has_given_up)
+    if replica.suspects {
+        return true;
+    }
+    let Some(answer) = answers.get(&NodeId(replica.vote.node_id)) else { return false };
+    // A node without a replica does not lead.
+    let Some(leader) = answer else { return true };
+    leader.vote >= replica.vote && matches!(leader.activity, Activity::Follows | Activity::Overdue)
 }
 
 /// Returns the replica with the longest log. Among equals, the highest term needs the fewest elections,
