@@ -1,7 +1,9 @@
-//! Applies the disk budget to groups: the pressure of the other voters, the entries that a follower takes, and what
-//! uses the disk.
+//! Keeps Raft from filling the disks of followers, and reports what uses this node's disk.
 //!
-//! Why it exists: a leader with space would otherwise fill the reserves of the followers that its deletions need.
+//! The *pressure* of a disk says how full it is, and so which writes it still takes. Its last space is reserved for
+//! deletions. A leader with space would fill the reserves of its followers, and then no deletion could be committed. So
+//! a leader also respects the pressure of its quorum, and a follower refuses entries for which it has no space.
+//!
 //! Promises: a follower without space falls behind, and does not stop. Relies on: `tetrarch_storage::budget`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,16 +89,25 @@ impl Groups {
         if others.is_empty() {
             return DiskPressure::None;
         }
-        let of_majority = |voters: &BTreeSet<u64>| {
-            let nodes = voters.iter().copied().map(NodeId);
-            let reached = nodes.filter(|it| *it == self.node() || self.detours().is_connected(*it));
-            let mut all: Vec<_> =
-                reached.map(|it| others.get(&it).copied().unwrap_or_default()).collect();
-            all.sort_unstable();
-            all.get(voters.len() / 2).copied()
-        };
         let sets = group.voter_sets().map(|(_, sets)| sets).unwrap_or_default();
-        sets.iter().filter_map(of_majority).max().unwrap_or_default()
+        let pressures = sets.iter().filter_map(|voters| self.majority_pressure(voters, &others));
+        pressures.max().unwrap_or_default()
+    }
+
+    /// Returns the least pressure that a majority of these voters does not exceed; `None` if no majority is connected.
+    fn majority_pressure(
+        &self,
+        voters: &BTreeSet<u64>,
+        others: &BTreeMap<NodeId, DiskPressure>,
+    ) -> Option<DiskPressure> {
+        let mut pressures = Vec::new();
+        for node in voters.iter().copied().map(NodeId) {
+            if node == self.node() || self.detours().is_connected(node) {
+                pressures.push(others.get(&node).copied().unwrap_or_default());
+            }
+        }
+        pressures.sort_unstable();
+        pressures.get(voters.len() / 2).copied()
     }
 
     /// Returns whether the disks of a group that is led here have space for renewals.
@@ -106,8 +117,10 @@ impl Groups {
 
     /// Returns what uses the disk of this node.
     pub fn disk_usage(&self) -> DiskUsage {
-        let (state, catalog) = (self.state(), self.catalog().borrow().clone());
-        let (sizes, budget) = (state.stats(), state.disk_budget());
+        let state = self.state();
+        let catalog = self.catalog().borrow().clone();
+        let sizes = state.stats();
+        let budget = state.disk_budget();
         let mut usage = DiskUsage {
             keys: sizes.index_disk_bytes,
             history: sizes.history_disk_bytes + sizes.history_index_bytes,
@@ -121,15 +134,18 @@ impl Groups {
             },
             ..DiskUsage::default()
         };
-        let operation = catalog.as_ref().and_then(|it| it.resharding.operation.as_ref());
+        let operation = catalog.as_ref().and_then(|catalog| catalog.resharding.operation.as_ref());
         for id in state.groups().into_iter().map(GroupId) {
             let (rows, history) = state.disk_bytes(id.0);
-            if catalog.as_ref().is_some_and(|it| it.retired(id).is_some() || it.is_dropped(id)) {
+            let is_retired = catalog
+                .as_ref()
+                .is_some_and(|catalog| catalog.retired(id).is_some() || catalog.is_dropped(id));
+            if is_retired {
                 // Values that are still in the log count there.
                 let history = history.min(usage.history);
                 usage.history -= history;
                 usage.retired += rows + history;
-            } else if operation.is_some_and(|it| it.children.contains_key(&id)) {
+            } else if operation.is_some_and(|operation| operation.children.contains_key(&id)) {
                 usage.resharding += rows;
             } else {
                 usage.keys += rows;

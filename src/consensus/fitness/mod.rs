@@ -157,7 +157,8 @@ impl Groups {
 
     /// Returns this node's report.
     pub(crate) fn fitness_report(&self) -> FitnessReport {
-        let (fitness, suspects) = (self.fitness(), self.transport().suspects().borrow().clone());
+        let fitness = self.fitness();
+        let suspects = self.transport().suspects().borrow().clone();
         let mut report = fitness.meter.lock().report(self.env().clock.now(), &suspects);
         report.is_disk_in_trouble = fitness.disks.reports_trouble();
         let assessment = fitness.assessment();
@@ -172,23 +173,17 @@ impl Groups {
 
 /// Measures and assesses, for ever.
 pub async fn run(groups: &Groups) {
-    let (fitness, mut suspects) = (groups.fitness(), groups.transport().suspects());
-    // A fixed interval could be in step with the pauses of a throttled process, and never meet one.
-    let next = || {
-        let spread = u64::from(ms(SAMPLE_PAUSE_MAX - SAMPLE_PAUSE_MIN));
-        TokioInstant::now()
-            + SAMPLE_PAUSE_MIN
-            + Duration::from_millis(groups.env().rng.below(spread))
-    };
+    let fitness = groups.fitness();
+    let mut suspects = groups.transport().suspects();
     groups.metrics().set_assessment(groups.node(), &Assessment::default());
-    let mut due = next();
+    let mut due = next_sample_time(groups);
     let mut link_tests = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
             () = sleep_until(due) => {
                 sample(groups, due.elapsed());
-                due = next();
+                due = next_sample_time(groups);
             }
             Ok(()) = suspects.changed() => {}
             () = fitness.has_news.notified() => {}
@@ -203,32 +198,57 @@ pub async fn run(groups: &Groups) {
     }
 }
 
+/// Returns a random time for the next sample. A fixed interval could be in step with the pauses of a throttled process,
+/// and never meet one.
+fn next_sample_time(groups: &Groups) -> TokioInstant {
+    let spread_ms = u64::from(ms(SAMPLE_PAUSE_MAX - SAMPLE_PAUSE_MIN));
+    let earliest = TokioInstant::now() + SAMPLE_PAUSE_MIN;
+    earliest + Duration::from_millis(groups.env().rng.below(spread_ms))
+}
+
 /// Takes one sample of everything that is measured. `stall` is how late this node's timer was.
 fn sample(groups: &Groups, stall: Duration) {
-    let (fitness, transport) = (groups.fitness(), groups.transport());
-    let (members, now) = (groups.peer_verifier().other_members(), groups.env().clock.now());
+    let members = groups.peer_verifier().other_members();
+    let now = groups.env().clock.now();
+    let peers = take_replication(groups, &members, now);
+    let distances = round_trips_to_voters(groups, &members);
+    let write_time = groups.log().take_write_time();
+    let mut meter = groups.fitness().meter.lock();
+    meter.sample_machine(stall, write_time, distances);
+    meter.sample_peers(now, &peers);
+}
+
+/// Returns how the groups led here have replicated to each member since the last sample.
+fn take_replication(
+    groups: &Groups,
+    members: &[NodeId],
+    now: Instant,
+) -> BTreeMap<NodeId, Replication> {
+    let fitness = groups.fitness();
+    let transport = groups.transport();
     let mut peers: BTreeMap<NodeId, Replication> =
         members.iter().map(|node| (*node, Replication::default())).collect_btree();
     for group in groups.all().iter().filter(|group| group.is_leader()) {
         for (follower, waited, bytes) in group.followers().take_replication() {
-            let Some(all) = peers.get_mut(&follower) else { continue };
+            let Some(peer) = peers.get_mut(&follower) else { continue };
             // A leader does not wait for its own disk, so a follower's disk says nothing about it as a leader.
             let on_disk = fitness.assessor.lock().report(follower).map(FitnessReport::append_time);
-            all.waited = all.waited.max(waited.saturating_sub(on_disk.unwrap_or(Duration::MAX)));
-            all.bytes += bytes;
+            peer.waited = peer.waited.max(waited.saturating_sub(on_disk.unwrap_or(Duration::MAX)));
+            peer.bytes += bytes;
             // A follower that was current on this connection does not catch up: it falls behind.
             let connected = transport.connected_since(follower).map(|since| now.since(since));
-            all.is_catching_up |= group.lacks_entries(follower)
+            peer.is_catching_up |= group.lacks_entries(follower)
                 && connected.is_some_and(|time| !group.followers().was_current(follower, time));
         }
     }
-    let catalog = groups.catalog().borrow().clone();
-    let voters = members.iter().filter(|it| catalog.as_ref().is_some_and(|c| !c.is_reader(**it)));
-    let distances = voters.map(|node| transport.shortest_round_trip(*node).unwrap_or_default());
-    let (distances, write_time) = (distances.collect(), groups.log().take_write_time());
-    let mut meter = fitness.meter.lock();
-    meter.sample_machine(stall, write_time, distances);
-    meter.sample_peers(now, &peers);
+    peers
+}
+
+/// Returns the shortest round trip to each member that is not a read replica.
+fn round_trips_to_voters(groups: &Groups, members: &[NodeId]) -> Vec<Duration> {
+    let Some(catalog) = groups.catalog().borrow().clone() else { return Vec::new() };
+    let voters = members.iter().filter(|node| !catalog.is_reader(**node));
+    voters.map(|node| groups.transport().shortest_round_trip(*node).unwrap_or_default()).collect()
 }
 
 /// Publishes a new assessment. Returns the links to test.
@@ -247,6 +267,7 @@ fn assess(groups: &Groups) -> Vec<LinkTest> {
     tests
 }
 
+/// Collects what this node knows without the reports of others.
 fn view(groups: &Groups, catalog: &Catalog) -> assessment::View {
     let transport = groups.transport();
     let own = groups.fitness_report();

@@ -1,13 +1,15 @@
-//! Reads statistics of the groups from the replicas here: leases, usage of namespaces, remaining
-//! rows of deleted namespaces.
+//! Reads leases and statistics from the replicas on this node: the remaining time of a lease, pages of leases and of
+//! expiring keys, the usage of namespaces, and the records that make retried requests idempotent.
 //!
-//! The maintenance drivers and the status use them. Promises: none of
-//! them waits for other nodes. Relies on: `model` for the meaning of the rows.
+//! The background tasks of leaders and the status use them. Promises: none of them waits for other nodes, so each shows
+//! what this node has applied. Relies on: `model` for the meaning of the rows.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::lease_table::LeaseTable;
 use super::limits::TTL_EXPIRE_MAX;
@@ -37,13 +39,21 @@ impl Groups {
     /// Returns about how long a lease still lives. Only the leader of its owner group knows that, or any replica for
     /// the lease of a single key.
     pub fn lease_remaining(&self, group: GroupId, id: LeaseId) -> Option<Duration> {
-        let row = LeaseRow::decode(&self.rows(group).get(&lease_key(id)).ok()??).ok()?;
-        let reading = ClockReading::read(&self.rows(group)).ok()?;
-        let group = self.group(group).filter(|_| !row.remote)?;
-        let (is_leader, deadlines) = (group.is_leader(), group.deadlines().lock());
-        let is_known = TtlEntry::of(id, &row).is_some()
-            || if is_leader { !deadlines.is_of_follower() } else { id.is_own() };
-        deadlines.remaining(&LeaseState::of(id, &row), reading).filter(|_| is_known)
+        let rows = self.rows(group);
+        let Ok(Some(stored)) = rows.get(&lease_key(id)) else { return None };
+        let row = LeaseRow::decode(&stored).ok()?;
+        let reading = ClockReading::read(&rows).ok()?;
+        let group = self.group(group)?;
+        if row.remote {
+            return None;
+        }
+        let is_leader = group.is_leader();
+        let deadlines = group.deadlines().lock();
+        let is_in_ttl_index = TtlEntry::of(id, &row).is_some();
+        // Right after an election, the deadlines are still those of a follower.
+        let has_deadline = if is_leader { !deadlines.is_of_follower() } else { id.is_own() };
+        let remaining = deadlines.remaining(&LeaseState::of(id, &row), reading)?;
+        (is_in_ttl_index || has_deadline).then_some(remaining)
     }
 
     /// Returns a page of the present rows of leases, in ascending order. It omits those of single keys, of which
@@ -53,27 +63,24 @@ impl Groups {
     ///
     /// When there is no replica here or the rows cannot be read.
     pub fn granted_leases(&self, group: GroupId, page: &Page) -> Result<PageRows, ReadError> {
-        let (table, view) = (self.lease_table(group).ok_or(ReadError::NotHere)?, self.rows(group));
-        let from = split_lease_key(&page.from).unwrap_or_default();
-        let from =
-            if lease_key(from) < page.from { LeaseId(from.0.saturating_add(1)) } else { from };
-        let mut ids = table.granted(from, page.limit);
+        let table = self.lease_table(group).ok_or(ReadError::NotHere)?;
+        let view = self.rows(group);
+        let mut ids = table.granted(first_lease_from(&page.from), page.limit);
         ids.retain(|id| page.to.as_ref().is_none_or(|to| lease_key(*id) < *to));
         // Only for etcd's API do the rows count more: a name, and long values.
         let partitions = view
             .scan(&[ETCD_PARTITION], &[ETCD_PARTITION + 1], 1)
             .map_err(|error| stopped(&error))?;
-        let counted = |id: LeaseId| -> Result<_, ApplyError> {
-            let Some(row) = view.get(&lease_key(id))? else { return Ok(None) };
-            if partitions.is_empty() {
-                return Ok(Some((lease_key(id), row)));
+        let must_recount = !partitions.is_empty();
+        let mut rows = Vec::new();
+        for id in &ids {
+            let key = lease_key(*id);
+            let Some(mut row) = view.get(&key).map_err(|error| stopped(&error))? else { continue };
+            if must_recount {
+                row = with_exact_count(&view, *id, &row).map_err(|error| stopped(&error))?;
             }
-            let (from, to) = (attached_key(id, &[DATA]), attached_key(id, &[LOCK + 1]));
-            let keys = view.scan(&from, &to, usize::MAX)?.len() as u64;
-            Ok(Some((lease_key(id), LeaseRow { keys, ..LeaseRow::decode(&row)? }.encode())))
-        };
-        let rows = ids.iter().filter_map(|id| counted(*id).transpose()).collect::<Result<_, _>>();
-        let rows = rows.map_err(|error| stopped(&error))?;
+            rows.push((key, row));
+        }
         Ok(PageRows {
             rows,
             at: self.state().applied_index(group.0),
@@ -110,8 +117,11 @@ impl Groups {
 
     /// Returns how many idempotency records all groups here hold.
     pub fn idempotency_records(&self) -> u64 {
-        let of = |group: GroupId| idempotency_v1::records(&self.rows(group)).unwrap_or_default();
-        self.all().iter().map(|group| of(group.id())).sum()
+        let mut records = 0;
+        for id in self.all().iter().map(|group| group.id()) {
+            records += idempotency_v1::records(&self.rows(id)).unwrap_or_default();
+        }
+        records
     }
 
     /// Returns the usage of every namespace that has rows in a group.
@@ -124,19 +134,13 @@ impl Groups {
         group: GroupId,
     ) -> Result<BTreeMap<NamespaceId, NamespaceUsage>, ReadError> {
         self.require_replica(group)?;
-        let rows_of = |kind| {
-            let (from, to) = kind_rows(kind);
-            let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
-            let scanned = self.state().scan(group.0, from, to, NAMESPACE_USAGES_MAX);
-            scanned.map(|(rows, _)| rows).map_err(|e| stopped(&e))
-        };
         let mut usages = BTreeMap::new();
-        for (key, row) in rows_of(FIGURES)? {
+        for (key, row) in self.rows_of_kind(group, FIGURES)? {
             if let Some(namespace) = split_usage_key(&key) {
                 usages.insert(namespace, NamespaceUsage::decode(&row).map_err(|e| stopped(&e))?);
             }
         }
-        for (key, row) in rows_of(OVERHEAD)? {
+        for (key, row) in self.rows_of_kind(group, OVERHEAD)? {
             if let Some(namespace) = split_overhead_key(&key) {
                 let overhead = NamespaceUsage::decode_overhead(&row).map_err(|e| stopped(&e))?;
                 usages.entry(namespace).or_default().overhead = overhead;
@@ -155,6 +159,16 @@ impl Groups {
         idempotency_v1::oldest(&self.rows(group)).map_err(|error| stopped(&error))
     }
 
+    /// Returns the rows of a kind of which each namespace has at most one.
+    fn rows_of_kind(&self, group: GroupId, kind: u8) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+        let (start, end) = kind_rows(kind);
+        let from = Bound::Included(&start[..]);
+        let to = Bound::Excluded(&end[..]);
+        let scanned = self.state().scan(group.0, from, to, NAMESPACE_USAGES_MAX);
+        let (rows, _applied) = scanned.map_err(|error| stopped(&error))?;
+        Ok(rows)
+    }
+
     fn require_replica(&self, group: GroupId) -> Result<(), ReadError> {
         self.group(group).map(drop).ok_or(ReadError::NotHere)
     }
@@ -162,6 +176,20 @@ impl Groups {
     fn rows(&self, group: GroupId) -> StoredRows<'_> {
         StoredRows { state: self.state(), group }
     }
+}
+
+/// Returns the lowest lease whose row has this key or a later one.
+fn first_lease_from(key: &Bytes) -> LeaseId {
+    let id = split_lease_key(key).unwrap_or_default();
+    if lease_key(id) < *key { LeaseId(id.0.saturating_add(1)) } else { id }
+}
+
+/// Returns the row of a lease, with the number of the keys and locks that are attached to it.
+fn with_exact_count(view: &StoredRows<'_>, id: LeaseId, row: &Bytes) -> Result<Bytes, ApplyError> {
+    let from = attached_key(id, &[DATA]);
+    let to = attached_key(id, &[LOCK + 1]);
+    let keys = view.scan(&from, &to, usize::MAX)?.len() as u64;
+    Ok(LeaseRow { keys, ..LeaseRow::decode(row)? }.encode())
 }
 
 fn stopped(error: &dyn std::error::Error) -> ReadError {

@@ -1,5 +1,8 @@
 //! Garbage collection of the log: writes checkpoints, so that the log can be purged.
 //!
+//! A *checkpoint* is a durable copy of a group's rows. To *purge* is to remove the entries that one covers, and the
+//! *live* log is what has not been purged yet.
+//!
 //! The live log of all groups together may grow up to a budget, or up to a few budgets while it is
 //! smaller than the rows. Beyond that, the group with the most live log is purged: a budget for the node,
 //! not for the group, keeps the log small whether few or many groups write. The entries that stay for late
@@ -35,7 +38,7 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::stopped::log_stopped;
 use tetrarch_model::GroupId;
-use tetrarch_placement::Feature;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
@@ -47,38 +50,28 @@ use tetrarch_storage::{State, StorageError};
 pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64)) {
     let mut tick = tokio::time::interval(UPKEEP_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut epoch = None;
+    let mut stored_epoch = None;
     let mut writes = Writes { since: groups.env().clock.now(), bytes: 0, live: 0, is_quiet: false };
     let mut next_space_purge = writes.since;
     loop {
         tick.tick().await;
-        let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
-        let [allows_manifests, allows_marks, allows_vectors] =
-            [Feature::Manifests, Feature::LogMarks, Feature::DeletionVectors]
-                .map(|feature| catalog.as_ref().is_some_and(|catalog| catalog.allows(feature)));
+        let state = groups.state();
+        let catalog = groups.catalog().borrow().clone();
+        let catalog = catalog.as_deref();
         let budget = present_budget(state, budget);
-        if catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::VersionDetails)) {
+        if allows(catalog, Feature::VersionDetails) {
             state.allow_skipping_ttl_records();
         }
-        let now = catalog.map(|catalog| catalog.epoch);
-        let system = GroupId::SYSTEM;
-        if now != epoch && checkpoint(&groups, system, u64::MAX).await {
-            catalog_stored(now.unwrap_or(0));
-            if allows_marks {
-                groups.log().allow_marks();
-                state.allow_large_reserve();
-                state.allow_history_times();
-            }
-            if allows_vectors {
-                state.allow_deletion_vectors();
-            }
-            let last = purgeable(&groups, system, budget / LOG_KEPT_PART);
-            if purge(&groups, system, last, budget).await {
-                epoch = now;
+        let epoch = catalog.map(|catalog| catalog.epoch);
+        if epoch != stored_epoch && checkpoint(&groups, GroupId::SYSTEM, u64::MAX).await {
+            catalog_stored(epoch.unwrap_or(0));
+            allow_new_formats(&groups, catalog);
+            if purge_covered(&groups, GroupId::SYSTEM, budget).await {
+                stored_epoch = epoch;
             }
         }
         // The stored catalog is what keeps release 0.2.0 from this directory.
-        if allows_manifests && epoch == now {
+        if allows(catalog, Feature::Manifests) && stored_epoch == epoch {
             state.allow_increments();
         }
         for id in state.checkpoints_due() {
@@ -108,6 +101,22 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     }
 }
 
+fn allows(catalog: Option<&Catalog>, feature: Feature) -> bool {
+    catalog.is_some_and(|catalog| catalog.allows(feature))
+}
+
+/// Lets the storage write what older releases cannot read. The catalog that allows it must be in a checkpoint.
+fn allow_new_formats(groups: &Groups, catalog: Option<&Catalog>) {
+    if allows(catalog, Feature::LogMarks) {
+        groups.log().allow_marks();
+        groups.state().allow_large_reserve();
+        groups.state().allow_history_times();
+    }
+    if allows(catalog, Feature::DeletionVectors) {
+        groups.state().allow_deletion_vectors();
+    }
+}
+
 /// Tells from the growth of the log whether the node has few writes.
 #[derive(Debug)]
 struct Writes {
@@ -122,12 +131,15 @@ struct Writes {
 impl Writes {
     /// Records the size of the live log; returns whether a quiet period has ended just now.
     fn record(&mut self, now: Instant, live: u64, has_purged: bool) -> bool {
-        self.bytes += live.saturating_sub(std::mem::replace(&mut self.live, live));
+        self.bytes += live.saturating_sub(self.live);
+        self.live = live;
         let is_busy = has_purged || self.bytes > LOG_QUIET_BYTES;
         if !is_busy && now.since(self.since) < LOG_QUIET_AFTER {
             return false;
         }
-        (self.since, self.bytes, self.is_quiet) = (now, 0, !is_busy);
+        self.since = now;
+        self.bytes = 0;
+        self.is_quiet = !is_busy;
         self.is_quiet
     }
 }
@@ -159,22 +171,18 @@ fn planted_bug_needs_checkpoints() -> bool {
 
 /// Reduces the node's live log below its budget, as far as the groups allow; returns whether it has purged.
 async fn reduce_log(groups: &Groups, budget: u64) -> bool {
-    let (mut visited, mut has_purged) = (BTreeSet::new(), false);
+    let mut visited = BTreeSet::new();
+    let mut has_purged = false;
     // Writes may be as fast as the purges, and the caller has other work.
     for _ in 0..LOG_PURGED_PART * groups.all().len() as u64 {
-        let Some((id, bytes)) =
-            excess(groups, budget).and_then(|log| largest_group(groups, &log, &visited))
-        else {
-            break;
-        };
+        let Some(reducible) = excess(groups, budget) else { break };
+        let Some((id, bytes)) = largest_group(groups, &reducible, &visited) else { break };
         let is_partial = groups.state().has_increments() && id != GroupId::SYSTEM;
-        let first_kept =
-            is_partial.then(|| groups.log().tail_start(id.0, bytes - bytes / LOG_PURGED_PART));
-        let last = first_kept.flatten().map_or(u64::MAX, |first| first.saturating_sub(1));
+        let last = if is_partial { end_of_oldest_part(groups, id, bytes) } else { u64::MAX };
         let before = groups.log().state(id.0).first_index;
         if checkpoint(groups, id, last).await {
-            purge(groups, id, last.min(purgeable(groups, id, budget / LOG_KEPT_PART)), budget)
-                .await;
+            let last = last.min(purgeable(groups, id, budget / LOG_KEPT_PART));
+            purge(groups, id, last, budget).await;
         }
         let is_shorter = groups.log().state(id.0).first_index != before;
         has_purged |= is_shorter;
@@ -183,6 +191,13 @@ async fn reduce_log(groups: &Groups, budget: u64) -> bool {
         }
     }
     has_purged
+}
+
+/// Returns the last entry that a partial purge takes from a group with so many bytes of live log.
+fn end_of_oldest_part(groups: &Groups, id: GroupId, live_bytes: u64) -> u64 {
+    let kept_bytes = live_bytes - live_bytes / LOG_PURGED_PART;
+    let first_kept = groups.log().tail_start(id.0, kept_bytes);
+    first_kept.map_or(u64::MAX, |first| first.saturating_sub(1))
 }
 
 /// Purges nearly all of the log if it is much larger than the rows, which a late follower gets instead.
@@ -203,10 +218,8 @@ async fn purge_for_space(groups: &Groups, next: &mut Instant, budget: u64) {
         groups.log().segment_bytes() / 2
     };
     let live = live_bytes_by_group(groups);
-    let waits = |id| groups.group(id).is_none_or(|group| is_held(groups, &group, budget, &live));
-    if (is_urgent || groups.env().clock.now() >= *next)
-        && without_held(&live, 2 * kept, waits).is_some()
-    {
+    let is_due = is_urgent || groups.env().clock.now() >= *next;
+    if is_due && without_held(&live, 2 * kept, |id| is_held(groups, id, budget, &live)).is_some() {
         purge_all(groups, kept, budget).await;
         *next = groups.env().clock.now() + LOG_SPACE_PURGE_EVERY;
     }
@@ -237,20 +250,27 @@ fn may_wait(groups: &Groups, group: &Group, budget: u64, live: &LiveLog) -> bool
     if groups.disk_pressure() >= DiskPressure::Full {
         return false;
     }
-    let (total, own) = (live.values().sum::<u64>(), live.get(&group.id().0).copied().unwrap_or(0));
+    let total: u64 = live.values().sum();
+    let own = live.get(&group.id().0).copied().unwrap_or(0);
     let checkpoint = groups.state().current_checkpoint(group.id().0).map_or(0, |c| c.bytes());
     total <= budget.saturating_mul(HELD_LOG_BUDGETS)
-        || total <= budget.saturating_mul(HELD_LOG_BUDGETS_MAX) && own <= checkpoint
+        || (total <= budget.saturating_mul(HELD_LOG_BUDGETS_MAX) && own <= checkpoint)
 }
 
 /// Returns whether the purge of a group's log waits for followers, and will happen without another
-/// checkpoint.
-fn is_held(groups: &Groups, group: &Group, budget: u64, live: &LiveLog) -> bool {
-    let purged = group.raft().data_metrics().borrow_watched().purged.map(|id| id.index);
+/// checkpoint. A group that is not open here cannot be purged either.
+fn is_held(groups: &Groups, id: GroupId, budget: u64, live: &LiveLog) -> bool {
+    let Some(group) = groups.group(id) else { return true };
+    let purged = purged_index(&group);
     let behind = group.behind();
     let waits = behind.pending(purged).is_some() || behind.oldest_sent().is_some();
     let leads = group.leader_term().is_some();
-    leads && waits && (behind.is_giving_up(purged) || may_wait(groups, group, budget, live))
+    leads && waits && (behind.is_giving_up(purged) || may_wait(groups, &group, budget, live))
+}
+
+/// Returns the last entry that Raft has purged.
+fn purged_index(group: &Group) -> Option<u64> {
+    group.raft().data_metrics().borrow_watched().purged.map(|id| id.index)
 }
 
 /// Bytes of live log by group.
@@ -268,20 +288,18 @@ fn live_bytes_by_group(groups: &Groups) -> LiveLog {
 fn excess(groups: &Groups, budget: u64) -> Option<LiveLog> {
     let live = live_bytes_by_group(groups);
     let max = log_bytes_max(budget, groups.state().next_checkpoint_bytes());
-    without_held(&live, max, |id| {
-        groups.group(id).is_none_or(|group| is_held(groups, &group, budget, &live))
-    })
+    without_held(&live, max, |id| is_held(groups, id, budget, &live))
 }
 
 /// Returns the live log without the groups whose purge waits for followers, if it exceeds `max`.
 fn without_held(live: &LiveLog, max: u64, is_held: impl Fn(GroupId) -> bool) -> Option<LiveLog> {
-    let exceeds = |log: &LiveLog| log.values().sum::<u64>() > max;
-    if !exceeds(live) {
+    if live.values().sum::<u64>() <= max {
         return None;
     }
     let mut log = live.clone();
     log.retain(|id, _| !is_held(GroupId(*id)));
-    exceeds(&log).then_some(log)
+    let bytes: u64 = log.values().sum();
+    (bytes > max).then_some(log)
 }
 
 /// Returns the group with the most live log that was not visited yet, and its bytes.
@@ -297,31 +315,47 @@ fn largest_group(
 
 /// Checkpoints a group at its applied index, and purges its log; returns whether both are done.
 async fn checkpoint_and_purge(groups: &Groups, id: GroupId, budget: u64) -> bool {
-    checkpoint(groups, id, u64::MAX).await
-        && purge(groups, id, purgeable(groups, id, budget / LOG_KEPT_PART), budget).await
+    checkpoint(groups, id, u64::MAX).await && purge_covered(groups, id, budget).await
+}
+
+/// Purges what a group's checkpoint covers, except the entries that stay for late followers.
+async fn purge_covered(groups: &Groups, id: GroupId, budget: u64) -> bool {
+    let last = purgeable(groups, id, budget / LOG_KEPT_PART);
+    purge(groups, id, last, budget).await
 }
 
 /// Writes a checkpoint unless the current one covers an index, and tells Raft of the current one; returns
 /// whether that is done.
 async fn checkpoint(groups: &Groups, id: GroupId, covering: u64) -> bool {
     let Some(group) = groups.group(id) else { return false };
+    let Some(applied) = write_checkpoint(groups, id, covering).await else { return false };
+    announce_checkpoint(&group, applied).await
+}
+
+/// Returns the index of a checkpoint that covers an index, which it writes if needed. On a full disk an older one
+/// must do, except for the system group.
+async fn write_checkpoint(groups: &Groups, id: GroupId, covering: u64) -> Option<u64> {
     let state = groups.state().clone();
-    let current = move || match state.current_checkpoint(id.0) {
+    let written = groups.env().tasks.blocking(move || match state.current_checkpoint(id.0) {
         Some(current) if current.applied().index >= covering => Ok(current.applied().index),
         _ => state.checkpoint_if_space(id.0).map(|new| new.applied().index),
-    };
-    let applied = match groups.env().tasks.blocking(current).await {
-        Ok(applied) => applied,
+    });
+    match written.await {
+        Ok(applied) => Some(applied),
         // The disk budget refuses writes meanwhile.
         Err(error @ StorageError::NoSpace { .. }) => {
             tracing::debug!(group = %id, %error, "cannot write a checkpoint");
-            let current = groups.state().current_checkpoint(id.0);
-            let Some(current) = current.filter(|_| id != GroupId::SYSTEM) else { return false };
-            current.applied().index
+            let current = groups.state().current_checkpoint(id.0)?;
+            (id != GroupId::SYSTEM).then_some(current.applied().index)
         }
         // The group has applied nothing, or the state has stopped the node.
-        Err(_) => return false,
-    };
+        Err(_) => None,
+    }
+}
+
+/// Lets Raft take the checkpoint at an index as its snapshot; returns whether it has.
+async fn announce_checkpoint(group: &Group, applied: u64) -> bool {
+    let id = group.id();
     let mut metrics = group.raft().data_metrics();
     if metrics.borrow_watched().snapshot.map(|log_id| log_id.index) >= Some(applied) {
         return true;
@@ -356,9 +390,10 @@ async fn purge(groups: &Groups, id: GroupId, last: u64, budget: u64) -> bool {
         let metrics = metrics.borrow_watched();
         (metrics.snapshot.map(|id| id.index), metrics.purged.map(|id| id.index))
     };
-    let (behind, leads) = (group.behind(), group.leader_term().is_some());
-    let (wanted, pending) =
-        (snapshot.map(|index| index.min(last)).filter(|index| *index > 0), behind.pending(purged));
+    let behind = group.behind();
+    let leads = group.leader_term().is_some();
+    let wanted = snapshot.map(|index| index.min(last)).filter(|index| *index > 0);
+    let pending = behind.pending(purged);
     let up_to = if leads && may_wait(groups, &group, budget, &live_bytes_by_group(groups)) {
         // If the purge index advanced with each checkpoint, a follower that is always a little
         // behind would never reach it.
@@ -383,8 +418,7 @@ async fn purge(groups: &Groups, id: GroupId, last: u64, budget: u64) -> bool {
         groups.flush_log().await;
     };
     let is_cut = tokio::time::timeout(PURGE_WAIT_MAX, done).await.is_ok();
-    let purged = group.raft().data_metrics().borrow_watched().purged.map(|id| id.index);
-    if purged < Some(up_to)
+    if purged_index(&group) < Some(up_to)
         && leads
         && !may_wait(groups, &group, budget, &live_bytes_by_group(groups))
     {
