@@ -1,20 +1,22 @@
 //! The linearizable consensus module: replicates commands through Raft groups. The only package
 //! that uses openraft.
 //!
-//! A command passes through these steps: `raft::proposal_queue` batches the proposals, openraft
-//! appends them through `raft::log_store` while `raft::network` sends them to the followers, and
-//! the shared log flushes once for all groups. A command is committed when a quorum has flushed it;
-//! `raft::state_machine` then applies it and returns the reply. A linearizable read passes a
-//! barrier in `reads` first. With `follower_commit`, a distant follower answers the writes that it has forwarded.
+//! Start with [`raft`], which defines the words and follows a write and a read. The other modules:
 //!
-//! The other modules: `membership::bootstrap` and `membership::peer_verifier` decide whether this
-//! node may take part in the cluster, `membership::local_replicas` which groups run here,
-//! `membership::leader_balancer` which node should lead them, and `membership::replica_moves` moves
-//! replicas between nodes. `maintenance` is the background work of a leader: it ends leases,
-//! deletes old idempotency records, purges deleted namespaces and truncates the log. `quiesce`
-//! stops the heartbeats of idle groups. `takeover` replaces the leaders of a lost node. `resharding` splits and
-//! merges groups. `divergence` finds replicas that differ. `fitness` finds sick nodes, and `detour` goes around a
-//! broken link.
+//! | module | job |
+//! |---|---|
+//! | `reads` | confirms a leader for linearizable reads; reads of bounded staleness and of the history |
+//! | `follower_commit` | lets a distant follower answer the writes that it has forwarded |
+//! | `membership` | decides whether this node may take part, which replicas it has, and which node should lead |
+//! | `maintenance` | background work: ends leases, deletes expired and unused rows, and purges the log |
+//! | `quiesce` | stops the heartbeats of idle groups |
+//! | `takeover` | replaces the leaders of a lost node without waiting for an election timeout |
+//! | `fitness`, `detour` | find sick nodes, and go around a broken link |
+//! | `resharding` | splits and merges groups |
+//! | `divergence` | finds replicas that differ |
+//! | `disk_space` | keeps a leader from filling the disks of its followers |
+//! | `rpc_channels`, `rpc_server` | define and answer the calls between nodes |
+//! | `compat` | moves replicas as older releases do, until an upgrade is finalized |
 //!
 //! Promises: no acknowledged write is lost while a majority of each group keeps its disks; a failed
 //! flush stops the node. Relies on: `storage` for durable logs and state, `peer` for the transport,
