@@ -112,6 +112,8 @@ impl Writer {
 
     /// Writes one batch, makes it durable, and runs the completions in order.
     pub(super) fn write_batch(&mut self, requests: Vec<QueuedWrite>) {
+        // Its completions would report the records of the waiting batch as durable too.
+        assert!(!self.is_waiting(), "no batch is written before one that waits for space");
         let result = match &self.poisoned {
             Some(reason) => Err(StorageError::Poisoned { reason: reason.clone() }),
             None => self.commit(&requests),

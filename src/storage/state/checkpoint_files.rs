@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::Inner;
 use super::checkpoint_plan::CheckpointForm;
 use super::compaction::MergeOutput;
-use super::group::Group;
+use super::group::{Group, Layers};
 use super::history_format::FrozenHistory;
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
@@ -40,6 +40,13 @@ impl FrozenView {
             base: layers.base.clone(),
             history: FrozenHistory::of(&mut layers.history, has_times),
         })
+    }
+
+    /// Returns whether the working index and the oldest frozen tables of these layers are still those of this view.
+    pub(super) fn is_bottom_of(&self, layers: &Layers) -> bool {
+        let oldest = layers.frozen.iter().take(self.frozen.len());
+        layers.delta == self.delta
+            && oldest.map(Arc::as_ptr).eq(self.frozen.iter().map(Arc::as_ptr))
     }
 
     /// Returns the sources of the rows that have changed since the checkpoint.

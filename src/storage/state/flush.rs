@@ -24,6 +24,7 @@
 //! the node and is never retried. Relies on the group's `moving` lock, which excludes another checkpoint or a snapshot
 //! install of the same group meanwhile.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -257,7 +258,12 @@ impl Inner {
             {
                 let mut layers = group.layers.write();
                 (layers.delta, layers.deleted_bytes) = (delta, 0);
-                layers.frozen.pop_front();
+                let oldest = layers.frozen.pop_front();
+                assert!(
+                    oldest.is_some_and(|oldest| Arc::ptr_eq(&oldest, &table)),
+                    "group {}: the memtable that leaves memory is not the one that was flushed",
+                    group.id
+                );
             }
             self.memtable_bytes.fetch_sub(table.bytes(), Ordering::Relaxed);
             // Dropping a large map takes milliseconds, so it happens after the lock is released.

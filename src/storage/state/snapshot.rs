@@ -189,6 +189,14 @@ impl Inner {
             let later = group.layers.read().applied.clone();
             view.applied = later.expect("an entry was applied to the group");
         }
+        // The log may be purged up to the last checkpoint, so an older one could not be continued.
+        let last_index = view.base.as_ref().map_or(0, |base| base.applied().index);
+        assert!(
+            view.applied.index >= last_index,
+            "group {}: a checkpoint at index {} would replace one at {last_index}",
+            group.id,
+            view.applied.index
+        );
         let written = self.write_checkpoint(group, &view);
         if let Err(error @ StorageError::NoSpace { .. }) = written {
             return Err(error);
@@ -199,8 +207,7 @@ impl Inner {
         }
         // Only the blocks of chunks that are not shared can be reused.
         view.history.chunks.clear();
-        let replaced = written
-            .and_then(|new| self.continue_from(group, &new, view.frozen.len()).map(|()| new));
+        let replaced = written.and_then(|new| self.continue_from(group, &new, &view).map(|()| new));
         let checkpoint = replaced.inspect_err(|error| self.fail(error))?;
         if view.base.as_ref().is_some_and(|old| !old.base().is(checkpoint.base())) {
             group.compaction.lock().forget_garbage();
@@ -210,23 +217,28 @@ impl Inner {
         Ok(checkpoint)
     }
 
-    /// Makes a new checkpoint the lowest layer, in place of the working index and the `covered` oldest
-    /// frozen tables. Changes since then stay in the layers above.
+    /// Makes a new checkpoint the lowest layer, in place of the working index and the frozen tables
+    /// that it was `written_from`. Changes since then stay in the layers above.
     fn continue_from(
         &self,
         group: &Group,
         checkpoint: &Checkpoint,
-        covered: usize,
+        written_from: &FrozenView,
     ) -> Result<(), StorageError> {
         let mut stored = Vec::new();
         self.replace_layers(group, |old| {
+            assert!(
+                written_from.is_bottom_of(old),
+                "group {}: rows have moved between layers while a checkpoint was written",
+                group.id
+            );
             stored = old.history.release(checkpoint.history_stored_up_to());
             let keeps_base = old.base.as_ref().is_some_and(|old| old.base().is(checkpoint.base()));
             let skipped = if keeps_base { *old.skipped_rows.get_mut() } else { 0 };
             Layers {
                 applied: old.applied.clone(),
                 active: std::mem::take(&mut old.active),
-                frozen: old.frozen.split_off(covered),
+                frozen: old.frozen.split_off(written_from.frozen.len()),
                 delta: RowTotals::default(),
                 deleted_bytes: 0,
                 base: Some(checkpoint.clone()),
