@@ -7,13 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{CellAlignment, Table, presets};
-use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
-use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
+use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::limits::BENCH_CONNECTIONS_MAX;
 use tetrarch_bench::suites::elections::{Condition, ElectionsReport, Settings, measure};
 use tetrarch_runtime::Env;
@@ -39,48 +36,36 @@ pub(crate) struct ElectionsArgs {
 
 /// Parses the name of a condition.
 fn condition(name: &str) -> Result<Condition, String> {
-    let found = Condition::ALL.into_iter().find(|condition| condition.name() == name);
-    found.ok_or_else(|| format!("choose among {}", Condition::ALL.map(Condition::name).join(", ")))
+    suite::parse_part(name, &Condition::ALL, Condition::name)
 }
 
 pub(crate) async fn run(args: ElectionsArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
-    let is_chosen = |it: &Condition| args.conditions.is_empty() || args.conditions.contains(it);
     let settings = Settings {
-        conditions: Condition::ALL.into_iter().filter(is_chosen).collect(),
+        conditions: suite::chosen_parts(&Condition::ALL, &args.conditions),
         duration: args.duration,
         connections: args.connections,
         root: args.data,
         command: command_line(),
     };
-    let progress_bar = RunProgressBar::new();
-    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.format.json {
-        print::json(&json!(report));
-    } else {
-        show(&report);
-    }
+    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &args.format, show);
     fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
 }
 
 fn show(report: &ElectionsReport) {
-    let mut table = Table::new();
     let headers = ["condition", "seconds", "elections", "transfers", "PUT/s", "failed"];
-    table.load_preset(presets::NOTHING).set_header(headers);
-    for row in &report.rows {
-        table.add_row([
+    let rows = report.rows.iter().map(|row| {
+        [
             row.condition.name().to_owned(),
             format!("{:.0}", row.seconds),
             row.elections.to_string(),
             row.transfers.to_string(),
             format!("{:.0}", row.put_per_s),
             row.failed.to_string(),
-        ]);
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print::lines(table);
+        ]
+    });
+    print::lines(table::of_figures(headers, 1, rows));
     print::note(format!(
         "Elections include planned leadership transfers; {} on {} cores.",
         report.build, report.machine.cores

@@ -8,17 +8,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{CellAlignment, Table, presets};
-use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
-use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
+use super::table::figure;
+use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::limits;
 use tetrarch_bench::suites::filled_cluster::LoadResult;
 use tetrarch_bench::suites::growth::{Axis, GrowthReport, Row, Settings, measure};
-use tetrarch_bench::suites::storage::{self, Figure, Part};
+use tetrarch_bench::suites::storage::{self, Figure, Part, StorageReport};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -49,14 +47,12 @@ pub(crate) struct GrowthArgs {
 
 /// Parses the name of a dimension.
 fn axis(name: &str) -> Result<Axis, String> {
-    let axis = Axis::ALL.into_iter().find(|axis| axis.name() == name);
-    axis.ok_or_else(|| format!("choose among {}", Axis::ALL.map(Axis::name).join(", ")))
+    suite::parse_part(name, &Axis::ALL, Axis::name)
 }
 
 /// Parses the name of a part of the measurement of storage.
 fn part(name: &str) -> Result<Part, String> {
-    let part = Part::ALL.into_iter().find(|part| part.name() == name);
-    part.ok_or_else(|| format!("choose among {}", Part::ALL.map(Part::name).join(", ")))
+    suite::parse_part(name, &Part::ALL, Part::name)
 }
 
 pub(crate) async fn run(mut args: GrowthArgs, env: &Env) -> Result<(), CommandError> {
@@ -82,13 +78,8 @@ pub(crate) async fn run(mut args: GrowthArgs, env: &Env) -> Result<(), CommandEr
         root: args.data,
         command: command_line(),
     };
-    let progress_bar = RunProgressBar::new();
-    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.format.json {
-        print::json(&json!(report));
-    } else {
-        show(&report);
-    }
+    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &args.format, show);
     fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
 }
 
@@ -101,24 +92,18 @@ async fn run_storage(args: GrowthArgs, parts: Vec<Part>, env: &Env) -> Result<()
         root: args.data,
         command: command_line(),
     };
-    let progress_bar = RunProgressBar::new();
-    let report = finish(storage::measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.format.json {
-        print::json(&json!(report));
-    } else {
-        let mut table = Table::new();
-        table.load_preset(presets::NOTHING).set_header(["part", "case", "what", ""]);
-        for Figure { part, case, what, value } in &report.figures {
-            table.add_row([part, case, what, &format!("{value:.1}")]);
-        }
-        table
-            .column_iter_mut()
-            .skip(3)
-            .for_each(|column| column.set_cell_alignment(CellAlignment::Right));
-        print::lines(table);
-        report.remarks.iter().for_each(print::note);
-    }
+    let report =
+        suite::run(async |progress| storage::measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &args.format, show_storage);
     fail_on_wrong_reads(report.wrong)
+}
+
+fn show_storage(report: &StorageReport) {
+    let rows = report.figures.iter().map(|Figure { part, case, what, value }| {
+        [part.clone(), case.clone(), what.clone(), format!("{value:.1}")]
+    });
+    print::lines(table::of_figures(["part", "case", "what", ""], 3, rows));
+    report.remarks.iter().for_each(print::note);
 }
 
 const HEADERS: [&str; 17] = [
@@ -142,15 +127,7 @@ const HEADERS: [&str; 17] = [
 ];
 
 fn show(report: &GrowthReport) {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(HEADERS);
-    for row in &report.rows {
-        table.add_row(cells(row));
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print::lines(table);
+    print::lines(table::of_figures(HEADERS, 1, report.rows.iter().map(cells)));
     report.remarks.iter().for_each(print::note);
     print::note(format!(
         "Latencies in ms; CPU of the three nodes per operation; client: CPU of the load generator, PUT and GET; {} \
@@ -160,15 +137,12 @@ fn show(report: &GrowthReport) {
 }
 
 fn cells(row: &Row) -> Vec<String> {
-    let or_dash = |value: Option<f64>, digits: usize| {
-        value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
-    };
     let load = |result: &LoadResult| {
         [
             format!("{:.0}", result.per_second),
             format!("{:.2}", result.p50),
             format!("{:.2}", result.p99),
-            or_dash(result.cpu_us, 0),
+            figure(result.cpu_us, 0),
         ]
     };
     let mut cells = vec![
@@ -181,8 +155,8 @@ fn cells(row: &Row) -> Vec<String> {
     ];
     cells.extend(load(&row.put));
     cells.extend(load(&row.get));
-    cells.push(format!("{} {}", or_dash(row.put.own_us, 0), or_dash(row.get.own_us, 0)));
-    cells.push(or_dash(row.rss_mib, 0));
+    cells.push(format!("{} {}", figure(row.put.own_us, 0), figure(row.get.own_us, 0)));
+    cells.push(figure(row.rss_mib, 0));
     cells.push(row.wrong.to_string());
     cells
 }

@@ -18,11 +18,11 @@ pub(super) mod report;
 pub(super) mod scale;
 pub(super) mod security;
 mod sites;
+mod suite;
 mod table;
 mod ttl;
 
 use clap::Subcommand;
-use progress::RunProgressBar;
 
 use super::stopped;
 use super::{CommandError, duration, print};
@@ -93,20 +93,6 @@ fn note_debug_build() {
              the throughput. For representative figures, use `cargo build --release`.",
         );
     }
-}
-
-/// Waits for a measurement, and ends it on Ctrl-C or SIGTERM.
-async fn finish<T>(
-    measured: impl Future<Output = Result<T, String>>,
-    progress_bar: &RunProgressBar,
-) -> Result<T, CommandError> {
-    let measured = tokio::select! {
-        measured = measured => measured,
-        // Dropped children are killed.
-        () = stopped() => Err("stopped".to_owned()),
-    };
-    progress_bar.end();
-    measured.map_err(CommandError::failed)
 }
 
 /// Fails when reads returned a wrong value.

@@ -8,13 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
-use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::{EtcdProgram, ReportFormat, ValueSize};
 use super::progress::RunProgressBar;
-use super::{command_line, duration, finish, note_debug_build, stopped};
+use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, stopped, suite, table};
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
 use tetrarch_bench::results::FILE;
@@ -123,33 +122,28 @@ async fn api(args: ApiArgs, env: &Env) -> Result<(), CommandError> {
     let ApiArgs { program: EtcdProgram { etcd }, layouts, rounds, duration, data, format } = args;
     let settings =
         etcd_api::Settings { etcd, layouts, rounds: rounds.into(), duration, root: data };
-    let progress_bar = RunProgressBar::new();
-    let report = finish(etcd_api::measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if format.json {
-        print::json(&json!(report));
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header([
-        "",
-        "layout",
-        "tetrarch",
-        &report.peer,
-        "ratio",
-    ]);
-    for row in &report.rows {
-        let (ours, peer) = (spread(&row.ours, "/s"), spread(&row.peer, "/s"));
-        table.add_row([row.load, &row.layout, &ours, &peer, &spread(&row.ratio, "x")]);
-    }
-    for column in table.column_iter_mut().skip(2) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print::lines(table);
-    let (build, cores) = (&report.build, report.machine.cores);
-    print::note(format!(
-        "Medians of {rounds} rounds, in brackets the minimum and maximum; {build} on {cores} cores."
-    ));
+    let report =
+        suite::run(async |progress| etcd_api::measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &format, |report| show_api(report, rounds));
     Ok(())
+}
+
+fn show_api(report: &etcd_api::ApiReport, rounds: u8) {
+    let headers = ["", "layout", "tetrarch", &report.peer, "ratio"];
+    let rows = report.rows.iter().map(|row| {
+        [
+            row.load.to_owned(),
+            row.layout.clone(),
+            spread(&row.ours, "/s"),
+            spread(&row.peer, "/s"),
+            spread(&row.ratio, "x"),
+        ]
+    });
+    print::lines(table::of_figures(headers, 2, rows));
+    print::note(format!(
+        "Medians of {rounds} rounds, in brackets the minimum and maximum; {} on {} cores.",
+        report.build, report.machine.cores
+    ));
 }
 
 async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {
@@ -178,18 +172,12 @@ async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {
             "{why}; {complete} of {requested} pairs are complete in {out}, {advice}"
         ))
     })?;
-    if report.wrong > 0 {
-        let text = format!("{} reads returned a wrong value", report.wrong);
-        return Err(CommandError::failed(text));
-    }
-    Ok(())
+    fail_on_wrong_reads(report.wrong)
 }
 
 /// Parses the name of a phase.
 fn phase(name: &str) -> Result<ComparisonPhase, String> {
-    let phase = ComparisonPhase::ALL.into_iter().find(|phase| phase.name() == name);
-    let names = || ComparisonPhase::ALL.map(ComparisonPhase::name).join(", ");
-    phase.ok_or_else(|| format!("choose among {}", names()))
+    suite::parse_part(name, &ComparisonPhase::ALL, ComparisonPhase::name)
 }
 
 /// The settings of the comparison, and whether to print JSON.
@@ -212,7 +200,6 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         return Err(CommandError::usage(format!("--value-size must be from {least} to {max}")));
     }
     let seconds = if args.quick { 3 } else { 15 };
-    let chosen = |phase: &ComparisonPhase| args.phases.is_empty() || args.phases.contains(phase);
     let conditions = ComparisonSettings {
         api: if args.gateway { EtcdApi::Json } else { EtcdApi::Grpc },
         duration: args.duration.unwrap_or(Duration::from_secs(seconds)),
@@ -224,7 +211,7 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         many_groups,
         pinned: args.pinned,
         http2: args.http2,
-        phases: ComparisonPhase::ALL.into_iter().filter(chosen).collect(),
+        phases: suite::chosen_parts(&ComparisonPhase::ALL, &args.phases),
     };
     let settings = Settings {
         program: args.program.etcd,
@@ -238,20 +225,13 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
 }
 
 fn show(report: &PeerReport) {
-    let mut table = Table::new();
-    let peer = report.peer.clone();
-    table.load_preset(presets::NOTHING).set_header(["", "tetrarch", &peer, "ratio"]);
+    let headers = ["", "tetrarch", &report.peer, "ratio"];
     // Phases that were not selected have no line.
     let known = |row: &&Row| row.ours.median.is_some() || row.peer.median.is_some();
     let (plain, others): (Vec<_>, Vec<_>) =
         report.rows.iter().filter(known).partition(|row| row.what.starts_with("plain"));
-    for row in plain.into_iter().chain(others) {
-        table.add_row(cells(row));
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print::lines(table);
+    let rows = plain.into_iter().chain(others).map(cells);
+    print::lines(table::of_figures(headers, 1, rows));
     report.remarks.iter().for_each(print::note);
     print::note(format!(
         "Medians of {} pairs, in brackets the minimum and maximum; {} on {} cores.",

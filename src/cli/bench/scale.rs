@@ -7,13 +7,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{CellAlignment, Table, presets};
-use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::{EtcdProgram, ReportFormat};
-use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
+use super::table::figure;
+use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::report::scale_page;
 use tetrarch_bench::suites::scale::{ScaleReport, Settings, measure};
 use tetrarch_runtime::Env;
@@ -53,13 +51,8 @@ pub(crate) async fn run(args: ScaleArgs, env: &Env) -> Result<(), CommandError> 
         root: args.out.join("nodes"),
         command: command_line(),
     };
-    let progress_bar = RunProgressBar::new();
-    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.format.json {
-        print::json(&json!(report));
-    } else {
-        show(&report);
-    }
+    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &args.format, show);
     let path = args.out.join("scale.html");
     let page = scale_page(&report).map_err(|error| CommandError::failed(error.to_string()))?;
     std::fs::write(&path, page).map_err(|error| {
@@ -70,7 +63,6 @@ pub(crate) async fn run(args: ScaleArgs, env: &Env) -> Result<(), CommandError> 
 }
 
 fn show(report: &ScaleReport) {
-    let mut table = Table::new();
     let headers = [
         "store",
         "nodes",
@@ -78,23 +70,16 @@ fn show(report: &ScaleReport) {
         "measured PUT/s",
         "projected PUT/s per core",
     ];
-    table.load_preset(presets::NOTHING).set_header(headers);
-    let figure = |value: Option<f64>, digits| {
-        value.map_or_else(|| "-".to_owned(), |it| format!("{it:.digits$}"))
-    };
-    for row in &report.rows {
-        table.add_row([
+    let rows = report.rows.iter().map(|row| {
+        [
             row.store.to_owned(),
             row.nodes.to_string(),
             figure(row.busiest_us.median, 1),
             figure(row.put_per_s.median, 0),
             figure(row.projected_per_s(), 0),
-        ]);
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print::lines(table);
+        ]
+    });
+    print::lines(table::of_figures(headers, 1, rows));
     print::note(format!(
         "Medians; {} PUTs failed; {} on {} cores. The projection is for separate machines: the PUTs that would saturate one core of the busiest node.",
         report.failed, report.build, report.machine.cores

@@ -7,13 +7,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
-use comfy_table::{CellAlignment, Table, presets};
-use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::{ReportFormat, ValueSize};
-use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
+use super::table::figure;
+use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::fast_load::expected_values::STAMP_BYTES;
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
@@ -77,13 +75,8 @@ pub(crate) async fn run(args: SecurityArgs, env: &Env) -> Result<(), CommandErro
         root: args.data,
         command: command_line(),
     };
-    let progress_bar = RunProgressBar::new();
-    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.format.json {
-        print::json(&json!(report));
-    } else {
-        show(&report);
-    }
+    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &args.format, show);
     fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
 }
 
@@ -101,15 +94,7 @@ const HEADERS: [&str; 10] = [
 ];
 
 fn show(report: &SecurityReport) {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(HEADERS);
-    for row in &report.rows {
-        table.add_row(cells(row));
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print::lines(table);
+    print::lines(table::of_figures(HEADERS, 1, report.rows.iter().map(cells)));
     report.remarks.iter().for_each(print::note);
     print::note(format!(
         "Medians; ratio: to the plain cluster in the same round, with the range; CPU of the three nodes per \
@@ -119,10 +104,6 @@ fn show(report: &SecurityReport) {
         figure(report.idle_cpu_percent, 0),
         report.build.profile,
     ));
-}
-
-fn figure(value: Option<f64>, digits: usize) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
 }
 
 fn cells(row: &Row) -> Vec<String> {

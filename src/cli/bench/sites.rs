@@ -7,14 +7,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{CellAlignment, Table, presets};
-use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
 use super::peer::spread;
-use super::progress::RunProgressBar;
-use super::{command_line, duration, finish, note_debug_build};
+use super::{command_line, duration, note_debug_build, suite, table};
 use tetrarch_bench::suites::sites::{Settings, SitesPhase, SitesReport, measure};
 use tetrarch_runtime::Env;
 
@@ -46,9 +43,7 @@ pub(crate) struct SitesArgs {
 }
 
 fn phase(name: &str) -> Result<SitesPhase, String> {
-    let phase = SitesPhase::ALL.into_iter().find(|phase| phase.name() == name);
-    phase
-        .ok_or_else(|| format!("choose among {}", SitesPhase::ALL.map(SitesPhase::name).join(", ")))
+    suite::parse_part(name, &SitesPhase::ALL, SitesPhase::name)
 }
 
 pub(crate) async fn run(args: SitesArgs, env: &Env) -> Result<(), CommandError> {
@@ -57,11 +52,10 @@ pub(crate) async fn run(args: SitesArgs, env: &Env) -> Result<(), CommandError> 
         path.canonicalize()
             .map_err(|error| CommandError::usage(format!("--other {}: {error}", path.display())))
     });
-    let chosen = |phase: &SitesPhase| args.phases.is_empty() || args.phases.contains(phase);
     let settings = Settings {
         other: other.transpose()?,
         rtt: Duration::from_millis(args.rtt_ms),
-        phases: SitesPhase::ALL.into_iter().filter(chosen).collect(),
+        phases: suite::chosen_parts(&SitesPhase::ALL, &args.phases),
         rounds: args.rounds.into(),
         duration: args.duration,
         idle: args.idle,
@@ -69,31 +63,21 @@ pub(crate) async fn run(args: SitesArgs, env: &Env) -> Result<(), CommandError> 
         command: command_line(),
     };
     note_debug_build();
-    let progress_bar = RunProgressBar::new();
-    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.format.json {
-        print::json(&json!(report));
-    } else {
-        show(&report, &settings);
-    }
+    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &args.format, |report| show(report, &settings));
     Ok(())
 }
 
 fn show(report: &SitesReport, settings: &Settings) {
     let columns = if settings.other.is_some() { 4 } else { 2 };
-    let mut table = Table::new();
-    let headers = ["", "this binary", "other binary", "ratio"];
-    table.load_preset(presets::NOTHING).set_header(headers.into_iter().take(columns));
-    for row in &report.rows {
-        let [ours, other] = [&row.ours, &row.other].map(|values| spread(values, row.unit));
-        table.add_row(
-            [row.what.clone(), ours, other, spread(&row.ratio, "x")].into_iter().take(columns),
-        );
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print::lines(table);
+    let headers = ["", "this binary", "other binary", "ratio"].into_iter().take(columns);
+    let rows = report.rows.iter().map(|row| {
+        let ours = spread(&row.ours, row.unit);
+        let other = spread(&row.other, row.unit);
+        let ratio = spread(&row.ratio, "x");
+        [row.what.clone(), ours, other, ratio].into_iter().take(columns)
+    });
+    print::lines(table::of_figures(headers, 1, rows));
     print::note(format!(
         "Round-trip time {} ms; a site's latency is the median for its slowest groups; {} on {} cores.",
         settings.rtt.as_millis(),

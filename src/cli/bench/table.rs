@@ -1,8 +1,8 @@
-//! The table of a report: latency and lost writes, one line for each run.
+//! The tables of reports: the layout that they share, and the table of runs with their latency and lost writes.
 //!
-//! Promises: a missing measurement is a dash, never a zero; a column without any is left out.
+//! Promises: a missing measurement is a dash, never a zero; the table of runs leaves out a column without any.
 
-use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use comfy_table::{CellAlignment, ContentArrangement, Row, Table, presets};
 
 use tetrarch_bench::report::row_label;
 use tetrarch_bench::results::{Overview, Report, Run};
@@ -33,7 +33,26 @@ const HEADERS: &[&str] = &[
     "wrong",
 ];
 
-/// Formats the table.
+/// Formats a table without borders. The first `label_columns` are aligned left, and the figures after them right.
+pub(super) fn of_figures(
+    headers: impl Into<Row>,
+    label_columns: usize,
+    rows: impl IntoIterator<Item: Into<Row>>,
+) -> String {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header(headers).add_rows(rows);
+    for column in table.column_iter_mut().skip(label_columns) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    table.to_string()
+}
+
+/// Formats a figure with this many decimal places, or a dash if it was not measured.
+pub(super) fn figure(value: Option<f64>, digits: usize) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
+}
+
+/// Formats the table of runs.
 pub(super) fn draw(report: &Report) -> String {
     let mut runs: Vec<&Run> = report.runs.iter().collect();
     let key = |run: &&Run| (run.fault != "none", run.workload.clone(), run.rtt_ms);
@@ -42,17 +61,9 @@ pub(super) fn draw(report: &Report) -> String {
     let is_measured =
         |at: &usize| rows.iter().filter_map(|row| row.get(*at)).any(|cell| cell != "-");
     let columns: Vec<_> = (0..HEADERS.len()).filter(is_measured).collect();
-    let mut table = Table::new();
-    table
-        .load_preset(presets::NOTHING)
-        .set_header(columns.iter().filter_map(|at| HEADERS.get(*at)));
-    for row in &rows {
-        table.add_row(columns.iter().filter_map(|at| row.get(*at)));
-    }
-    for column in table.column_iter_mut().skip(4) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    table.to_string()
+    let headers = columns.iter().filter_map(|at| HEADERS.get(*at));
+    let cells = rows.iter().map(|row| columns.iter().filter_map(|at| row.get(*at)));
+    of_figures(headers, 4, cells)
 }
 
 /// Formats the table of the modes, with its caption.
@@ -71,7 +82,7 @@ pub(super) fn draw_overview(overview: &Overview) -> String {
 
 fn row(report: &Report, run: &Run) -> Vec<String> {
     let dash = || "-".to_owned();
-    let ms = |value: Option<f64>| value.map_or_else(dash, |ms| format!("{ms:.2}"));
+    let ms = |value: Option<f64>| figure(value, 2);
     let share =
         |value: Option<f64>| value.map_or_else(dash, |share| format!("{:.1} %", share * 100.0));
     let ok = run.totals().ok;
@@ -116,7 +127,7 @@ fn row(report: &Report, run: &Run) -> Vec<String> {
         share(run.staleness.as_ref().map(|stale| 1.0 - stale.fresh)),
         ms(visible),
         ms(run.fsyncs_per_op),
-        run.cpu_us_per_op.map_or_else(dash, |us| format!("{us:.0}")),
+        figure(run.cpu_us_per_op, 0),
         wrong,
     ]
 }

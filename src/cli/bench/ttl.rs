@@ -3,12 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
-use super::progress::RunProgressBar;
-use super::{finish, note_debug_build};
+use super::{note_debug_build, suite};
 use tetrarch_bench::suites::ttl::{Settings, TtlReport, measure};
 use tetrarch_runtime::Env;
 
@@ -26,17 +24,17 @@ pub(crate) struct TtlArgs {
 
 pub(crate) async fn run(args: TtlArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
-    let (settings, progress_bar) =
-        (Settings { keys: args.keys, root: args.data }, RunProgressBar::new());
-    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.format.json {
-        print::json(&json!(report));
-        return Ok(());
-    }
+    let settings = Settings { keys: args.keys, root: args.data };
+    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    suite::print_report(&report, &args.format, |report| show(report, settings.keys));
+    Ok(())
+}
+
+fn show(report: &TtlReport, keys: u64) {
     let TtlReport { plain, with_ttl, expiry, .. } = report;
     print::line(format!(
         "{:36}{:>10}{:>10}{:>8}",
-        format!("{} keys", args.keys),
+        format!("{keys} keys"),
         "no TTL",
         "TTL",
         "ratio"
@@ -53,5 +51,4 @@ pub(crate) async fn run(args: TtlArgs, env: &Env) -> Result<(), CommandError> {
         "{} keys were deleted {:.1} s after their deadline; {} PUTs meanwhile, with a p99 of {:.1} ms",
         expiry.keys, expiry.seconds, expiry.puts, expiry.put_p99_ms
     ));
-    Ok(())
 }
