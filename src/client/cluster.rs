@@ -40,6 +40,15 @@ impl Client {
         self.call(Call::read(CLUSTER_PATH.to_owned())).await?.json()
     }
 
+    /// The cluster as one node sees it, with every change of its nodes and groups that was acknowledged before.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered, or the system group has no quorum. Releases up to 0.5.0 refuse with `invalid`.
+    pub async fn cluster_linearizable(&self) -> Result<ClusterView, ClientError> {
+        self.call(Call::read(format!("{CLUSTER_PATH}?linearizable=1"))).await?.json()
+    }
+
     /// The cluster as one node sees it, with what moves between its nodes.
     ///
     /// # Errors

@@ -19,6 +19,7 @@ mod access;
 mod access_changes;
 mod clients;
 mod cluster_changes;
+mod cluster_status;
 mod conditions;
 mod cors;
 mod departures;

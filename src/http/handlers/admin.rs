@@ -10,13 +10,15 @@ use crate::ApiState;
 use crate::request::access::check_known;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
-use crate::request::parse::{refuse_query, route_query};
+use crate::request::parameters::query::LINEARIZABLE;
+use crate::request::parameters::sets;
+use crate::request::parse::{Query, refuse_query, route_query};
 use crate::request::response_headers::KvHeaders;
 use tetrarch_model::zone::check_node_zone;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::candidate::CandidateError;
 use tetrarch_placement::NodeAttributes;
-use tetrarch_service::ErrorCode;
+use tetrarch_service::{ErrorCode, no_catalog};
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{
     DigestView, GroupDigest, NewNode, ReplaceOrder, RouteReplica, RouteView, StatusDocument,
@@ -30,7 +32,10 @@ pub(crate) async fn cluster(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    refuse_query(request.uri().query())?;
+    let query = Query::of(request.uri().query(), sets::CLUSTER.names())?;
+    if query.flag(&LINEARIZABLE)? {
+        confirm_catalog(state, request_ctx).await?;
+    }
     let mut view = state.admin.cluster().await;
     if let Some(placement) = cluster_json::hidden_placement(&view, &request_ctx.access) {
         view.placement = Some(placement);
@@ -47,6 +52,17 @@ pub(crate) async fn cluster(
         view.placement.as_ref().map(|info| super::resharding::view(&info.resharding));
     document.resharding_percent = view.placement.as_ref().and_then(|info| info.resharding.percent);
     Ok(answer(state, request_ctx, document))
+}
+
+/// Waits until the catalog of this node has every change that was acknowledged before the request.
+async fn confirm_catalog(state: &ApiState, request_ctx: &RequestContext) -> Result<(), HttpError> {
+    // A node without a catalog admits anybody to its status. If it waited for its first catalog here, it would show
+    // the cluster to a client whose token it has not checked.
+    if state.service.catalog().is_none() {
+        return Err(no_catalog().into());
+    }
+    state.service.newest_routes(&request_ctx.context()).await?;
+    Ok(())
 }
 
 /// Returns digests of this node's replicas, to compare them with those of other nodes.

@@ -181,7 +181,11 @@ pub(crate) const SERVED_NAMESPACE: QueryParameter<String> = text("ns")
     .describe("The one namespace that the node must be able to serve, whatever else it cannot.")
     .pattern(NAMESPACE_PATTERN);
 
-// The timeline.
+// The status and the timeline.
+pub(crate) const LINEARIZABLE: QueryParameter<bool> = flag("linearizable").describe(
+    "`1`: the lists of nodes and groups reflect every change that was acknowledged before the request. Without a \
+     quorum of the system group, the node responds with 503.",
+);
 pub(crate) const RANGE: QueryParameter<TimeRange> = custom("range", parse_range)
     .describe("How far the load goes back: `5m` (the default), `1h`, `6h` or `24h`.")
     .pattern("^(5m|1h|6h|24h)$");

@@ -157,6 +157,7 @@ sets! {
     EXPORT for "export_copy" => [query::SINCE_VECTOR, query::NODE, query::EXTENDED];
     IMPORT for "import_copy" => [query::NEW, query::SAME, query::DIFFERENT];
     ROUTE for "get_route" => [query::NAMESPACE, query::KEY.required()];
+    CLUSTER for "get_cluster" => [query::LINEARIZABLE];
     OVERVIEW for "get_overview" => [
         query::FOLLOW.describe("`1` for a stream of documents instead of one.").pattern("^[01]$"),
     ];
