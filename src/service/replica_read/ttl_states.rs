@@ -232,7 +232,7 @@ impl<'a> TtlReader<'a> {
             bytes_max: 1,
             keys_only: false,
         };
-        if let Some(page) = self.groups.page(self.group, checkpoint)? {
+        if let Ok(page) = self.groups.page(self.group, checkpoint)? {
             rows.extend(page.rows);
         }
         let mut clock = StoredClock::default();
