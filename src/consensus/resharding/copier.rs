@@ -16,6 +16,7 @@
 mod import;
 mod portion;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,12 +84,13 @@ pub(super) struct CopierHandle {
 pub(crate) async fn order(groups: &Arc<Groups>, order: CopyOrder) -> CopyStatus {
     let mut status = {
         let mut copiers = groups.reshard_tasks.copiers.lock();
-        let key = (order.operation, order.parent);
-        if !copiers.contains_key(&key) {
-            let Some(handle) = start(groups, order) else { return CopyStatus::default() };
-            copiers.insert(key, handle);
-        }
-        let Some(handle) = copiers.get(&key) else { return CopyStatus::default() };
+        let handle = match copiers.entry((order.operation, order.parent)) {
+            Entry::Occupied(running) => running.into_mut(),
+            Entry::Vacant(vacant) => {
+                let Some(handle) = start(groups, order) else { return CopyStatus::default() };
+                vacant.insert(handle)
+            }
+        };
         if order.seal.is_some() {
             handle.seal.send_replace(order.seal);
         }

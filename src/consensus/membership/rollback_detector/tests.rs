@@ -1,6 +1,7 @@
 //! Tests which processes a node accepts as the continuation of a peer.
 
 use super::*;
+use crate::limits::ROLLBACK_NOTE_EVERY;
 
 fn claim(run: u64, recovered_lsn: u64, flushed_lsn: u64) -> PeerLogClaim {
     PeerLogClaim {
