@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::history::faults::Outcome;
 use crate::history::{Event, Process, Value};
 
 fn history(operations: u64, rate: u64) -> History {
@@ -70,7 +71,7 @@ fn installed_faults_are_shaded_and_escaped() {
         begin: 1_000_000_000,
         end: 5_000_000_000,
         ended: true,
-        outcome: super::super::Outcome::Installed,
+        outcome: Outcome::Installed,
         why: None,
         is_exhausted: false,
         events: vec![],
@@ -80,7 +81,7 @@ fn installed_faults_are_shaded_and_escaped() {
     assert_eq!(shaded.matches("class=\"shade\"").count(), 3);
     assert!(shaded.contains("&lt;b&gt;cut"));
     assert!(!shaded.contains("<b>") && !shaded.contains("<script"));
-    let skipped = Window { outcome: super::super::Outcome::Skipped, end: window.begin, ..window };
+    let skipped = Window { outcome: Outcome::Skipped, end: window.begin, ..window };
     let plain = all(&history, &[skipped]);
     assert_eq!(plain.matches("class=\"shade\"").count(), 0);
     assert_eq!(plain.matches("class=\"skipped\"").count(), 1);
