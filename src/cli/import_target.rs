@@ -1,5 +1,10 @@
 //! What an import must know about its namespace before it writes counters and sets.
 //!
+//! It needs the namespace's type, which decides the operations for a record. It also needs to know that all nodes have
+//! the earlier writes. To set a counter, an import replaces its old value and then adds the new one. But a node
+//! replaces only the additions that it has received, and any node may get the request. If that node lacked an earlier
+//! addition of 5, a counter that is imported as 7 would end as 12.
+//!
 //! Promises: the cluster is asked only when a record needs the answer. The type is asked for once.
 
 use std::collections::BTreeMap;
@@ -14,7 +19,7 @@ use crate::record_ops::USE_NS_EXPORT;
 use tetrarch_client::{Client, lacks};
 use tetrarch_runtime::{Backoff, Env};
 
-/// The version vector of each node.
+/// The version vector of each node, which says what writes it has.
 type NodeVectors = BTreeMap<u64, String>;
 
 /// The namespace of an import.
@@ -38,7 +43,7 @@ impl ImportTarget {
         }
     }
 
-    /// Returns the type of an eventual namespace, or why it is unknown.
+    /// Returns the type of an eventual namespace, `None` for a linearizable one, or why the type is unknown.
     pub(super) async fn data_type(&self) -> Result<Option<&str>, &str> {
         let ask = async || match self.client.namespace(&self.ns).await {
             Ok(namespace) => Ok(namespace.data_type),
@@ -47,18 +52,19 @@ impl ImportTarget {
         self.data_type.get_or_init(ask).await.as_ref().map(Option::as_deref).map_err(String::as_str)
     }
 
-    /// Whether the import has waited for earlier writes, and so may have added to counters.
+    /// Whether the import has ever waited for earlier writes. It does so before each addition, so until then it has
+    /// added to no counter.
     pub(super) fn has_waited(&self) -> bool {
         self.has_waited.load(Ordering::Relaxed)
     }
 
-    /// Waits until every node has the writes that any node has now. A node replaces only the additions that it has, and
-    /// the next request may go to any node.
+    /// Waits until every node has the writes that any node has now.
     pub(super) async fn wait_for_earlier_writes(&self) -> Result<(), String> {
         self.has_waited.store(true, Ordering::Relaxed);
         let mut backoff =
             Backoff::new(IMPORT_CONVERGENCE_PAUSE_FIRST, IMPORT_CONVERGENCE_PAUSE_MAX);
         let deadline = self.env.clock.now() + IMPORT_CONVERGENCE_WAIT_MAX;
+        // The first complete answer is the goal, so that writes which arrive later do not prolong the wait.
         let mut earlier = None;
         loop {
             let checked = self.vectors().await.and_then(|vectors| {
@@ -77,6 +83,7 @@ impl ImportTarget {
         }
     }
 
+    /// Returns the present vectors. Fails unless all nodes respond.
     async fn vectors(&self) -> Result<NodeVectors, String> {
         let answer = self.client.convergence(&self.ns).await;
         let view = answer.map_err(|error| format!("the nodes cannot be compared ({error})"))?;

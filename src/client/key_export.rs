@@ -1,9 +1,12 @@
 //! Reads keys together with their deadlines, as an export needs them.
 //!
-//! Promises: every key of the scan's view is reported, and a value never comes with the deadline of another one.
-//! Deadlines are cluster times, whatever the clock of this machine says. The nodes tell them with the scan. Those of an
-//! older release do not tell all, and the client then asks the key's lease. If that has ended since the view, the key
-//! may have been written again, so the client reads it anew.
+//! A *deadline* is the time at which a key expires, by its TTL or its lease. The *view* is the fixed state that a scan
+//! reads. The nodes send the deadlines with the scan, but those of an older release leave some out. The client then
+//! asks for the key's lease. If that lease has ended since the view, the key may have been written again, so the client
+//! reads it anew.
+//!
+//! Promises: every key of the view is reported, and a value never comes with the deadline of another one. Deadlines are
+//! in the cluster's time, whatever the clock of this machine says.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -19,7 +22,7 @@ use tetrarch_wire::TimeSourceView;
 pub enum Exported {
     /// The value, and its deadline if it has one.
     Value(Row, Option<u64>),
-    /// A later value than that of the view, whose deadline is no longer known.
+    /// The present value and its deadline. It replaces the value that the scan found, whose lease has ended since.
     Newer(Row, Option<u64>),
     /// The key does not exist, or no longer.
     Missing(Bytes),
@@ -76,6 +79,7 @@ impl Client {
             .filter_map(|key| std::future::ready(key.transpose()))
     }
 
+    /// Adds the deadline to a row of the scan, or reads the key anew if its lease has ended.
     async fn export_row(
         &self,
         ns: &str,
@@ -112,20 +116,21 @@ impl Client {
         ns: &str,
         key: Bytes,
     ) -> Result<ExportedWithTtl, ClientError> {
-        let mut ended = None;
+        // A try is repeated only if the key's lease turns out to have ended.
+        let mut previous_lease = None;
         for _ in 0..EXPORT_TRIES_MAX {
             let Some((response, left)) = self.get_with_ttl(ns, &key, ReadMode::Usual).await? else {
                 return Ok(Exported::Missing(key).into());
             };
             let GetResponse { value, content_type, lease, siblings, .. } = response;
-            // A key stays for a moment after the end of its lease in another group.
-            if lease.is_some() && lease == ended {
+            // The key still has the lease that has ended. If that was in another group, the key goes a moment later.
+            if lease.is_some() && lease == previous_lease {
                 return Ok(Exported::Missing(key).into());
             }
-            ended.clone_from(&lease);
+            previous_lease.clone_from(&lease);
             let mut expiry = ItemExpiry::default();
             if let Some(left_ms) = left.and_then(|left| u64::try_from(left.as_millis()).ok()) {
-                expiry.deadline_ms = Some(self.after(left_ms).await?);
+                expiry.deadline_ms = Some(self.deadline_in(left_ms).await?);
                 expiry.ttl_ms = self.full_ttl_ms(lease.as_deref()).await;
             }
             let row = Row {
@@ -154,6 +159,7 @@ impl Client {
         row: Row,
         known: ItemExpiry,
     ) -> Result<Option<ExportedWithTtl>, ClientError> {
+        // Only a key with a lease and without a known deadline needs a request.
         let (None, Some(id)) = (known.deadline_ms, &row.lease) else {
             let exported = Exported::Value(row, known.deadline_ms);
             return Ok(Some(ExportedWithTtl { exported, ttl_ms: known.ttl_ms }));
@@ -165,10 +171,9 @@ impl Client {
                 lease => lease?,
             };
             // The remaining time is briefly unknown after a change of the leader; the TTL is its upper limit.
-            if let Some(ms) =
-                lease.expires_in_ms.or((tries == EXPORT_TRIES_MAX).then_some(lease.ttl_ms))
-            {
-                let exported = Exported::Value(row, Some(self.after(ms).await?));
+            let last_resort_ms = (tries == EXPORT_TRIES_MAX).then_some(lease.ttl_ms);
+            if let Some(ms) = lease.expires_in_ms.or(last_resort_ms) {
+                let exported = Exported::Value(row, Some(self.deadline_in(ms).await?));
                 return Ok(Some(ExportedWithTtl { exported, ttl_ms: Some(lease.ttl_ms) }));
             }
             tries += 1;
@@ -176,8 +181,8 @@ impl Client {
         }
     }
 
-    /// Returns the cluster time in so many milliseconds. With an older release only this machine's clock is known.
-    async fn after(&self, ms: u64) -> Result<u64, ClientError> {
+    /// Returns the cluster's time plus `ms`. An older release does not tell its time, so this machine's is used then.
+    async fn deadline_in(&self, ms: u64) -> Result<u64, ClientError> {
         let time = self.cluster_time().await?;
         if time.is_some_and(|time| time.source == TimeSourceView::Unknown) {
             let reason =

@@ -1,8 +1,12 @@
 //! The regions of a local cluster: which node is where, and which links are delayed or cut.
 //!
-//! Promises: each region has three nodes, so it can hold a home. Only links between regions have a delay. It is part
-//! of a node's arguments, and so survives a restart; a cut does not. The nodes go to the regions in turn, because the
-//! founders of a group are consecutive nodes: no replica has to move after the start.
+//! Promises:
+//!
+//! * Each region has three nodes, so it can hold a *home*: a namespace whose Raft group has all its voters there.
+//! * Only links between regions have a delay. A delay is part of a node's arguments, and so survives a restart. A cut
+//!   does not.
+//! * The nodes go to the regions in turn: with `eu,us`, nodes 1, 3 and 5 are in `eu`. A group begins on nodes with
+//!   consecutive ids, so it spans the regions at once, and no replica has to move after the start.
 //!
 //! Relies on: the fault injection of `serve --lab-seed`.
 
@@ -89,6 +93,7 @@ impl Regions {
     pub fn serve_args(&self, node: u64) -> Vec<String> {
         let Some(zone) = self.zone_of(node) else { return Vec::new() };
         let delay_ms = self.rtt.as_secs_f64() * 1_000.0 / 2.0;
+        // If every region were cut off, it would miss exactly the nodes of the other regions.
         let distant = self.unreachable_from(node, &self.names);
         let delays: Vec<_> = distant.iter().map(|other| format!("{other}={delay_ms}")).collect();
         vec![
@@ -98,7 +103,7 @@ impl Regions {
         ]
     }
 
-    /// Returns the nodes to which a node must cut its links, so that each of these regions is alone.
+    /// Returns the nodes to which a node must cut its links, so that each region in `cut_off` reaches no other region.
     pub fn unreachable_from(&self, node: u64, cut_off: &[String]) -> Vec<u64> {
         let Some(own) = self.place_of(node) else { return Vec::new() };
         let is_cut_off = |place: &Place<'_>| cut_off.iter().any(|name| name == place.region);
@@ -111,6 +116,7 @@ impl Regions {
         self.places().find(|place| place.node == node)
     }
 
+    /// Returns all nodes by their ids: zone `a` of each region, then `b`, then `c`.
     fn places(&self) -> impl Iterator<Item = Place<'_>> {
         let regions_in = |zone| self.names.iter().map(move |region| (region, zone));
         let pairs = ZONES.into_iter().flat_map(regions_in);

@@ -1,7 +1,10 @@
 //! What a recovery does about homes, the namespaces with a group of their own in one zone.
 //!
+//! A recovery builds one new node from the data directories of the *survivors*, after a majority of the nodes is lost.
+//! The *catalog* is the cluster's list of its nodes, groups and namespaces.
+//!
 //! Promises: every home that is not deleted has its group on the new node, and keeps its zone. The report names each
-//! home that is lost, and each group that a directory has and the catalog does not know.
+//! home that is lost, and each group that a survivor has and the catalog does not know.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +14,8 @@ use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::{Catalog, CatalogCommand};
 use tetrarch_runtime::CollectBTree;
 
-/// Removes the groups of deleted homes. They waited only for a fence, and their loss is none.
+/// Removes the groups of deleted homes, so that they are not reported as lost. The catalog lists such a group only
+/// until it has confirmed that it no longer serves the namespace.
 pub(super) fn drop_deleted(catalog: &mut Catalog) {
     let deleted = catalog.homes.values().filter(|home| catalog.is_deleted_home(home));
     let deleted: Vec<NamespaceId> = deleted.map(|home| home.namespace).collect();
@@ -20,7 +24,7 @@ pub(super) fn drop_deleted(catalog: &mut Catalog) {
     }
 }
 
-/// Returns what an operator must know about homes.
+/// Returns the lines of the report about homes: which start empty, which groups are left out, and where homes start.
 pub(super) fn notes(
     catalog: &Catalog,
     survivors: &[Survivor<'_>],

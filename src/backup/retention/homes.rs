@@ -1,7 +1,12 @@
 //! Keeps the last copy of each home, which any number of later backups may lack.
 //!
-//! Promises: while a home exists, the intact backup with its newest copy stays. It also stays for
-//! `DELETED_HOME_KEPT_FOR` after the first backup that shows its deletion, and so does that one, which tells the time.
+//! A *home* is a namespace with a Raft group of its own in one zone. A backup goes on without a home that is down, so
+//! keeping only the newest backups could remove all copies of it. A home is named by the id of its namespace. Of each
+//! backup, `last_homes` are the homes that existed at its end, and `home_copies` are those whose data it has.
+//!
+//! Promises: while a home exists, the intact backup with its newest copy stays. After a deletion, that backup stays for
+//! `DELETED_HOME_KEPT_FOR`, counted from the first backup in which the home no longer exists. That one stays as long,
+//! because the next pruning needs its time too.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +22,8 @@ use tetrarch_runtime::CollectBTree;
 pub(super) type Sources<'a> = BTreeMap<&'a str, Vec<u64>>;
 
 /// Keeps the backups of one history that homes need. `unreadable` are the ids of those with a damaged chunk.
+///
+/// A decision has the reason for which its backup stays, or `None` if it goes. An earlier reason is not replaced.
 pub(super) fn keep_last_copies<'a>(
     decisions: &mut [Decision<'a>],
     unreadable: &BTreeSet<&str>,
@@ -36,11 +43,11 @@ pub(super) fn keep_last_copies<'a>(
             }
             needed.insert(first.id.as_str());
         }
-        let mut having = backups.clone();
-        having.retain(|backup| backup.home_copies.contains_key(&home));
-        having.sort_by_key(|backup| Reverse((backup.home_copies.get(&home), &backup.id)));
-        // A newer copy in a backup that has lost some other part may still be the best one.
-        for backup in having {
+        let mut with_copy = backups.clone();
+        with_copy.retain(|backup| backup.home_copies.contains_key(&home));
+        with_copy.sort_by_key(|backup| Reverse((backup.home_copies.get(&home), &backup.id)));
+        // Keep all from the newest copy to the first intact backup: a damaged one may have lost only other parts.
+        for backup in with_copy {
             needed.insert(backup.id.as_str());
             if backup.condition == Condition::Whole && !unreadable.contains(backup.id.as_str()) {
                 sources.entry(backup.id.as_str()).or_default().push(home);
@@ -56,7 +63,7 @@ pub(super) fn keep_last_copies<'a>(
     sources
 }
 
-/// Returns the oldest backup after whose end a home never existed; `None` if it still does.
+/// Returns the first whole backup that ended after the home was last known to exist; `None` if there is none yet.
 fn first_after_deletion<'a>(backups: &[&'a Stored], home: u64) -> Option<&'a Stored> {
     let last_seen_ms = |backup: &&Stored| match backup.last_homes.contains_key(&home) {
         true => Some(backup.end_ms()),
@@ -67,7 +74,8 @@ fn first_after_deletion<'a>(backups: &[&'a Stored], home: u64) -> Option<&'a Sto
     whole.filter(|backup| backup.end_ms() > seen_ms).min_by_key(|backup| backup.end_ms())
 }
 
-/// Refuses an order that removes the only intact copy of a home that the newest remaining backup lacks.
+/// Refuses the removal of backups by their ids if it takes the last intact copy of a home that still exists, according
+/// to the newest backup that stays.
 pub(super) fn check_none_is_last(decisions: &[Decision<'_>]) -> Result<(), PruneError> {
     let mut staying = Vec::new();
     let mut going = Vec::new();

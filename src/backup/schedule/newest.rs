@@ -1,5 +1,10 @@
 //! Finds the time of the newest backup of one cluster, in a location that other clusters and its own copies may use too.
 //!
+//! A *copy* is a cluster that was started from copies of this one's disks, so its backups have the same cluster id. A
+//! [`Position`] tells them apart: one position *continues* another if that is in its past. A backup counts as this
+//! cluster's own only if the cluster continues it. A backup may lack *homes*, the namespaces with a Raft group of their
+//! own, if they were down.
+//!
 //! Promises: each manifest is read at most once. One that can never be read does not count, and does not keep the
 //! node from making backups.
 
@@ -19,9 +24,9 @@ use crate::store_errors::is_refusal;
 /// What a node has read of the backups.
 #[derive(Debug, Default)]
 pub(super) struct Known {
-    /// By id; `None` for a backup of another cluster.
+    /// By id; `None` for a backup of another cluster, or one that can never be read.
     backups: BTreeMap<String, Option<Summary>>,
-    /// Whether a copy of the cluster has continued its newest backup.
+    /// Whether a copy has made a backup that continues this cluster's newest one, and so looks like its successor.
     pub(super) is_continued_by_copy: bool,
 }
 
@@ -53,11 +58,11 @@ impl Known {
         now_ms: u64,
     ) -> Result<Newest, BackupError> {
         let names = repository.names().await?;
-        // After the listing, so that it has the marks of all its own backups in that.
+        // Read after the listing: an earlier position might not continue a backup that was made in between.
         let own = host.position().await?;
         self.backups.retain(|id, _| names.contains_key(id));
         self.is_continued_by_copy = false;
-        let mut newer: Vec<Position> = Vec::new();
+        let mut of_copies: Vec<Position> = Vec::new();
         let mut newest = Newest::default();
         // A node whose clock was wrong may have made a backup of the future, which must not stop all others.
         for (id, name) in names.iter().rev().filter(|(id, _)| !is_of_future(id, now_ms)) {
@@ -68,12 +73,14 @@ impl Known {
                 continue;
             };
             if !own.continues(position) {
-                newer.push(position.clone());
+                of_copies.push(position.clone());
                 continue;
             }
             let time = time_of(id).unwrap_or(0);
-            if newest.missing_homes.is_empty() {
-                self.is_continued_by_copy = newer.iter().any(|it| it.continues(position));
+            // The loop goes back in time, and passes an own backup only if that lacks homes.
+            let is_newest = newest.missing_homes.is_empty();
+            if is_newest {
+                self.is_continued_by_copy = of_copies.iter().any(|copy| copy.continues(position));
                 newest = Newest { time, missing_homes: missing_homes.clone(), complete_time: 0 };
             }
             if missing_homes.is_empty() {
@@ -85,6 +92,7 @@ impl Known {
     }
 }
 
+/// Reads the manifest of a backup. Returns `None` if it is of another cluster, or can never be read.
 async fn summary(
     repository: &Repository,
     name: &Path,
@@ -97,7 +105,7 @@ async fn summary(
             Ok(Some(Summary { position, missing_homes }))
         }
         Ok(_) | Err(BackupError::Format { .. }) => Ok(None),
-        // For example in an archive class.
+        // The object store refuses the read, for example because the manifest is in an archive storage class.
         Err(BackupError::Object { source, .. }) if is_refusal(&source) => Ok(None),
         Err(error) if is_lost(&error) => Ok(None),
         Err(error) => Err(error),

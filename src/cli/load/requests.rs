@@ -1,8 +1,16 @@
 //! The requests that write the records of an import.
 //!
-//! Promises: a record is sent only when the earlier records of its key have their outcome, and an operation of a
-//! record only when the one before it was acknowledged. An addition is never repeated, and the requests of its record
-//! are sent only when every node has the writes before them.
+//! A *record* is one key and its value in the input. Most need one *operation*, a put. A counter needs several: the
+//! first replaces what the key holds, and *additions* then give it its value. Records are written in rounds, each a
+//! batch with the next operation of every record. The *journal* lists the written keys, so that an import can resume.
+//!
+//! Promises:
+//!
+//! * A record is sent only when the earlier records of its key have their outcome, and an operation only when the one
+//!   before it in its record was acknowledged.
+//! * An addition is never repeated, since it could count twice.
+//! * While a record has additions left, its next operation waits until every node has the earlier writes. A node
+//!   replaces only the additions that it has received, so the others would count on top of the new value.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::AtomicU64;
@@ -37,12 +45,13 @@ struct RecordWrite {
     is_fallback: bool,
 }
 
-/// Returns the outcome of an operation. Only a deletion can miss its key, and has its effect then too.
+/// Returns the outcome of an operation. Only a deletion can get `key_not_found`, and the key is then gone as wanted.
 fn outcome_of(result: &BatchResult) -> Outcome {
     let is_done = result.status < 400 || result.code.as_deref() == Some("key_not_found");
     if is_done { Outcome::Applied } else { result.outcome }
 }
 
+/// Returns why an operation has failed, for the user.
 fn reason_of(result: BatchResult, record: &Record) -> String {
     let detail = result.detail.unwrap_or_default();
     match result.code.as_deref() {
@@ -138,20 +147,26 @@ impl Import {
             self.stop(format!("the import was stopped: {reason}"));
             return Vec::new();
         }
-        let mut patched =
-            writes.iter().filter(|write| write.has_several_ops && !write.has_begun).peekable();
-        if patched.peek().is_some() {
-            self.with_journal(|journal| {
-                patched
-                    .try_for_each(|write| journal.append(&write.record.key, journal::NO_VALUE))?;
-                journal.flush()
-            });
-        }
+        self.journal_as_incomplete(&writes);
+        // A stopped import still completes the records that it has begun: their earlier values are gone.
         if self.is_stopped() {
             let untouched = writes.extract_if(.., |write| !write.has_begun);
             add(&self.counts.not_applied, untouched.count() as u64);
         }
         writes
+    }
+
+    /// Notes in the journal that the keys which are about to get the first of several operations have no known value.
+    fn journal_as_incomplete(&self, writes: &[RecordWrite]) {
+        let mut beginning =
+            writes.iter().filter(|write| write.has_several_ops && !write.has_begun).peekable();
+        if beginning.peek().is_some() {
+            self.with_journal(|journal| {
+                beginning
+                    .try_for_each(|write| journal.append(&write.record.key, journal::NO_VALUE))?;
+                journal.flush()
+            });
+        }
     }
 
     /// Whether a write has additions left, or may have to replace those of an earlier record.
@@ -163,8 +178,9 @@ impl Import {
     /// Sends the next operation of each write. Returns the writes that continue.
     async fn send_next_ops(&self, mut writes: Vec<RecordWrite>) -> Vec<RecordWrite> {
         let ops: Vec<_> = writes.iter_mut().filter_map(|write| write.ops.pop_front()).collect();
-        let answers = of(&self.counts.answers);
-        let acknowledged = of(&self.counts.acknowledged);
+        // All concurrent requests share these counts. If they grow meanwhile, the cluster still works.
+        let answers_before = of(&self.counts.answers);
+        let acknowledged_before = of(&self.counts.acknowledged);
         let mut refusal = None;
         let mut results = std::pin::pin!(self.client.batch(&self.ns, stream::iter(ops)));
         let mut batch_error: Option<ClientError> = None;
@@ -194,7 +210,8 @@ impl Import {
                     self.stop_without_namespace(error.code());
                     let failure = (error.outcome(), error.to_string());
                     // If other requests were answered meanwhile, only this one was slow.
-                    if of(&self.counts.answers) == answers && !self.repeats(&write, failure.0) {
+                    let is_silent = of(&self.counts.answers) == answers_before;
+                    if is_silent && !self.may_repeat(&write, error.outcome()) {
                         self.stop_if_silent(&error);
                     }
                     batch_error = Some(error);
@@ -209,14 +226,14 @@ impl Import {
             match outcome {
                 Outcome::Applied if write.ops.is_empty() => self.acknowledged(&write),
                 Outcome::Applied => continued.push(RecordWrite { has_begun: true, ..write }),
-                _ if self.repeats(&write, outcome) && !self.is_stopped() => {
+                _ if self.may_repeat(&write, outcome) && !self.is_stopped() => {
                     self.write_again(&write).await;
                 }
                 Outcome::Unknown => self.failed(&self.counts.unknown, &write, &reason),
                 Outcome::NotApplied => self.failed(&self.counts.not_applied, &write, &reason),
             }
         }
-        self.stop_if_refused(refusal, acknowledged);
+        self.stop_if_refused(refusal, acknowledged_before);
         continued
     }
 
@@ -234,14 +251,15 @@ impl Import {
         fallback_ops_of(&write.record, data_type).map(VecDeque::from)
     }
 
-    fn repeats(&self, write: &RecordWrite, outcome: Outcome) -> bool {
+    /// Whether `--repeat-unknown` applies: only to a single put or deletion, which does no harm if it arrives twice.
+    fn may_repeat(&self, write: &RecordWrite, outcome: Outcome) -> bool {
         self.repeat_unknown && outcome == Outcome::Unknown && !write.has_several_ops
     }
 
     /// Sends the only operation of a record again, which may already have taken effect.
     async fn write_again(&self, write: &RecordWrite) {
         let record = &write.record;
-        let mut last = None;
+        let mut last_error = None;
         for _ in 0..UNKNOWN_TRIES_MAX {
             let time = self.time_for(std::slice::from_ref(record)).await;
             if time.is_none() && record.expires_at_ms.is_some() {
@@ -268,16 +286,17 @@ impl Import {
                     self.stop_if_silent(&error);
                     return self.fail_write(&self.counts.unknown, record, &error.to_string());
                 }
-                unknown => last = unknown.and_then(Result::err),
+                unknown => last_error = unknown.and_then(Result::err),
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        if let Some(error) = last {
+        if let Some(error) = last_error {
             self.stop_if_silent(&error);
         }
         self.fail_write(&self.counts.unknown, record, "no node could say whether it was written");
     }
 
+    /// Counts a record whose last operation was acknowledged, and adds it to the journal.
     fn acknowledged(&self, write: &RecordWrite) {
         let (count, hash) = match write.action {
             Action::Write => (&self.counts.acknowledged, RecordHash::of(&write.record)),
@@ -288,6 +307,7 @@ impl Import {
         self.bar.inc(1);
     }
 
+    /// Reports a record as failed, and adds it to `count`.
     fn failed(&self, count: &AtomicU64, write: &RecordWrite, reason: &str) {
         let state = if write.has_begun {
             "its earlier value is gone, and the new one is incomplete: "

@@ -1,5 +1,9 @@
 //! Measures how many bytes of rows the commands of a namespace read while they are applied, for admission control.
 //!
+//! Admission control charges a command by its length, but a patch of 30 bytes may read a document of a megabyte. The
+//! *work* of a command is the bytes that it reads beyond its own length. The meter keeps a moving average of it for
+//! each namespace and kind of command. A command with several patches is measured per patch.
+//!
 //! Every replica applies every command, so a node learns of costly ones also if their clients use other nodes.
 //!
 //! Promises: the measure is a count, not a time, so a busy machine does not change it. It has no effect on a command's
@@ -31,7 +35,7 @@ pub struct WorkMeter {
 #[derive(Clone, Copy, Debug)]
 struct Average {
     bytes: usize,
-    at: Instant,
+    updated_at: Instant,
 }
 
 impl WorkMeter {
@@ -40,7 +44,7 @@ impl WorkMeter {
         Self { clock, averages: Mutex::default() }
     }
 
-    /// Returns as how many further bytes a command is charged, or each patch of a command.
+    /// Returns the bytes that admission control adds to the length of a command, or adds for each of its patches.
     pub fn estimate(&self, namespace: NamespaceId, kind: WorkKind) -> usize {
         match (self.recent(namespace, kind), kind) {
             (Some(bytes), _) => bytes.saturating_sub(WORK_FREE_BYTES),
@@ -49,21 +53,25 @@ impl WorkMeter {
         }
     }
 
+    /// Returns the average work, unless it is too old to count.
     fn recent(&self, namespace: NamespaceId, kind: WorkKind) -> Option<usize> {
         let average = self.averages.lock().get(&(namespace, kind)).copied()?;
-        (self.clock.now().since(average.at) < WORK_SAMPLE_KEPT).then_some(average.bytes)
+        (self.clock.now().since(average.updated_at) < WORK_SAMPLE_KEPT).then_some(average.bytes)
     }
 
-    /// Records that a command, or each patch of one, has read so many bytes more than it has.
-    pub fn record(&self, namespace: NamespaceId, kind: WorkKind, bytes: usize) {
-        let before = self.recent(namespace, kind).unwrap_or(bytes);
-        let bytes = (before * (WORK_AVERAGE_COMMANDS - 1) + bytes) / WORK_AVERAGE_COMMANDS;
-        let (at, mut averages) = (self.clock.now(), self.averages.lock());
-        if averages.len() >= WORK_KINDS_MAX && !averages.contains_key(&(namespace, kind)) {
-            averages.retain(|_, average| at.since(average.at) < WORK_SAMPLE_KEPT);
+    /// Adds the work of a command, or of one of its patches, to the average.
+    pub fn record(&self, namespace: NamespaceId, kind: WorkKind, work_bytes: usize) {
+        let before = self.recent(namespace, kind).unwrap_or(work_bytes);
+        let bytes = (before * (WORK_AVERAGE_COMMANDS - 1) + work_bytes) / WORK_AVERAGE_COMMANDS;
+        let now = self.clock.now();
+        let mut averages = self.averages.lock();
+        let is_known = averages.contains_key(&(namespace, kind));
+        // A full table drops its outdated averages. If it is still full then, the new one is not kept.
+        if !is_known && averages.len() >= WORK_KINDS_MAX {
+            averages.retain(|_, average| now.since(average.updated_at) < WORK_SAMPLE_KEPT);
         }
-        if averages.len() < WORK_KINDS_MAX || averages.contains_key(&(namespace, kind)) {
-            averages.insert((namespace, kind), Average { bytes, at });
+        if is_known || averages.len() < WORK_KINDS_MAX {
+            averages.insert((namespace, kind), Average { bytes, updated_at: now });
         }
     }
 
@@ -77,6 +85,7 @@ impl WorkMeter {
         apply: impl FnOnce(&dyn View) -> T,
     ) -> T {
         let counted = CountedRows { rows, bytes: Cell::new(0) };
+        // The number of its patches, or 1.
         let times = usize::from(work.times.get());
         let expected = self.recent(namespace, work.kind).unwrap_or(0) * times;
         let is_costly = expected >= WORK_OFF_WORKER_BYTES;

@@ -1,8 +1,14 @@
 //! Rewrites an export file without the lengths of TTLs and the records of counter resets, which releases up to 0.5.0
 //! cannot decode.
 //!
-//! Promises: nothing else changes. The output has its end only if the input was complete and undamaged, and
-//! no counter in it depends on a dropped record.
+//! The file is a sequence of *sections*: a head, then operations or pages of stored cells, and an end mark.
+//!
+//! A *reset record* says how much of a counter a reset has removed. A node that has not received the reset goes on
+//! adding to its old subtotal, and reads subtract the recorded part from that. Without the record such a counter would
+//! be wrong, so the conversion fails then.
+//!
+//! Promises: nothing else changes. The output gets its end mark only if the input was complete and undamaged, and no
+//! counter in it depends on a dropped reset record. So a failed conversion leaves no file that looks complete.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +58,8 @@ impl ExportDowngrade {
         Ok(converted.into())
     }
 
-    /// Checks rows at once, and operations at the end: a later reset can make a record needless.
+    /// Fails if a counter needs a reset record. A page has final values, and is checked at once. Operations are applied
+    /// to `counters`, which are checked at the end: a later reset can make the record of an earlier one needless.
     fn check_counters(&mut self, section: &ExportSection) -> Result<(), ExportFormatError> {
         match section {
             ExportSection::Head(_) => {}
@@ -75,6 +82,7 @@ impl ExportDowngrade {
         }
     }
 
+    /// Encodes a converted section.
     fn write(&mut self, section: ExportSection) -> Result<Bytes, ExportFormatError> {
         let (bytes, writer) = match (section, self.writer.take()) {
             (ExportSection::Head(head), None) => {
@@ -82,8 +90,8 @@ impl ExportDowngrade {
                 (bytes, Some(writer))
             }
             (ExportSection::Ops(ops), Some(mut writer)) => {
-                let records: Vec<Bytes> = ops.iter().map(encode_op).collect();
-                (writer.ops(&records), Some(writer))
+                let encoded: Vec<Bytes> = ops.iter().map(encode_op).collect();
+                (writer.ops(&encoded), Some(writer))
             }
             (ExportSection::Page(page), Some(mut writer)) => (writer.page(*page), Some(writer)),
             (ExportSection::End, Some(writer)) => (writer.end(), None),

@@ -1,7 +1,11 @@
 //! Chooses the files of a group's checkpoint that are merged next. Pure.
 //!
-//! [`MERGE_FILES`] neighbouring files of a similar size become one, so that reads search few files. Before that, a file
-//! is rewritten alone if its deletion vector has half of its rows, which frees a full disk one file at a time.
+//! A checkpoint stores a group's rows in immutable files. A file may have a *deletion vector*, which marks those of its
+//! rows that no longer count. There are two kinds of merge, and the first has priority:
+//!
+//! 1. A file is rewritten alone if its deletion vector marks at least half of it. That needs little free space, so it
+//!    frees a full disk one file at a time.
+//! 2. At least [`MERGE_FILES`] neighbouring files of a similar size become one, so that reads search few files.
 
 use std::ops::Range;
 
@@ -9,7 +13,7 @@ use crate::GroupId;
 use crate::checkpoint::RowsFile;
 use crate::limits::{MERGE_FILES, MERGE_SIMILAR_BYTES, MERGE_SPREAD};
 
-/// Returns the files of the next merge that reads at most `bytes_max`. They are given from the oldest on.
+/// Returns the positions in `files` of the next merge that reads at most `bytes_max`. `files` begins with the oldest.
 pub(super) fn next_merge(
     group: GroupId,
     files: &[RowsFile],
@@ -18,32 +22,36 @@ pub(super) fn next_merge(
 ) -> Option<Range<usize>> {
     let frees_space = |file: &RowsFile| {
         let bytes = file.table.bytes();
-        file.has_vector()
-            && bytes <= bytes_max
-            && file.remaining_bytes() <= bytes.min(free_space) / 2
+        let is_half_deleted = file.has_vector() && file.remaining_bytes() <= bytes / 2;
+        let has_room_for_output = file.remaining_bytes() <= free_space / 2;
+        is_half_deleted && has_room_for_output && bytes <= bytes_max
     };
     if let Some(at) = files.iter().rposition(frees_space) {
         return Some(at..at + 1);
     }
     let sizes: Vec<u64> = files.iter().map(|file| file.table.bytes()).collect();
-    // Groups grow in step, and should not all merge at once.
-    let least = MERGE_FILES + usize::try_from(group.wrapping_sub(1) % MERGE_SPREAD).unwrap_or(0);
-    similar_files(&sizes, least, bytes_max)
+    // Groups grow in step, and should not all merge at once. So each waits for a few more files, depending on its id.
+    let extra_files = usize::try_from(group.wrapping_sub(1) % MERGE_SPREAD).unwrap_or(0);
+    similar_files(&sizes, MERGE_FILES + extra_files, bytes_max)
 }
 
-/// Returns the newest run of at least `least` files of a similar size that has at most so many bytes.
-/// Sizes are given from the oldest file on. A file counts as at least as large as every newer one, so that
-/// a small file between large ones does not stay.
-fn similar_files(sizes: &[u64], least: usize, bytes_max: u64) -> Option<Range<usize>> {
-    let class = |bytes: u64| {
-        (bytes / MERGE_SIMILAR_BYTES).checked_ilog(MERGE_FILES as u64).map_or(0, |log| log + 1)
-    };
+/// Returns the class of a size: 0 below [`MERGE_SIMILAR_BYTES`], and one more for each factor of [`MERGE_FILES`].
+fn size_class(bytes: u64) -> u32 {
+    (bytes / MERGE_SIMILAR_BYTES).checked_ilog(MERGE_FILES as u64).map_or(0, |log| log + 1)
+}
+
+/// Returns the newest run of similar files that has at least `files_min` files and at most `bytes_max` bytes.
+///
+/// `sizes` begins with the oldest file. A run reaches from its newest file back to the next one of a larger class. So
+/// it includes smaller files, which would otherwise stay between large ones for ever.
+fn similar_files(sizes: &[u64], files_min: usize, bytes_max: u64) -> Option<Range<usize>> {
     let mut end = sizes.len();
     while end > 0 {
         let older = sizes.get(..end)?;
-        let newest = class(*older.last()?);
-        let start = older.iter().rposition(|bytes| class(*bytes) > newest).map_or(0, |at| at + 1);
-        if end - start >= least && older.iter().skip(start).sum::<u64>() <= bytes_max {
+        let run_class = size_class(*older.last()?);
+        let larger_file = older.iter().rposition(|bytes| size_class(*bytes) > run_class);
+        let start = larger_file.map_or(0, |at| at + 1);
+        if end - start >= files_min && older.iter().skip(start).sum::<u64>() <= bytes_max {
             return Some(start..end);
         }
         end = start;

@@ -1,4 +1,7 @@
 //! The registry of all client connections, by which the longest-idle ones are closed when the node needs their places.
+//!
+//! A node has only so many connections open. A connection is *idle* while it has no request in progress. It is *new*
+//! while its first request may still be on its way, and is not closed then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +19,10 @@ pub(crate) struct ConnectionTracker(pub(super) Arc<Mutex<TrackerState>>);
 
 #[derive(Debug, Default)]
 pub(super) struct TrackerState {
-    next: u64,
+    last_id: u64,
+    /// By id: what each connection does, and the token that tells it to close.
     pub(super) connections: BTreeMap<u64, (Arc<ConnectionActivity>, CancellationToken)>,
+    /// The connections that are in the middle of a long request head. Their number has a limit of its own.
     pub(super) long_heads: LongHeads,
 }
 
@@ -27,41 +32,44 @@ pub(crate) struct TrackedConnection {
     pub(super) id: u64,
     pub(super) activity: Arc<ConnectionActivity>,
     must_close: CancellationToken,
+    /// The registry that has it.
     pub(super) all: ConnectionTracker,
 }
 
 impl ConnectionTracker {
     /// Registers a new connection.
     pub(crate) fn track(&self, clock: Arc<dyn Clock>) -> TrackedConnection {
-        let (activity, must_close) =
-            (Arc::new(ConnectionActivity::new(clock)), CancellationToken::new());
-        let mut all = self.0.lock();
-        all.next += 1;
-        let id = all.next;
-        all.connections.insert(id, (Arc::clone(&activity), must_close.clone()));
+        let activity = Arc::new(ConnectionActivity::new(clock));
+        let must_close = CancellationToken::new();
+        let mut state = self.0.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        state.connections.insert(id, (Arc::clone(&activity), must_close.clone()));
         TrackedConnection { id, activity, must_close, all: self.clone() }
     }
 
-    /// Closes the connections that have been idle for longest, at most `count`. Returns whether any
-    /// is closing now, or may turn out to be idle in a moment.
+    /// Closes the connections that have been idle for longest, at most `count`.
+    ///
+    /// Returns whether it is worth waiting for a free place: a connection is closing, or a new one may turn out to be
+    /// idle in a moment.
     pub(crate) fn close_idlest(&self, count: usize) -> bool {
-        let all = self.0.lock();
-        let ending = all
+        let state = self.0.lock();
+        let has_closing_or_new = state
             .connections
             .values()
             .any(|(activity, must_close)| must_close.is_cancelled() || activity.is_new());
-        let mut idle: Vec<(u64, &CancellationToken)> = all
+        let mut idle: Vec<(u64, &CancellationToken)> = state
             .connections
             .values()
             .filter(|(activity, must_close)| !must_close.is_cancelled() && !activity.is_new())
             .filter_map(|(activity, must_close)| Some((activity.idle_since()?, must_close)))
             .collect();
         idle.sort_unstable_by_key(|(since, _)| *since);
-        let found = ending || !idle.is_empty();
+        let may_free_place = has_closing_or_new || !idle.is_empty();
         for (_, must_close) in idle.into_iter().take(count) {
             must_close.cancel();
         }
-        found
+        may_free_place
     }
 }
 

@@ -1,8 +1,10 @@
 //! Ends a decided batch of transactions: carries out the decision of the primary in all groups, and tells the waiting
 //! request of each member what has become of it.
 //!
-//! A member (a [`Seat`]) has an *intent* in each group that has prepared it: its changes there, and the locks on its
-//! keys. `Finish` applies the intent of a committed member, and `Release` drops that of any other.
+//! A *member* (a [`Seat`]) is one transaction of the batch. The *primary* is the group that has decided, for each
+//! member, whether it commits. A member has an *intent* in each group that has prepared it: its changes there, and the
+//! locks on its keys. An intent is named by the index of the log entry that stored it. The command `Finish` applies the
+//! intent of a committed member, and `Release` drops that of any other.
 
 use std::collections::BTreeMap;
 
@@ -25,21 +27,25 @@ type PartId = (TxnId, GroupId);
 
 impl Run<'_> {
     /// Applies the decisions in all groups, and answers the members.
+    ///
+    /// `primary_intent` is the log index of the decision, which also stored the primary's own intents. It is 0 if the
+    /// primary's leader has declined the batch, so that there are none.
     pub(super) async fn finish(mut self, groups: &[Group], primary_intent: u64) {
         let node = self.node;
         let context = self.context_for_finish();
-        let mut open = FuturesUnordered::new();
+        let mut open_groups = FuturesUnordered::new();
         for group in groups {
             let (parts, commands) = self.commands_for(group, primary_intent);
             let settled = node.settle_all_at(group.slot, commands, &context);
-            open.push(settled.map(|results| parts.into_iter().zip(results)));
+            open_groups.push(settled.map(|results| parts.into_iter().zip(results)));
         }
         let mut results: BTreeMap<PartId, Settled> = BTreeMap::new();
-        let mut is_clean = true;
-        while !open.is_empty() {
-            // Callers that return together fill the next batch, but none waits long for a group that it does not need.
+        let mut has_ended_all_intents = true;
+        while !open_groups.is_empty() {
+            // Clients that are answered together send their next transactions together, which fills the next batch. So
+            // wait for all groups, but only briefly: a slow one must not delay the members that have no part in it.
             let all_ended = async {
-                while let Some(ended) = open.next().await {
+                while let Some(ended) = open_groups.next().await {
                     results.extend(ended);
                 }
             };
@@ -50,14 +56,15 @@ impl Run<'_> {
                 if parts.iter().all(|part| results.contains_key(part)) {
                     let own_results: Vec<Settled> =
                         parts.iter().filter_map(|part| results.remove(part)).collect();
-                    is_clean &= own_results.iter().all(Result::is_ok);
+                    has_ended_all_intents &= own_results.iter().all(Result::is_ok);
                     self.answer(seat, own_results);
                 } else {
                     self.seats.push(seat);
                 }
             }
         }
-        if is_clean {
+        if has_ended_all_intents {
+            // An attempt that is dropped with participants ends their intents in the background.
             self.attempt.participants.clear();
         }
     }
@@ -102,17 +109,19 @@ impl Run<'_> {
 
     /// Returns the log index of the intent that a member may have in a group.
     fn intent_of(&self, seat: &Seat, group: &Group, primary_intent: u64) -> Option<u64> {
+        // A ballot is the answer of a group that has prepared the member.
         let ballots = &seat.candidate.ballots;
         if let Some((_, ballot)) = ballots.iter().find(|(slot, _)| *slot == group.slot) {
             return Some(ballot.intent);
         }
-        // A replay over lost rows may commit other members, so the primary releases the declined ones too.
+        // Even a member that the primary has declined may have an intent there: if the decision is applied again after
+        // rows were lost, it may commit other members than the first time.
         let is_at_primary =
             group.id == self.primary.id && primary_intent > 0 && seat.part_in(group.id).is_some();
         is_at_primary.then_some(primary_intent)
     }
 
-    /// Tells a member of a decided batch what has become of it.
+    /// Tells a member of a decided batch what has become of it: its result, or how to queue again.
     fn answer(&self, seat: Seat, results: Vec<Settled>) {
         let call = match seat.verdict {
             Some(Verdict::Committed { succeeded }) => {
@@ -123,6 +132,7 @@ impl Run<'_> {
                 }
                 Call::Ended(finished(succeeded, results))
             }
+            // It was rejected, but on top of writes that did not commit. It gets one more batch, and then runs alone.
             Some(Verdict::Doubtful) if !seat.txn.is_doubtful => Call::Doubtful,
             Some(Verdict::Alone | Verdict::Doubtful) => Call::Alone,
             _ => Call::Again,
