@@ -2,7 +2,7 @@
 # Runs the steps of .ci/run and tests/long.sh: each runs although an earlier one failed, and the summary
 # names every failure. Source it in the root of the repository.
 
-command -v cargo >/dev/null || { echo "no cargo: install Rust 1.90 or newer (https://rustup.rs)"; exit 1; }
+command -v cargo >/dev/null || { echo "no cargo: install Rust 1.100 or newer (https://rustup.rs)"; exit 1; }
 
 # A missing prerequisite fails its test, unless CI is set to the empty text.
 export CI=${CI-true}

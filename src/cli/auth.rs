@@ -431,7 +431,7 @@ fn show(view: &AuthView) {
             return;
         }
         let mut table = Table::new();
-        table.load_preset(comfy_table::presets::NOTHING).set_header(header).add_rows(rows);
+        table.load_style(comfy_table::presets::NOTHING).set_header(header).add_rows(rows);
         print::line("");
         print::lines(table);
     };

@@ -232,7 +232,7 @@ fn vote(VoteReport { term, node, elected }: VoteReport) -> String {
 
 pub(super) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
+    table.load_style(comfy_table::presets::NOTHING);
     table.set_header(header);
     table
 }

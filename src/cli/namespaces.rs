@@ -321,7 +321,7 @@ fn show_all(namespaces: &[NamespaceDetailsDocument], as_json: bool) {
 
 fn table(namespaces: &[NamespaceDetailsDocument], shows_homes: bool) -> comfy_table::Table {
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
+    table.load_style(comfy_table::presets::NOTHING);
     let mut header = vec![
         "name", "id", "kind", "keys", "bytes", "quota", "history", "groups", "mode", "topology",
     ];

@@ -25,14 +25,14 @@ pub(super) struct RetryBudget(AtomicUsize);
 
 impl RetryBudget {
     pub(super) fn deposit(&self) {
-        self.0.fetch_update(Relaxed, Relaxed, |used| used.checked_sub(1)).ok();
+        self.0.try_update(Relaxed, Relaxed, |used| used.checked_sub(1)).ok();
     }
 
     /// Takes the token for one retry; returns `false` if there is none.
     pub(super) fn withdraw(&self) -> bool {
         let max = CLIENT_RETRY_BUDGET * CLIENT_SUCCESSES_PER_RETRY;
         let take = |used| Some(used + CLIENT_SUCCESSES_PER_RETRY).filter(|used| *used <= max);
-        self.0.fetch_update(Relaxed, Relaxed, take).is_ok()
+        self.0.try_update(Relaxed, Relaxed, take).is_ok()
     }
 }
 
@@ -133,7 +133,7 @@ impl Client {
         let grow = |max: usize| {
             Some(if max < CLIENT_BATCH_BYTES_MAX { max + max / 4 } else { usize::MAX })
         };
-        throttle.bytes_max.fetch_update(Relaxed, Relaxed, grow).ok();
+        throttle.bytes_max.try_update(Relaxed, Relaxed, grow).ok();
     }
 
     /// Lengthens a pause by up to a half, so that calls which were refused together do not return together.

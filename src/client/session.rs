@@ -117,9 +117,9 @@ fn decode(token: &str) -> Option<Seen> {
 fn encode(seen: &Seen) -> Option<String> {
     let (groups, spaces) = seen;
     let mut bytes = if spaces.is_empty() {
-        postcard::to_io(groups, vec![VERSION]).ok()?
+        postcard::serialize_with_flavor(groups, vec![VERSION]).ok()?
     } else {
-        postcard::to_io(seen, vec![VERSION_WITH_SPACES]).ok()?
+        postcard::serialize_with_flavor(seen, vec![VERSION_WITH_SPACES]).ok()?
     };
     let check = xxh3_64(&bytes);
     bytes.extend(check.to_be_bytes());

@@ -13,7 +13,10 @@
 
 mod budget;
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
+use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tetrarch_runtime::{buffers, transient};
 
@@ -92,8 +95,8 @@ fn encode_with_tails<H: Serialize>(version: u8, header: &H, tails: &[&[u8]]) -> 
     let tail_bytes: usize = tails.iter().map(|tail| tail.len()).sum();
     let mut buffer = buffers::with_capacity(HEADER_BYTES_GUESS + tail_bytes);
     buffer.push(version);
-    let mut buffer =
-        postcard::to_io(header, buffer).expect("headers hold only what postcard can write");
+    let mut buffer = postcard::serialize_with_flavor(header, buffer)
+        .expect("headers hold only what postcard can write");
     for tail in tails {
         buffer.extend_from_slice(tail);
     }
@@ -121,9 +124,22 @@ pub fn decode_as<H: DeserializeOwned>(
     if found != version {
         return Err(CodecError::Version { what, found });
     }
-    let (header, tail) = postcard::take_from_bytes::<H>(rest)
-        .map_err(|error| CodecError::Malformed { what, reason: error.to_string() })?;
+    let (header, tail) =
+        postcard::take_from_bytes::<H>(rest).map_err(|error| malformed(what, &error))?;
     Ok((header, bytes.slice_ref(tail)))
+}
+
+/// Why postcard cannot decode a slice.
+pub(crate) type PostcardError = DeserializerError<UnexpectedEnd, Infallible>;
+
+/// Returns the error for a record that postcard cannot decode.
+fn malformed(what: &'static str, error: &PostcardError) -> CodecError {
+    let reason = match error {
+        DeserializerError::Decode(DecodeError::Pop(UnexpectedEnd)) => "it ends too early".into(),
+        DeserializerError::Custom(_) => "a field has a value that its type does not allow".into(),
+        other => format!("its encoding is invalid ({other})"),
+    };
+    CodecError::Malformed { what, reason }
 }
 
 /// Does what [`decode`] does for a record from a client, and fails before its lists and maps exceed a budget.
@@ -133,11 +149,10 @@ pub fn decode_within<H: DeserializeOwned>(
     budget: &DecodeBudget,
 ) -> Result<(H, Bytes), CodecError> {
     let ((), body) = decode(what, bytes)?;
-    let malformed =
-        |error: postcard::Error| CodecError::Malformed { what, reason: error.to_string() };
+    let refuse = |error| malformed(what, &error);
     let mut input = postcard::Deserializer::from_bytes(&body);
-    let header = H::deserialize(budget::Charged::new(&mut input, budget)).map_err(malformed)?;
-    let tail = input.finalize().map_err(malformed)?;
+    let header = H::deserialize(budget::Charged::new(&mut input, budget)).map_err(refuse)?;
+    let tail = input.finalize().map_err(refuse)?;
     Ok((header, body.slice_ref(tail)))
 }
 
@@ -160,7 +175,8 @@ pub fn encode_transient<T: Serialize>(record: &T, bytes: usize) -> Bytes {
 
 fn append_whole<T: Serialize>(mut buffer: Vec<u8>, record: &T) -> Vec<u8> {
     buffer.push(VERSION);
-    postcard::to_io(record, buffer).expect("records hold only what postcard can write")
+    postcard::serialize_with_flavor(record, buffer)
+        .expect("records hold only what postcard can write")
 }
 
 /// Decodes a record and rejects any bytes after it. The record's byte strings are borrowed:
@@ -173,8 +189,8 @@ pub fn decode_whole<'a, T: Deserialize<'a>>(
     if version != VERSION {
         return Err(CodecError::Version { what, found: version });
     }
-    let (record, rest) = postcard::take_from_bytes::<T>(rest)
-        .map_err(|error| CodecError::Malformed { what, reason: error.to_string() })?;
+    let (record, rest) =
+        postcard::take_from_bytes::<T>(rest).map_err(|error| malformed(what, &error))?;
     if rest.is_empty() {
         Ok(record)
     } else {

@@ -78,17 +78,22 @@ impl BlockRow<'_> {
 /// Never: postcard can write every row.
 pub fn encode_block<'a>(rows: impl Iterator<Item = BlockRow<'a>> + Clone) -> Bytes {
     let block = Vec::with_capacity(rows.clone().map(|row| row.bytes()).sum());
-    rows.fold(block, |block, row| append_row(block, row).expect("a vector takes every row")).into()
+    rows.fold(block, append_row).into()
 }
 
-fn append_row(block: Vec<u8>, row: BlockRow<'_>) -> postcard::Result<Vec<u8>> {
-    let Some(full_ttl_ms) = row.full_ttl_ms else { return postcard::to_io(&row, block) };
-    let marked = BlockRow { ttl_ms: row.ttl_ms | FULL_TTL_FOLLOWS, ..row };
-    postcard::to_io(&(marked, full_ttl_ms), block)
+fn append_row(block: Vec<u8>, row: BlockRow<'_>) -> Vec<u8> {
+    let appended = match row.full_ttl_ms {
+        None => postcard::serialize_with_flavor(&row, block),
+        Some(full_ttl_ms) => {
+            let marked = BlockRow { ttl_ms: row.ttl_ms | FULL_TTL_FOLLOWS, ..row };
+            postcard::serialize_with_flavor(&(marked, full_ttl_ms), block)
+        }
+    };
+    appended.expect("a vector takes every row")
 }
 
 /// Returns the first row of some bytes, and the bytes after it.
-fn take_row(bytes: &[u8]) -> postcard::Result<(BlockRow<'_>, &[u8])> {
+fn take_row(bytes: &[u8]) -> Result<(BlockRow<'_>, &[u8]), codec::PostcardError> {
     let (row, rest) = postcard::take_from_bytes::<BlockRow<'_>>(bytes)?;
     if row.ttl_ms & FULL_TTL_FOLLOWS == 0 {
         return Ok((row, rest));

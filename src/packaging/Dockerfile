@@ -3,7 +3,7 @@
 #   docker build -f src/packaging/Dockerfile -t tetrarch:0.6.0 .
 #
 # build.sh keeps only the last stage for an image of a binary that it has built already.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /sources
 COPY . .
 RUN --mount=type=cache,target=/sources/target --mount=type=cache,target=/usr/local/cargo/registry \

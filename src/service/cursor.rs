@@ -234,7 +234,7 @@ pub fn query_hash(parts: &[&[u8]]) -> u64 {
 pub fn encode(version: u8, cursor: &impl Serialize) -> String {
     let mut bytes = Vec::with_capacity(USUAL_BYTES);
     bytes.push(version);
-    let bytes = postcard::to_io(cursor, bytes);
+    let bytes = postcard::serialize_with_flavor(cursor, bytes);
     sealed_text::encode(
         bytes.expect("numbers and bytes are written into memory, which does not fail"),
     )

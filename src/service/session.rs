@@ -101,7 +101,7 @@ impl Session {
         transient::written(0, |mut bytes| {
             bytes.push(VERSION);
             // A map is written as the sequence of its entries.
-            sealed(postcard::to_io(&positions[..], bytes)).into_bytes()
+            sealed(bytes, &positions[..]).into_bytes()
         })
     }
 
@@ -175,8 +175,9 @@ fn with_version(version: u8) -> Vec<u8> {
     bytes
 }
 
-/// Returns the text of an encoded session.
-fn sealed(written: postcard::Result<Vec<u8>>) -> String {
+/// Returns the text of a session whose encoding is `content` after the bytes of `header`.
+fn sealed(header: Vec<u8>, content: &(impl serde::Serialize + ?Sized)) -> String {
+    let written = postcard::serialize_with_flavor(content, header);
     sealed_text::encode(written.expect("numbers are written into memory, which does not fail"))
 }
 
@@ -185,13 +186,9 @@ impl fmt::Display for Session {
         if self.is_empty() {
             return Ok(());
         }
-        let text = |vectors: &[(NamespaceId, Vector)]| {
-            sealed(match vectors.is_empty() {
-                true => postcard::to_io(&self.groups, with_version(VERSION)),
-                false => {
-                    postcard::to_io(&(&self.groups, vectors), with_version(VERSION_WITH_VECTORS))
-                }
-            })
+        let text = |vectors: &[(NamespaceId, Vector)]| match vectors.is_empty() {
+            true => sealed(with_version(VERSION), &self.groups),
+            false => sealed(with_version(VERSION_WITH_VECTORS), &(&self.groups, vectors)),
         };
         let mut vectors = &self.vectors[..];
         let mut written = text(vectors);

@@ -51,7 +51,7 @@ impl Contents {
             let appended = line.find("-----BEGIN ").filter(|_| line.starts_with("-----END "));
             let (first, second) = line.split_at(appended.unwrap_or(0));
             for part in [first, second].into_iter().filter(|part| !part.is_empty()) {
-                pem.extend(part.bytes().chain([b'\n']));
+                pem.extend(part.bytes().chain(*b"\n"));
             }
         }
         pem

@@ -108,7 +108,7 @@ impl FromStr for Vector {
 }
 
 fn encoded(content: &impl Serialize) -> String {
-    let bytes = postcard::to_io(content, vec![VERSION]);
+    let bytes = postcard::serialize_with_flavor(content, vec![VERSION]);
     sealed_text::encode(bytes.expect("numbers and lists of them can be written"))
 }
 

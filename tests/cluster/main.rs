@@ -43,7 +43,3 @@ mod released;
 mod resources;
 mod security;
 mod upgrade;
-
-// The tests of `homes` import these two from the root.
-use keys::transactions;
-use membership::replace;

@@ -12,6 +12,8 @@ mod placement;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
+use goldenscript::ArgumentConsumer;
+
 type ScriptError = Box<dyn Error>;
 
 /// Runs every script of a directory with a new runner. The diff names those that differ.
@@ -32,19 +34,39 @@ fn run_all<R: goldenscript::Runner>(directory: &str, runner: impl Fn() -> R) {
 }
 
 /// Returns the value of `key=` in a command.
-fn named<T>(args: &mut goldenscript::ArgumentConsumer<'_>, key: &str) -> Result<T, ScriptError>
+fn named<T>(args: &mut ArgumentConsumer<'_>, key: &str) -> Result<T, ScriptError>
 where
     T: std::str::FromStr<Err: std::fmt::Display>,
 {
-    args.lookup_parse(key)?.ok_or_else(|| format!("{key}= is missing").into())
+    optional(args, key)?.ok_or_else(|| format!("{key}= is missing").into())
+}
+
+/// Returns the value of `key=`, if a command has it.
+fn optional<T>(args: &mut ArgumentConsumer<'_>, key: &str) -> Result<Option<T>, ScriptError>
+where
+    T: std::str::FromStr<Err: std::fmt::Display>,
+{
+    args.take_key(key).map(parse).transpose()
 }
 
 /// Returns the next argument without a key.
-fn next<T>(args: &mut goldenscript::ArgumentConsumer<'_>, what: &str) -> Result<T, ScriptError>
+fn next<T>(args: &mut ArgumentConsumer<'_>, what: &str) -> Result<T, ScriptError>
 where
     T: std::str::FromStr<Err: std::fmt::Display>,
 {
-    args.next_pos().ok_or_else(|| format!("{what} is missing"))?.parse()
+    parse(args.next_pos().ok_or_else(|| format!("{what} is missing"))?)
+}
+
+/// Returns the remaining arguments without a key.
+fn positionals<'a>(args: &mut ArgumentConsumer<'a>) -> impl Iterator<Item = &'a str> {
+    std::iter::from_fn(|| args.next_pos())
+}
+
+fn parse<T>(text: &str) -> Result<T, ScriptError>
+where
+    T: std::str::FromStr<Err: std::fmt::Display>,
+{
+    text.parse().map_err(|error| format!("invalid argument '{text}': {error}").into())
 }
 
 #[test]

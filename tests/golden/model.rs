@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use goldenscript::{ArgumentConsumer, Runner};
+use goldenscript::{ArgumentConsumer, Context, Runner};
 use tetrarch::model::rows::{split_lease_key, split_lock_key, split_usage_key};
 use tetrarch::model::{
     Action, Command, Effect, HolderProof, KeyExpiry, KeyOp, LeaseId, LeaseOp, LeaseRow, LockOp,
@@ -26,7 +26,7 @@ use tetrarch::model::{
     SlotRange, View, ViewError, WriteIndex, WriteOp, apply, split_data_key,
 };
 
-use super::{ScriptError, named, next};
+use super::{ScriptError, named, next, optional, positionals};
 
 #[derive(Debug, Default)]
 pub(crate) struct GroupRunner {
@@ -106,14 +106,14 @@ impl GroupRunner {
 }
 
 impl Runner for GroupRunner {
-    fn run(&mut self, command: &goldenscript::Command) -> Result<String, ScriptError> {
+    type Command = goldenscript::Command;
+
+    fn run(&mut self, command: &Self::Command, _context: &Context) -> Result<String, ScriptError> {
         let mut args = command.consume_args();
         let proposal = match command.name.as_str() {
             "own" => {
                 let epoch = named(&mut args, "epoch")?;
-                let ranges = args.rest_pos();
-                let ranges =
-                    ranges.iter().map(|arg| range(&arg.value)).collect::<Result<_, _>>()?;
+                let ranges = positionals(&mut args).map(range).collect::<Result<_, _>>()?;
                 Command::SetOwnership { ranges, epoch }
             }
             "grant" | "renew" | "revoke" => {
@@ -151,7 +151,7 @@ impl Runner for GroupRunner {
             }
             other => return Err(format!("there is no command {other}").into()),
         };
-        args.reject_rest()?;
+        args.reject_next()?;
         self.propose(&proposal)
     }
 }
@@ -162,16 +162,16 @@ fn slot(args: &mut ArgumentConsumer<'_>) -> Result<Slot, ScriptError> {
 
 fn namespace_spec(args: &mut ArgumentConsumer<'_>) -> Result<NamespaceSpec, ScriptError> {
     Ok(NamespaceSpec {
-        id: NamespaceId(args.lookup_parse("ns")?.unwrap_or(1)),
-        ordered: args.lookup_parse::<u8>("ordered")?.is_some(),
+        id: NamespaceId(optional(args, "ns")?.unwrap_or(1)),
+        ordered: optional::<u8>(args, "ordered")?.is_some(),
         recorded: true,
-        quota: args.lookup_parse("quota")?,
+        quota: optional(args, "quota")?,
         value_bytes_max: 1024,
     })
 }
 
 fn request(args: &mut ArgumentConsumer<'_>, action: Action) -> Result<Command, ScriptError> {
-    let idempotency_key = args.lookup_parse::<String>("once")?.map(|key| ScopedIdempotencyKey {
+    let idempotency_key = optional::<String>(args, "once")?.map(|key| ScopedIdempotencyKey {
         space: NamespaceId(1),
         key: key.into(),
         fingerprint: [0; 16],
@@ -180,12 +180,12 @@ fn request(args: &mut ArgumentConsumer<'_>, action: Action) -> Result<Command, S
 }
 
 fn maintenance(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, ScriptError> {
-    let expire = match args.lookup_parse("expire")? {
+    let expire = match optional(args, "expire")? {
         Some(id) => vec![(id, named(args, "renewed")?)],
         None => Vec::new(),
     };
-    let purge = args.lookup_parse("purge")?.map(|namespace| (NamespaceId(namespace), 100));
-    let forget = args.lookup_parse("forget")?.unwrap_or(0);
+    let purge = optional(args, "purge")?.map(|namespace| (NamespaceId(namespace), 100));
+    let forget = optional(args, "forget")?.unwrap_or(0);
     Ok(Maintenance {
         expired_leases: expire,
         remote_expired: Vec::new(),
@@ -195,12 +195,12 @@ fn maintenance(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, ScriptErr
 }
 
 fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptError> {
-    let expiry = match (args.lookup_parse("ttl")?, args.lookup_parse("lease")?) {
+    let expiry = match (optional(args, "ttl")?, optional(args, "lease")?) {
         (Some(ttl_ms), _) => KeyExpiry::Ttl(ttl_ms),
         (None, Some(lease)) => KeyExpiry::Lease(lease),
         (None, None) => KeyExpiry::None,
     };
-    let precondition = match (args.lookup_parse("at")?, args.lookup_parse::<u8>("missing")?) {
+    let precondition = match (optional(args, "at")?, optional::<u8>(args, "missing")?) {
         (Some(at), _) => Precondition::Any(vec![WriteIndex(at)]),
         (None, Some(_)) => Precondition::Missing,
         (None, None) => Precondition::None,

@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use goldenscript::{ArgumentConsumer, Runner};
+use goldenscript::{ArgumentConsumer, Context, Runner};
 use tetrarch::model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId};
 use tetrarch::placement::{
     Catalog, CatalogCommand, CatalogReply, Layout, MisplacedLeader, Mode, MoveFacts,
@@ -26,7 +26,7 @@ use tetrarch::placement::{
     transfers,
 };
 
-use super::{ScriptError, named, next};
+use super::{ScriptError, named, next, optional, positionals};
 
 #[derive(Debug, Default)]
 pub(crate) struct CatalogRunner {
@@ -72,10 +72,10 @@ impl CatalogRunner {
             list.split(',').filter(|id| !id.is_empty()).map(|id| Ok(NodeId(id.parse()?))).collect()
         };
         let facts = MoveFacts {
-            voters: set(args.lookup_parse("voters")?)?,
-            learners: set(args.lookup_parse("learners")?)?,
-            joint: args.lookup_parse("joint")?.unwrap_or(false),
-            target_caught_up: args.lookup_parse("caught_up")?.unwrap_or(false),
+            voters: set(optional(args, "voters")?)?,
+            learners: set(optional(args, "learners")?)?,
+            joint: optional(args, "joint")?.unwrap_or(false),
+            target_caught_up: optional(args, "caught_up")?.unwrap_or(false),
         };
         let replica_move = ReplicaMove {
             group: GroupId(next(args, "a group")?),
@@ -86,13 +86,13 @@ impl CatalogRunner {
     }
 
     fn slots(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, ScriptError> {
-        let namespace = NamespaceId(args.lookup_parse("ns")?.unwrap_or(1));
+        let namespace = NamespaceId(optional(args, "ns")?.unwrap_or(1));
         let layout = layout(args)?;
         let mut trace = String::new();
-        for key in args.rest_pos() {
-            let slot = slot_of(namespace, layout, key.value.as_bytes());
+        for key in positionals(args) {
+            let slot = slot_of(namespace, layout, key.as_bytes());
             let group = self.catalog.group_of(slot).map_or("none".to_owned(), |g| g.to_string());
-            writeln!(trace, "{:?} slot {} group {group}", key.value, slot.get())?;
+            writeln!(trace, "{:?} slot {} group {group}", key, slot.get())?;
         }
         Ok(trace)
     }
@@ -155,7 +155,9 @@ impl CatalogRunner {
 }
 
 impl Runner for CatalogRunner {
-    fn run(&mut self, command: &goldenscript::Command) -> Result<String, ScriptError> {
+    type Command = goldenscript::Command;
+
+    fn run(&mut self, command: &Self::Command, _context: &Context) -> Result<String, ScriptError> {
         let mut args = command.consume_args();
         let proposal = match command.name.as_str() {
             "found" => found(&mut args)?,
@@ -185,7 +187,7 @@ impl Runner for CatalogRunner {
             }
             "plan" => return Ok(self.plan()),
             "follow" => {
-                let count = args.next_pos().map(|arg| arg.parse()).transpose()?;
+                let count = args.next_pos().map(str::parse).transpose()?;
                 return self.follow(count);
             }
             "step" => return self.step(&mut args),
@@ -196,15 +198,15 @@ impl Runner for CatalogRunner {
             "namespaces" => return self.namespaces(),
             other => return Err(format!("there is no command {other}").into()),
         };
-        args.reject_rest()?;
+        args.reject_next()?;
         self.propose(&proposal)
     }
 }
 
 fn found(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
     let (groups, replicas) = (named(args, "groups")?, named(args, "replicas")?);
-    let cluster = ClusterId(args.lookup_parse("cluster")?.unwrap_or(1));
-    let nodes = args.rest_pos().iter().map(|arg| node(&arg.value)).collect::<Result<_, _>>()?;
+    let cluster = ClusterId(optional(args, "cluster")?.unwrap_or(1));
+    let nodes = positionals(args).map(node).collect::<Result<_, _>>()?;
     Ok(CatalogCommand::Found { cluster, nodes, groups, replicas })
 }
 
@@ -214,7 +216,7 @@ fn node(text: &str) -> Result<(NodeId, String, Incarnation), ScriptError> {
 }
 
 fn layout(args: &mut ArgumentConsumer<'_>) -> Result<Layout, ScriptError> {
-    match args.lookup("layout").map(|arg| arg.value.as_str()) {
+    match args.take_key("layout") {
         None | Some("spread") => Ok(Layout::Spread),
         Some("ordered") => Ok(Layout::Ordered),
         Some(other) => Err(format!("there is no layout {other}").into()),
@@ -223,7 +225,7 @@ fn layout(args: &mut ArgumentConsumer<'_>) -> Result<Layout, ScriptError> {
 
 fn create(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
     let usual = NamespaceLimits::default();
-    let mode = match args.lookup("mode").map(|arg| arg.value.as_str()) {
+    let mode = match args.take_key("mode") {
         None | Some("linearizable") => Mode::Linearizable,
         Some("eventual") => Mode::Eventual,
         Some(other) => return Err(format!("there is no mode {other}").into()),
@@ -232,11 +234,11 @@ fn create(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError
         mode,
         layout: layout(args)?,
         limits: NamespaceLimits {
-            key_bytes_max: args.lookup_parse("key")?.unwrap_or(usual.key_bytes_max),
-            value_bytes_max: args.lookup_parse("value")?.unwrap_or(usual.value_bytes_max),
+            key_bytes_max: optional(args, "key")?.unwrap_or(usual.key_bytes_max),
+            value_bytes_max: optional(args, "value")?.unwrap_or(usual.value_bytes_max),
         },
-        quota: args.lookup_parse("quota")?,
-        history_ms: args.lookup_parse("history")?.unwrap_or(300_000),
+        quota: optional(args, "quota")?,
+        history_ms: optional(args, "history")?.unwrap_or(300_000),
         data_type: None,
         topology: Topology::Mesh,
         name: next(args, "a name")?,
@@ -244,17 +246,17 @@ fn create(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError
 }
 
 fn change(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
-    let quota = match args.lookup("quota").map(|arg| arg.value.as_str()) {
+    let quota = match args.take_key("quota") {
         None => None,
         Some("none") => Some(None),
         Some(bytes) => Some(Some(bytes.parse()?)),
     };
     Ok(CatalogCommand::ChangeNamespace {
-        if_epoch: args.lookup_parse("if")?,
-        key_bytes_max: args.lookup_parse("key")?,
-        value_bytes_max: args.lookup_parse("value")?,
+        if_epoch: optional(args, "if")?,
+        key_bytes_max: optional(args, "key")?,
+        value_bytes_max: optional(args, "value")?,
         quota,
-        history_ms: args.lookup_parse("history")?,
+        history_ms: optional(args, "history")?,
         topology: None,
         name: next(args, "a name")?,
     })
@@ -262,7 +264,7 @@ fn change(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError
 
 fn handed_back(args: &mut ArgumentConsumer<'_>) -> Result<String, ScriptError> {
     let in_flight = named(args, "in_flight")?;
-    let led = args.rest_pos().iter().map(|arg| led(&arg.value)).collect::<Result<Vec<_>, _>>()?;
+    let led = positionals(args).map(led).collect::<Result<Vec<_>, _>>()?;
     let mut trace = String::new();
     for (group, to) in transfers(&led, in_flight, &LIMITS) {
         writeln!(trace, "group {group} -> {to}")?;

@@ -67,7 +67,7 @@ pub(super) fn finished(run: &Finished) {
     }
     if let Some(figures) = run.verdicts.iter().find_map(Figures::of) {
         let mut table = comfy_table::Table::new();
-        table.load_preset(comfy_table::presets::ASCII_MARKDOWN).set_header(Figures::COLUMNS);
+        table.load_style(comfy_table::presets::ASCII_MARKDOWN).set_header(Figures::COLUMNS);
         line(table.add_rows(figures.cells()));
     }
     line(format!("  again:  {}", summary.replay));

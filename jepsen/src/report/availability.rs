@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use plotters::prelude::{Color, LineSeries};
 
 use super::format;
@@ -27,11 +27,7 @@ const COLOURS: u32 = 7;
 /// # Errors
 ///
 /// When a plot could not be drawn.
-pub(super) fn section(
-    figures: &Figures,
-    series: &Series,
-    windows: &[Window],
-) -> io::Result<Markup> {
+pub(super) fn section(figures: &Figures, series: &Series, windows: &[Window]) -> io::Result<Html> {
     let windows: Vec<Window> = windows.iter().map(named_by_variant).collect();
     let nodes: BTreeSet<u32> = figures.elections.iter().map(|election| election.node).collect();
     Ok(html! {
@@ -71,7 +67,7 @@ fn named_by_variant(window: &Window) -> Window {
 
 /// Plots the shares of the requests that succeeded and failed. Their number would also fall between
 /// two faults, and whenever the harness is late.
-fn requests(figures: &Figures, series: &Series, windows: &[Window]) -> io::Result<Markup> {
+fn requests(figures: &Figures, series: &Series, windows: &[Window]) -> io::Result<Html> {
     let succeeded = figures.per_second.iter().map(|(second, (ok, failed))| {
         (*second as f64 + 0.5, 100.0 * f64::from(*ok) / f64::from(ok + failed))
     });
@@ -85,7 +81,7 @@ fn requests(figures: &Figures, series: &Series, windows: &[Window]) -> io::Resul
 }
 
 /// Draws one row for each group, with a bar for each term in the colour of its leader.
-fn leaders(elections: &[Election], series: &Series, windows: &[Window]) -> Markup {
+fn leaders(elections: &[Election], series: &Series, windows: &[Window]) -> Html {
     let mut groups: BTreeMap<u64, Vec<&Election>> = BTreeMap::new();
     elections.iter().for_each(|it| groups.entry(it.group).or_default().push(it));
     let rows: Vec<_> = (1..).map(|row| row * ROW).zip(groups.iter().take(GROUPS_MAX)).collect();

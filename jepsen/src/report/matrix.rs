@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format::verdict_name;
 use super::page::document;
@@ -122,7 +122,7 @@ pub fn html(runs: &[RunSummary]) -> String {
     document(&format!("{} · all tests", verdict_name(worst)), &body)
 }
 
-fn cell_html(cell: Option<&Cell<'_>>) -> Markup {
+fn cell_html(cell: Option<&Cell<'_>>) -> Html {
     let Some(cell) = cell else { return html! { td.cell.empty { "–" } } };
     let inner = html! { b { (verdict_name(cell.worst.validity)) } @for figure in cell.figures().split(", ") { span { (figure) } } };
     html! {
@@ -133,7 +133,7 @@ fn cell_html(cell: Option<&Cell<'_>>) -> Markup {
     }
 }
 
-fn reasons_html(runs: &[RunSummary]) -> Markup {
+fn reasons_html(runs: &[RunSummary]) -> Html {
     let doubtful: Vec<&RunSummary> =
         runs.iter().filter(|run| run.validity != Validity::Valid).collect();
     html! {
@@ -207,7 +207,7 @@ pub fn terminal(runs: &[RunSummary], colours: bool) -> comfy_table::Table {
     use comfy_table::{Attribute, Cell as Field, Color, ContentArrangement, Table};
     let grid = Grid::of(runs);
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_FULL_CONDENSED);
+    table.load_style(comfy_table::presets::UTF8_FULL_CONDENSED);
     table.set_content_arrangement(ContentArrangement::Dynamic);
     let heads = std::iter::once("workload").chain(grid.nemeses.iter().copied());
     table.set_header(heads.map(|head| Field::new(head).add_attribute(Attribute::Bold)));

@@ -4,7 +4,7 @@
 
 use std::io;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::impact::ImpactMeter;
 use super::plots::{self, Series};
@@ -51,7 +51,7 @@ pub(super) fn page(
 }
 
 /// Returns a complete document with this body and the style sheet.
-pub(super) fn document(title: &str, body: &Markup) -> String {
+pub(super) fn document(title: &str, body: &Html) -> String {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {
@@ -59,7 +59,7 @@ pub(super) fn document(title: &str, body: &Markup) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body { (body) }
         }
@@ -67,7 +67,7 @@ pub(super) fn document(title: &str, body: &Markup) -> String {
     markup.into_string()
 }
 
-fn timeline(series: &Series, windows: &[Window], notes: Vec<Window>) -> io::Result<Markup> {
+fn timeline(series: &Series, windows: &[Window], notes: Vec<Window>) -> io::Result<Html> {
     let has_effect = windows.iter().any(Window::has_effect);
     let per = format::duration(series.bucket());
     let pauses = notes.into_iter().filter(|note| note.name == faults::CLIENT_PAUSE);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use plotters::coord::ranged1d::ValueFormatter;
 use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
@@ -137,7 +137,7 @@ fn seconds(nanos: u64) -> f64 {
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn points(series: &Series, windows: &[Window]) -> io::Result<Markup> {
+pub(super) fn points(series: &Series, windows: &[Window]) -> io::Result<Html> {
     let scale = latency_scale(series.points.iter().map(|(_, took, _)| *took));
     plot(series, windows, scale.log_scale(), format::milliseconds, |chart| {
         let mut cells: BTreeMap<(usize, i32, i32), u32> = BTreeMap::new();
@@ -185,7 +185,7 @@ fn dots(cells: &BTreeMap<(usize, i32, i32), u32>) -> String {
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn quantiles(series: &Series, windows: &[Window]) -> io::Result<Markup> {
+pub(super) fn quantiles(series: &Series, windows: &[Window]) -> io::Result<Html> {
     let mut buckets: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for (time, took, kind) in &series.points {
         if *kind == Kind::Ok {
@@ -221,7 +221,7 @@ pub(super) fn quantiles(series: &Series, windows: &[Window]) -> io::Result<Marku
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn rates(series: &Series, windows: &[Window]) -> io::Result<Markup> {
+pub(super) fn rates(series: &Series, windows: &[Window]) -> io::Result<Html> {
     let whole = series.whole_buckets();
     let mut counts: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     for (time, _, kind) in &series.points {
@@ -288,7 +288,7 @@ pub(super) fn plot<R, Y, D>(
     scale: R,
     number: fn(f64) -> String,
     draw: D,
-) -> io::Result<Markup>
+) -> io::Result<Html>
 where
     R: plotters::coord::ranged1d::AsRangedCoord<CoordDescType = Y, Value = f64>,
     Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
@@ -300,7 +300,7 @@ where
     let inner = inner.rsplit_once("</svg>").map_or(inner, |(body, _)| body);
     Ok(html! {
         svg.plot viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" {
-            (PreEscaped(inner)) (PreEscaped(over))
+            (Html::from_already_escaped(inner.to_owned())) (Html::from_already_escaped(over.to_owned()))
         }
     })
 }
@@ -354,11 +354,7 @@ pub(super) fn across(nanos: u64, end: u64) -> f64 {
 }
 
 /// Draws the windows in which faults were in force, with their names if there is space.
-pub(super) fn shades(
-    series: &Series,
-    windows: &[Window],
-    area: &(Range<i32>, Range<i32>),
-) -> Markup {
+pub(super) fn shades(series: &Series, windows: &[Window], area: &(Range<i32>, Range<i32>)) -> Html {
     let height = area.1.end - area.1.start;
     let names = bands(series, windows);
     html! {
@@ -421,7 +417,7 @@ fn bands(series: &Series, windows: &[Window]) -> Vec<(f64, String)> {
 }
 
 /// Draws one row for each kind of fault, on the time axis of the plots.
-pub(super) fn fault_rows(series: &Series, windows: &[Window]) -> Markup {
+pub(super) fn fault_rows(series: &Series, windows: &[Window]) -> Html {
     const ROW: usize = 18;
     let mut rows: Vec<(&str, Vec<&Window>)> = Vec::new();
     for window in windows {
@@ -445,7 +441,7 @@ pub(super) fn fault_rows(series: &Series, windows: &[Window]) -> Markup {
     }
 }
 
-fn fault_bar(series: &Series, window: &Window, y: usize) -> Markup {
+fn fault_bar(series: &Series, window: &Window, y: usize) -> Html {
     let from = across(window.begin, series.end);
     let width = across(window.end, series.end) - from;
     let class = if window.has_effect() { "installed" } else { "skipped" };

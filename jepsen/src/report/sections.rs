@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use serde_json::Value as Json;
 
 use super::format::{self, verdict_name};
@@ -26,7 +26,7 @@ const FINDINGS_MAX: usize = 50;
 const FIGURES_MAX: usize = 40;
 
 /// Returns the verdict, what it means, and what happened in the run.
-pub(super) fn banner(summary: &RunSummary) -> Markup {
+pub(super) fn banner(summary: &RunSummary) -> Html {
     let meaning = match summary.validity {
         Validity::Valid => "The cluster kept every guarantee that was checked",
         Validity::Invalid => "The cluster violated a guarantee",
@@ -57,7 +57,7 @@ pub(super) fn banner(summary: &RunSummary) -> Markup {
 }
 
 /// Returns a symbol for the verdict, which is readable without colours.
-pub(super) fn mark(validity: Validity) -> Markup {
+pub(super) fn mark(validity: Validity) -> Html {
     let path = match validity {
         Validity::Valid => "M10 19l6 6 11-13",
         Validity::Unknown => "M13 14a5 5 0 1 1 7.5 4.3c-1.7 1-2.5 2-2.5 4M18 26.5v.1",
@@ -83,7 +83,7 @@ fn nanos(seconds: f64) -> u64 {
 }
 
 /// Returns each checker's verdict, the worst first.
-pub(super) fn checkers(verdicts: &[Verdict]) -> Markup {
+pub(super) fn checkers(verdicts: &[Verdict]) -> Html {
     let mut ordered: Vec<&Verdict> = verdicts.iter().collect();
     ordered.sort_by_key(|verdict| std::cmp::Reverse(verdict.validity));
     html! {
@@ -109,7 +109,7 @@ pub(super) fn checkers(verdicts: &[Verdict]) -> Markup {
     }
 }
 
-fn figures(checker: &str, figures: &Json) -> Markup {
+fn figures(checker: &str, figures: &Json) -> Html {
     let mut flat: Vec<(String, String)> = Vec::new();
     flatten("", figures, &mut flat);
     let left_out = flat.len().saturating_sub(FIGURES_MAX);
@@ -153,7 +153,7 @@ pub(super) fn anomalies(
     verdicts: &[Verdict],
     operations: &[Operation<'_>],
     windows: &[Window],
-) -> Markup {
+) -> Html {
     let all: Vec<(&str, &Anomaly)> = verdicts
         .iter()
         .flat_map(|verdict| verdict.anomalies.iter().map(|a| (verdict.checker.as_str(), a)))
@@ -178,7 +178,7 @@ pub(super) fn anomalies(
 }
 
 /// Escapes the text, and links each `#12` that is an event of this anomaly to its row.
-fn linked(text: &str, anomaly_number: usize, anomaly: &Anomaly) -> Markup {
+fn linked(text: &str, anomaly_number: usize, anomaly: &Anomaly) -> Html {
     let mut pieces = text.split('#');
     html! {
         (pieces.next().unwrap_or_default())
@@ -199,7 +199,7 @@ fn timeline_figure(
     anomaly: &Anomaly,
     operations: &[Operation<'_>],
     windows: &[Window],
-) -> Markup {
+) -> Html {
     let Some(view) = TimelineView::of(anomaly, operations, windows) else {
         return html! { p.soft { "None of its events is an operation of this history: there is nothing to draw." } };
     };
@@ -241,7 +241,7 @@ fn size(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 
-fn event_table(anomaly_number: usize, view: &TimelineView<'_>) -> Markup {
+fn event_table(anomaly_number: usize, view: &TimelineView<'_>) -> Html {
     html! {
         div.wide { table {
             tr { th { "events" } th { "process" } th { "operation" } th { "outcome" } th { "node" } th { "group, index" } th.n { "asked at" } th.n { "took" } }
@@ -266,7 +266,7 @@ fn event_table(anomaly_number: usize, view: &TimelineView<'_>) -> Markup {
     }
 }
 
-fn ended(operation: &Operation<'_>) -> Markup {
+fn ended(operation: &Operation<'_>) -> Html {
     let outcome = format::outcome(operation);
     let error = operation.complete.and_then(|event| event.error.as_deref());
     html! {
@@ -276,7 +276,7 @@ fn ended(operation: &Operation<'_>) -> Markup {
 }
 
 /// Returns a table of the operations by `f` and outcome, with the error codes.
-pub(super) fn operations(summary: &RunSummary, operations: &[Operation<'_>]) -> Markup {
+pub(super) fn operations(summary: &RunSummary, operations: &[Operation<'_>]) -> Html {
     let errors = errors(operations);
     html! {
         h2 { "Operations" }
@@ -314,7 +314,7 @@ pub(super) fn operations(summary: &RunSummary, operations: &[Operation<'_>]) -> 
     }
 }
 
-fn latencies(ended: &Ended) -> Markup {
+fn latencies(ended: &Ended) -> Html {
     html! {
         @if let Some(q) = ended.latency {
             @for ms in [q.p50_ms, q.p95_ms, q.p99_ms, q.p999_ms, q.max_ms] { td.n { (format::milliseconds(ms)) } }
@@ -350,7 +350,7 @@ fn errors<'a>(operations: &[Operation<'a>]) -> Vec<(ErrorOf<'a>, u64)> {
 }
 
 /// Returns a table of the faults, whether they were in force, and their effect on the clients.
-pub(super) fn faults(windows: &[Window], meter: &ImpactMeter) -> Markup {
+pub(super) fn faults(windows: &[Window], meter: &ImpactMeter) -> Html {
     html! {
         h2 { "Faults" }
         @if windows.is_empty() {
@@ -369,7 +369,7 @@ pub(super) fn faults(windows: &[Window], meter: &ImpactMeter) -> Markup {
     }
 }
 
-fn fault(window: &Window, meter: &ImpactMeter) -> Markup {
+fn fault(window: &Window, meter: &ImpactMeter) -> Html {
     let impact = window.has_effect().then(|| meter.impact(window));
     let lasted = match (window.lasts(), window.ended) {
         (false, _) => "at once".to_owned(),
@@ -401,7 +401,7 @@ fn fault(window: &Window, meter: &ImpactMeter) -> Markup {
 }
 
 /// Returns the errors in the nodes' logs.
-pub(super) fn findings(summary: &RunSummary) -> Markup {
+pub(super) fn findings(summary: &RunSummary) -> Html {
     html! {
         @if !summary.findings.is_empty() {
             h2 { "In the node logs" }
@@ -421,7 +421,7 @@ pub(super) fn findings(summary: &RunSummary) -> Markup {
 }
 
 /// Returns the settings of the run, the command that repeats it, and its files.
-pub(super) fn run(summary: &RunSummary) -> Markup {
+pub(super) fn run(summary: &RunSummary) -> Html {
     let rate =
         if summary.rate > 0.0 { format!("{} per second", summary.rate) } else { String::new() };
     let number = |number: u64| if number == 0 { String::new() } else { format::count(number) };
@@ -450,7 +450,7 @@ pub(super) fn run(summary: &RunSummary) -> Markup {
         @if !summary.files.is_empty() {
             h3 { "Files" }
             p { @for (index, file) in summary.files.iter().enumerate() {
-                @if index > 0 { (PreEscaped(" &middot; ")) }
+                @if index > 0 { (Html::from_already_escaped_const(" &middot; ")) }
                 a href={ "./" (href(file)) } { (file) }
             } }
         }

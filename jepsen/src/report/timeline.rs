@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format;
 use super::plots::tenths;
@@ -231,7 +231,7 @@ fn width_of(text: &str) -> f64 {
 }
 
 /// Draws the picture: the names of the processes stay, the rest scrolls.
-pub(super) fn picture(view: &TimelineView<'_>) -> Markup {
+pub(super) fn picture(view: &TimelineView<'_>) -> Html {
     let axis = Axis::of(view);
     // Processes of the anomaly first, in the order of their operations.
     let mut rows: BTreeMap<Process, usize> = BTreeMap::new();
@@ -281,7 +281,7 @@ fn bar(
     view: &TimelineView<'_>,
     axis: &Axis,
     top: f64,
-) -> Markup {
+) -> Html {
     let from = axis.x_of(operation.invoke.index);
     let text = text_of(operation, view);
     let open = operation.kind() == Kind::Info;
@@ -304,7 +304,7 @@ fn bar(
 }
 
 /// Draws the times of the anomaly's invocations and completions, as far as there is space.
-fn ticks(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
+fn ticks(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Html {
     let mut marked: BTreeSet<u64> = BTreeSet::new();
     for operation in &view.near {
         marked.insert(operation.invoke.index);
@@ -340,7 +340,7 @@ fn ticks(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
     }
 }
 
-fn shades(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
+fn shades(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Html {
     let mut free = f64::MIN;
     let mut named: Vec<(f64, f64, &Window, Option<String>)> = Vec::new();
     for window in &view.windows {

@@ -40,7 +40,7 @@ fn word(validity: Validity) -> &'static str {
 /// Returns the table for the terminal.
 pub fn text(results: &[CaseResult]) -> String {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_header(HEAD);
     for result in results {

@@ -256,7 +256,7 @@ impl OperationPicker {
 
     fn insert(&self) -> Option<Op> {
         let next = |key_count: u64| (key_count < self.max_keys).then_some(key_count + 1);
-        self.key_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok().map(Op::Insert)
+        self.key_count.try_update(Ordering::Relaxed, Ordering::Relaxed, next).ok().map(Op::Insert)
     }
 }
 

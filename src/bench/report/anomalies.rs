@@ -2,7 +2,7 @@
 //!
 //! Promises: each mode is listed with every distance that was measured, even without an anomaly.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::faults::bar;
 use super::format::{count, part, share};
@@ -12,12 +12,12 @@ use crate::oracle::counters::MoneyFigures;
 use crate::results::{Report, Run};
 
 /// Returns the section.
-pub(super) fn section(report: &Report) -> Markup {
+pub(super) fn section(report: &Report) -> Html {
     let content = html! { (counters(report)) (carts(report)) (others(report)) (money(report)) };
     titled("Application anomalies", &content)
 }
 
-fn head(what: &str, of: &[&str]) -> Markup {
+fn head(what: &str, of: &[&str]) -> Html {
     html! {
         tr {
             th { "mode" } th.n { "round trip" } th { "fault" }
@@ -27,11 +27,11 @@ fn head(what: &str, of: &[&str]) -> Markup {
     }
 }
 
-fn leading_cells(report: &Report, run: &Run) -> Markup {
+fn leading_cells(report: &Report, run: &Run) -> Html {
     html! { td { (row_label(report, run)) } td.n { (run.rtt_ms) " ms" } td { (run.fault) } }
 }
 
-fn counters(report: &Report) -> Markup {
+fn counters(report: &Report) -> Html {
     let runs: Vec<_> = valid_runs(report)
         .filter_map(|run| Some((run, run.counter.as_ref()?)))
         .filter(|(run, _)| run.workload != "inventory")
@@ -57,7 +57,7 @@ fn counters(report: &Report) -> Markup {
     }
 }
 
-fn carts(report: &Report) -> Markup {
+fn carts(report: &Report) -> Html {
     let runs: Vec<_> =
         valid_runs(report).filter_map(|run| Some((run, run.cart.as_ref()?))).collect();
     if runs.is_empty() {
@@ -84,7 +84,7 @@ fn carts(report: &Report) -> Markup {
     }
 }
 
-fn others(report: &Report) -> Markup {
+fn others(report: &Report) -> Html {
     let has_figures =
         |run: &Run| run.profile_fields_lost.is_some() || run.invariant_breaks.is_some();
     let runs: Vec<_> = valid_runs(report).filter(|run| has_figures(run)).collect();
@@ -118,7 +118,7 @@ fn others(report: &Report) -> Markup {
     }
 }
 
-fn money(report: &Report) -> Markup {
+fn money(report: &Report) -> Html {
     let runs: Vec<_> = valid_runs(report).filter_map(|run| Some((run, run.money?))).collect();
     if runs.is_empty() {
         return html! {};

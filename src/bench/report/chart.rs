@@ -8,7 +8,7 @@
 //! which stands for a role; the style sheet of the page gives the role its colour. The lines
 //! themselves are written here, over the axes, since plotters has no roles.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::*;
 
@@ -70,7 +70,7 @@ impl Chart<'_> {
     /// # Errors
     ///
     /// When plotters could not draw.
-    pub(super) fn draw(&self) -> Result<Markup, PageError> {
+    pub(super) fn draw(&self) -> Result<Html, PageError> {
         let (x, y) = (self.range(|point| point.0, self.x), self.range(|point| point.1, self.y));
         let mut svg = String::new();
         let drawn = match (self.x.log, self.y.log) {
@@ -85,7 +85,7 @@ impl Chart<'_> {
         let (width, height) = self.size;
         Ok(html! {
             svg.plot viewBox={ "0 0 " (width) " " (height) } role="img" {
-                (PreEscaped(inner)) (overlay)
+                (Html::from_already_escaped(inner.to_owned())) (overlay)
             }
         })
     }
@@ -110,7 +110,7 @@ impl Chart<'_> {
         svg: &mut String,
         x: A,
         y: B,
-    ) -> Result<Markup, DrawingAreaErrorKind<std::io::Error>>
+    ) -> Result<Html, DrawingAreaErrorKind<std::io::Error>>
     where
         A: AsRangedCoord<CoordDescType = X, Value = f64>,
         B: AsRangedCoord<CoordDescType = Y, Value = f64>,
@@ -159,7 +159,7 @@ impl Chart<'_> {
         Ok(overlay)
     }
 
-    fn line(&self, line: &Line, at: &dyn Fn((f64, f64)) -> (i32, i32)) -> Markup {
+    fn line(&self, line: &Line, at: &dyn Fn((f64, f64)) -> (i32, i32)) -> Html {
         let points: Vec<_> = line.points.iter().map(|point| (at(*point), point)).collect();
         let path: Vec<_> = points.iter().map(|((x, y), _)| format!("{x},{y}")).collect();
         let dashed = if line.dashed { " dashed" } else { "" };
@@ -179,7 +179,7 @@ impl Chart<'_> {
 }
 
 /// Returns the legend, with each name once.
-pub(super) fn legend<'a>(lines: impl IntoIterator<Item = &'a Line>) -> Markup {
+pub(super) fn legend<'a>(lines: impl IntoIterator<Item = &'a Line>) -> Html {
     let mut entries: Vec<(&str, &str, bool)> = Vec::new();
     for line in lines {
         let entry = (line.name.as_str(), line.colour.as_str(), line.dashed);

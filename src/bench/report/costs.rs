@@ -3,7 +3,7 @@
 //!
 //! Promises: only modes with the same load are compared; a figure that was not measured is a dash.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::faults::bar;
 use super::format::{self, count, digits, ms, or_dash, part, share};
@@ -17,7 +17,7 @@ use crate::run_spec::TRACE;
 use crate::stats::{median, per_second};
 
 /// Returns the highest throughput of each mode.
-pub(super) fn peaks(report: &Report) -> Markup {
+pub(super) fn peaks(report: &Report) -> Html {
     let runs = || valid_runs(report).filter(|run| is_peak(run));
     let found = cells(runs(), |run| Some(per_second(run.totals().ok, run.seconds)));
     let highest = found.values().copied().fold(0.0, f64::max);
@@ -44,7 +44,7 @@ pub(super) fn peaks(report: &Report) -> Markup {
 }
 
 /// Returns the bytes between nodes for one operation.
-pub(super) fn bytes(report: &Report) -> Markup {
+pub(super) fn bytes(report: &Report) -> Html {
     let known = || baseline_runs(report).filter(|run| run.wire_bytes_per_op.is_some());
     let workloads = workloads(known());
     let content = html! {
@@ -72,7 +72,7 @@ pub(super) fn bytes(report: &Report) -> Markup {
 }
 
 /// Returns the same by topology, for runs with enough nodes for a difference.
-fn by_topology(report: &Report) -> Markup {
+fn by_topology(report: &Report) -> Html {
     let linked = || {
         let nodes = fault_free_runs(report).filter(|run| !is_mesh(run)).map(|run| run.nodes).max();
         fault_free_runs(report)
@@ -110,7 +110,7 @@ fn visible(run: &Run) -> Option<f64> {
 
 /// Returns one workload at one distance in every mode: a recorded one, otherwise the one that was
 /// measured in most modes, at the greatest distance.
-pub(super) fn trace(report: &Report) -> Markup {
+pub(super) fn trace(report: &Report) -> Html {
     let modes_of =
         |workload: &str| labels(baseline_runs(report).filter(|run| run.workload == workload)).len();
     let best = workloads(baseline_runs(report))
@@ -145,7 +145,7 @@ pub(super) fn trace(report: &Report) -> Markup {
     }
 }
 
-fn trace_row(mode: &str, runs: &[&Run]) -> Markup {
+fn trace_row(mode: &str, runs: &[&Run]) -> Html {
     let middle =
         |of: &dyn Fn(&Run) -> Option<f64>| median(runs.iter().filter_map(|run| of(run)).collect());
     let write = |of: fn(&Run) -> Option<f64>| middle(&of);
@@ -174,7 +174,7 @@ fn refused(run: &Run) -> Option<f64> {
 }
 
 /// Returns the table of all runs.
-pub(super) fn all(report: &Report) -> Markup {
+pub(super) fn all(report: &Report) -> Html {
     html! {
         @if !report.runs.is_empty() {
             h2 { "All runs" }
@@ -192,7 +192,7 @@ pub(super) fn all(report: &Report) -> Markup {
     }
 }
 
-fn row(run: &Run) -> Markup {
+fn row(run: &Run) -> Html {
     let ok = run.totals().ok;
     let write = run.writes().map(|op| op.latency).filter(|latency| latency.count > 0);
     let visible = visible(run);

@@ -4,7 +4,7 @@
 //! Promises: every site has its own line, so that no outage disappears in an average; the time of
 //! the fault is shaded.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_ms, axis_s, axis_share, count, ms, or_dash, part, share};
@@ -24,7 +24,7 @@ fn with_fault(report: &Report) -> impl Iterator<Item = &Run> + Clone {
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn availability(report: &Report) -> Result<Markup, PageError> {
+pub(super) fn availability(report: &Report) -> Result<Html, PageError> {
     let mut runs: Vec<&Run> = with_fault(report).filter(|run| !run.per_second.is_empty()).collect();
     // Runs with the same fault are adjacent.
     runs.sort_by_key(|run| (run.fault != "partition", run.fault.clone(), run.workload.clone()));
@@ -46,7 +46,7 @@ pub(super) fn availability(report: &Report) -> Result<Markup, PageError> {
     Ok(titled("Availability during faults", &content))
 }
 
-fn picture(report: &Report, run: &Run) -> Result<Markup, PageError> {
+fn picture(report: &Report, run: &Run) -> Result<Html, PageError> {
     let mut sites: Vec<u64> =
         run.per_second.iter().flat_map(|second| second.sites.keys().copied()).collect();
     sites.sort_unstable();
@@ -74,7 +74,7 @@ fn picture(report: &Report, run: &Run) -> Result<Markup, PageError> {
     })
 }
 
-fn during(report: &Report, runs: &[&Run]) -> Markup {
+fn during(report: &Report, runs: &[&Run]) -> Html {
     html! {
         div.wide { table {
             tr {
@@ -100,7 +100,7 @@ fn during(report: &Report, runs: &[&Run]) -> Markup {
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn converge(report: &Report) -> Result<Markup, PageError> {
+pub(super) fn converge(report: &Report) -> Result<Html, PageError> {
     let length = |run: &Run| run.fault_s.map(|(from, to)| to - from);
     let partitions = || with_fault(report).filter(|run| run.fault == "partition");
     let by_length = lines(partitions(), length, |run| run.converge_ms);
@@ -141,7 +141,7 @@ pub(super) fn converge(report: &Report) -> Result<Markup, PageError> {
 }
 
 /// Returns a table cell with a bar in proportion to the value.
-pub(super) fn bar(value: f64, longest: f64, colour: &str) -> Markup {
+pub(super) fn bar(value: f64, longest: f64, colour: &str) -> Html {
     let width = if longest > 0.0 { (value / longest * 100.0).clamp(0.0, 100.0) } else { 0.0 };
     html! {
         td.bar { span class=(colour) style={ "width:" (format!("{width:.1}")) "%" } {} }

@@ -4,7 +4,7 @@
 //! Promises: latency and losses of a workload are side by side in the same colours; predictions of
 //! the model are dashed lines beside the measured ones.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::PageError;
 use super::chart::{Axis, Chart, Line, legend};
@@ -88,7 +88,7 @@ fn p99(run: &Run) -> Option<f64> {
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
+pub(super) fn section(report: &Report) -> Result<Html, PageError> {
     let mut rows = Vec::new();
     let distances = |workload: &&str| {
         distinct(
@@ -120,7 +120,7 @@ pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
     })
 }
 
-fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
+fn row(report: &Report, workload: &str) -> Result<Option<Html>, PageError> {
     let here = || baseline_runs(report).filter(move |run| run.workload == workload);
     let load = usual_load(here());
     let runs = || here().filter(move |run| Some(run.load) == load);
@@ -159,7 +159,7 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn visibility(report: &Report) -> Result<Markup, PageError> {
+pub(super) fn visibility(report: &Report) -> Result<Html, PageError> {
     let with_visibility = || {
         // A linearizable read waits for the write, so no client sees the lag.
         let lagging =
@@ -234,7 +234,7 @@ fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 /// # Errors
 ///
 /// When plotters could not draw.
-pub(super) fn by_rate(report: &Report) -> Result<Markup, PageError> {
+pub(super) fn by_rate(report: &Report) -> Result<Html, PageError> {
     let rate = |run: &Run| match run.load {
         Load::Open { rate } => Some(rate),
         Load::Closed { .. } => None,

@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format::{bytes, count, digits};
 use crate::results::{FILE, Load, Report, Run};
@@ -50,7 +50,7 @@ fn is_bad(run: &Run) -> bool {
 }
 
 /// Returns the title, and whether the results are valid.
-pub(super) fn banner(report: &Report) -> Markup {
+pub(super) fn banner(report: &Report) -> Html {
     let measured = report.runs.len();
     let bad: Vec<&Run> = report.runs.iter().filter(|run| is_bad(run)).collect();
     let checked =
@@ -122,7 +122,7 @@ fn date(ms: u64) -> String {
 }
 
 /// Returns the section about the method.
-pub(super) fn section(report: &Report) -> Markup {
+pub(super) fn section(report: &Report) -> Html {
     let machine = &report.machine;
     let mut rules: Vec<&str> = report.remarks.iter().map(String::as_str).collect();
     if rules.is_empty() {
@@ -152,7 +152,7 @@ pub(super) fn section(report: &Report) -> Markup {
 }
 
 /// Returns the report as JSON, for downloading it from the page.
-fn embedded_json(report: &Report) -> Markup {
+fn embedded_json(report: &Report) -> Html {
     let text = serde_json::to_vec(report).unwrap_or_default();
     html! {
         @if text.is_empty() || text.len() > EMBEDDED_BYTES_MAX {

@@ -24,7 +24,7 @@ mod selection;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 pub use self::advice::advice;
 pub use self::method::disturbance;
@@ -78,7 +78,7 @@ pub fn page(report: &Report) -> Result<String, PageError> {
     Ok(document("Tetrarch: latency and lost writes", &body))
 }
 
-fn document(title: &str, body: &Markup) -> String {
+fn document(title: &str, body: &Html) -> String {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {
@@ -86,7 +86,7 @@ fn document(title: &str, body: &Markup) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body { (body) }
         }
@@ -109,8 +109,9 @@ pub fn write_page(path: &Path, report: &Report) -> Result<(), PageError> {
 }
 
 /// Returns a section with its heading, or nothing if it has no content.
-fn titled(title: &str, content: &Markup) -> Markup {
-    html! { @if !content.0.is_empty() { h2 { (title) } (content) } }
+fn titled(title: &str, content: &Html) -> Html {
+    let is_empty = content.clone().into_string().is_empty();
+    html! { @if !is_empty { h2 { (title) } (content) } }
 }
 
 #[cfg(test)]

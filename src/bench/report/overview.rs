@@ -4,7 +4,7 @@
 //! Promises: the latencies of all rows are of one workload, distance and load. A figure that was not measured is
 //! marked, never assumed.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format::{ms, or_dash, part, share};
 use super::selection::{baseline_runs, colour, distinct, usual_load, valid_runs};
@@ -162,7 +162,7 @@ const fn purpose(mode: Mode) -> &'static str {
 }
 
 /// Returns the section with the table, and the advice for a replay.
-pub(super) fn section(report: &Report) -> Markup {
+pub(super) fn section(report: &Report) -> Html {
     html! {
         @if let Some(table) = overview(report) {
             h2 { "Which mode should I take?" }

@@ -40,7 +40,7 @@ pub(super) async fn run(
     }
     let mut warnings = Vec::new();
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
+    table.load_style(comfy_table::presets::NOTHING);
     table.set_header(["BACKUP", "NAMESPACES", "CONTENTS", "SIZE", "RESTORE POINTS", "CLUSTER"]);
     for (id, backup) in &backups {
         let Ok(backup) = backup else {

@@ -40,7 +40,7 @@ pub(super) fn of_figures(
     rows: impl IntoIterator<Item: Into<Row>>,
 ) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(headers).add_rows(rows);
+    table.load_style(presets::NOTHING).set_header(headers).add_rows(rows);
     for column in table.column_iter_mut().skip(label_columns) {
         column.set_cell_alignment(CellAlignment::Right);
     }
@@ -70,7 +70,7 @@ pub(super) fn draw(report: &Report) -> String {
 pub(super) fn draw_overview(overview: &Overview) -> String {
     let mut table = Table::new();
     table
-        .load_preset(presets::ASCII_HORIZONTAL_ONLY)
+        .load_style(presets::ASCII_HORIZONTAL_ONLY)
         .set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(table.width().unwrap_or(OVERVIEW_WIDTH));
     format!(

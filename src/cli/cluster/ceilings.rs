@@ -47,7 +47,7 @@ pub(super) async fn run(args: CeilingArgs, env: &Env) -> Result<(), CommandError
         return Ok(());
     }
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
+    table.load_style(comfy_table::presets::NOTHING);
     table.set_header(["pattern", "ceiling", "used", "overhead"]);
     for ceiling in ceilings {
         let sizes = [ceiling.bytes, ceiling.used_bytes, ceiling.overhead_bytes];

@@ -100,7 +100,7 @@ impl Summary<'_> {
 
     fn print_text(&self, data_dir: &Path) {
         let mut table = comfy_table::Table::new();
-        table.load_preset(comfy_table::presets::NOTHING);
+        table.load_style(comfy_table::presets::NOTHING);
         let zone_title = self.regions.as_ref().map(|_| "zone");
         table.set_header(["node", "URL", "pid", "groups led"].into_iter().chain(zone_title));
         let groups = data_groups(self.view).count();

@@ -51,7 +51,7 @@ impl TtlThrottle {
     fn add(&self, keys: i64) {
         let changed =
             |credit: i64| (credit != UNLIMITED).then(|| (credit + keys).min(TTL_CREDIT_MAX));
-        let _before = self.0.fetch_update(Relaxed, Relaxed, changed);
+        let _before = self.0.try_update(Relaxed, Relaxed, changed);
     }
 }
 

@@ -48,7 +48,7 @@ pub enum CodecError {
 
 /// Encodes a value after a version byte.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    let bytes = postcard::to_io(value, vec![VERSION])
+    let bytes = postcard::serialize_with_flavor(value, vec![VERSION])
         .expect("a vector takes any length, and our types always serialize");
     Bytes::from(bytes)
 }
@@ -127,8 +127,9 @@ fn append_entry(mut bytes: Vec<u8>, entry: &Entry) -> Vec<u8> {
         EntryPayload::Membership(membership) => (EntryKind::Membership(membership.clone()), None),
     };
     bytes.push(VERSION);
-    let mut bytes = postcard::to_io(&EntryHeader { log_id: entry.log_id, kind }, bytes)
-        .expect("a vector takes any length, and our types always serialize");
+    let mut bytes =
+        postcard::serialize_with_flavor(&EntryHeader { log_id: entry.log_id, kind }, bytes)
+            .expect("a vector takes any length, and our types always serialize");
     if let Some(raw) = raw {
         bytes.extend_from_slice(raw);
     }
@@ -198,7 +199,7 @@ pub struct EncodedMembership {
 impl EncodedMembership {
     /// Encodes a membership.
     pub fn new(membership: StoredMembership) -> Self {
-        let bytes = postcard::to_io(&membership.to_form(), Vec::new())
+        let bytes = postcard::serialize_with_flavor(&membership.to_form(), Vec::new())
             .expect("a vector takes any length, and our types always serialize");
         Self { membership: Arc::new(membership), bytes: Bytes::from(bytes) }
     }
@@ -218,7 +219,7 @@ pub fn encode_applied_state(
     let mut bytes =
         Vec::with_capacity(ENTRY_HEADER_BYTES + membership.bytes.len() + leader_changes.len());
     bytes.push(VERSION);
-    let mut bytes = postcard::to_io(&log_id.to_form(), bytes)
+    let mut bytes = postcard::serialize_with_flavor(&log_id.to_form(), bytes)
         .expect("a vector takes any length, and our types always serialize");
     bytes.extend_from_slice(&membership.bytes);
     bytes.extend_from_slice(leader_changes);
@@ -250,7 +251,7 @@ pub fn encode_append(request: &AppendRequest) -> Bytes {
     let entries: usize = request.entries.iter().map(|entry| 4 + entry_capacity(entry)).sum();
     let mut bytes = buffers::with_capacity(APPEND_HEADER_BYTES + entries);
     bytes.push(VERSION);
-    let mut bytes = postcard::to_io(&header, bytes)
+    let mut bytes = postcard::serialize_with_flavor(&header, bytes)
         .expect("a vector takes any length, and our types always serialize");
     for entry in &request.entries {
         let start = bytes.len() + 4;

@@ -214,7 +214,7 @@ impl FeedTask {
                 read = self.read(feed, freshness, &context) => read,
                 () = self.wakeup.closed() => return Err(WatchEnd::Stopping),
             };
-            *due = Some(freshness).filter(|_| read != Ok(false));
+            *due = (read != Ok(false)).then_some(freshness);
             if read.is_ok() {
                 self.gives_up_at = None;
                 return Ok(());

@@ -143,7 +143,7 @@ impl ConcurrencyLimits {
         }
         let all = self.requests_max + self.requests_max / RESERVE_DIVISOR;
         let more = |running: usize| (running < all).then_some(running + 1);
-        let running = self.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let running = self.requests.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         let is_beyond_limit = running.map_err(|_all| TOO_MANY_REQUESTS)? >= self.requests_max;
         Ok(Some(RequestPermit {
             running: &self.requests,
@@ -162,7 +162,7 @@ impl ConcurrencyLimits {
         let all = self.requests_max / RESERVE_DIVISOR;
         let max = if precedence == Precedence::Urgent { all } else { all / 2 };
         let more = |running: usize| (running < max).then_some(running + 1);
-        self.preferred.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        self.preferred.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(RequestPermit {
             running: &self.preferred,
             reserve: (precedence == Precedence::Urgent).then_some((&self.urgent_reserve, true)),

@@ -1,4 +1,4 @@
-//! Tests of patches: the examples of the RFCs, and limits. `tests/scripts/patches.rs` compares the
+//! Tests of patches: the examples of the RFCs, and limits. `tests/golden/patches.rs` compares the
 //! results with another implementation.
 
 use proptest::prelude::*;

@@ -210,8 +210,8 @@ pub enum HelloError {
     #[error("unknown handshake format {0:?}")]
     Format(Option<u8>),
     /// The bytes cannot be decoded.
-    #[error("malformed message: {0}")]
-    Malformed(postcard::Error),
+    #[error("malformed message: {0:?}")]
+    Malformed(postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>),
 }
 
 impl Hello {
@@ -243,7 +243,7 @@ impl HandshakeRejection {
 }
 
 fn encode<T: Serialize>(value: &T) -> Bytes {
-    let bytes = postcard::to_io(value, vec![FORMAT])
+    let bytes = postcard::serialize_with_flavor(value, vec![FORMAT])
         .expect("plain numbers and strings always encode, and a vector always grows");
     Bytes::from(bytes)
 }

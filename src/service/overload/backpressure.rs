@@ -118,7 +118,7 @@ impl Backpressure {
             let after = credit + change;
             (after >= reserve).then_some(after.min(CREDIT_MAX))
         };
-        self.credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed).is_ok()
+        self.credit.try_update(Ordering::Relaxed, Ordering::Relaxed, changed).is_ok()
     }
 
     /// Notes a request that is refused for overload. Returns by how long its response must be delayed, if at all.

@@ -62,8 +62,8 @@ impl HistoryHeader {
     pub(crate) fn encode(&self) -> Bytes {
         let released = (self.written_ms, &self.partitions);
         let encoded = match &self.times {
-            None => postcard::to_stdvec(&released),
-            Some(times) => postcard::to_stdvec(&(released, TIMES_VERSION, times)),
+            None => postcard::to_vec(&released),
+            Some(times) => postcard::to_vec(&(released, TIMES_VERSION, times)),
         };
         encoded.expect("a summary is plain data").into()
     }

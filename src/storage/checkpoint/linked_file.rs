@@ -58,7 +58,8 @@ impl Links {
         if self.segments.is_empty() {
             return Vec::new();
         }
-        let mut bytes = postcard::to_io(self, vec![VERSION]).expect("links are plain data");
+        let mut bytes =
+            postcard::serialize_with_flavor(self, vec![VERSION]).expect("links are plain data");
         let (len, crc) = (format::length(bytes.len()), crc32c::crc32c(&bytes));
         bytes.put_u32_le(len);
         bytes.put_u32_le(crc);

@@ -129,10 +129,10 @@ impl Manifest {
         let vectors: Vec<_> = self.rows.iter().map(|file| file.vector.as_deref()).collect();
         let encoded = match &self.floors.times {
             times if vectors.iter().any(Option::is_some) => {
-                postcard::to_io(&(self, times, vectors), vec![VECTORS_VERSION])
+                postcard::serialize_with_flavor(&(self, times, vectors), vec![VECTORS_VERSION])
             }
-            None => postcard::to_io(self, vec![VERSION]),
-            Some(times) => postcard::to_io(&(self, times), vec![TIMED_VERSION]),
+            None => postcard::serialize_with_flavor(self, vec![VERSION]),
+            Some(times) => postcard::serialize_with_flavor(&(self, times), vec![TIMED_VERSION]),
         };
         let mut bytes = encoded.expect("a manifest is plain data");
         bytes.put_u32_le(crc32c::crc32c(&bytes));

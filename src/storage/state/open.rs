@@ -163,7 +163,7 @@ impl State {
             histories.push((group.id, history, (base.unwrap_or(0), index)));
             let RowTotals { rows, digest, bytes } = layers.delta;
             let totals = IndexTotals { index, metadata, base, rows, digest, bytes };
-            let encoded = postcard::to_stdvec(&totals).expect("totals are plain data");
+            let encoded = postcard::to_vec(&totals).expect("totals are plain data");
             inner.engine.insert(META, &group.id.to_be_bytes(), &encoded)?;
         }
         inner.engine.close()?;

@@ -15,7 +15,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use s3s::auth::SimpleAuth;
-use s3s::service::{S3ServiceBuilder, SharedS3Service};
+use s3s::service::{S3Service, S3ServiceBuilder};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
@@ -48,7 +48,7 @@ type Chooser = Box<dyn FnMut(&Method, &str) -> Fault + Send>;
 
 /// What the proxy does, and has done.
 struct Proxy {
-    server: SharedS3Service,
+    server: S3Service,
     chooser: Mutex<Chooser>,
     faults: AtomicU64,
     /// Wakes held requests when the faults change.
@@ -78,7 +78,7 @@ impl Proxy {
             Fault::Full => {
                 // A client that is still sending would miss the response.
                 s3s::Body::from(request.into_body())
-                    .store_all_unlimited()
+                    .store_all_limited(usize::MAX)
                     .await
                     .map_err(io::Error::other)?;
                 let response = Response::builder().status(StatusCode::INSUFFICIENT_STORAGE);
@@ -87,7 +87,7 @@ impl Proxy {
             Fault::Hang => std::future::pending().await,
             Fault::Hold => changed.await,
         }
-        let response = self.server.call(request).await.map_err(io::Error::other)?;
+        let response = Service::call(&self.server, request).await.map_err(io::Error::other)?;
         if fault == Fault::Lose { Err(io::Error::other("lost")) } else { Ok(response) }
     }
 
@@ -126,7 +126,7 @@ impl S3Server {
         let mut service = S3ServiceBuilder::new(files);
         service.set_auth(SimpleAuth::from_single("test-id", "test-secret"));
         let proxy = Arc::new(Proxy {
-            server: service.build().into_shared(),
+            server: service.build(),
             chooser: Mutex::new(Box::new(|_, _| Fault::None)),
             faults: AtomicU64::new(0),
             changed: tokio::sync::Notify::new(),

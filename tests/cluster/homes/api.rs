@@ -19,10 +19,10 @@ use tetrarch_etcd_client::messages::{
 };
 
 use super::{PATIENT, start_with};
+use crate::keys::transactions::client;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch_with};
 use crate::support::wait::{GIVE_UP_AFTER, wait_until};
-use crate::transactions::client;
 
 const NS: &str = "orders";
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -270,7 +270,7 @@ impl Regions {
         assert_eq!((home.home.as_str(), Some(home.group)), ("us", before.place.group));
         self.wait_for_voters(home.group, [4, 5, 6]).await;
 
-        let other = crate::transactions::client(self.cluster.urls(&[2]));
+        let other = crate::keys::transactions::client(self.cluster.urls(&[2]));
         other.adopt_session(&before.session.unwrap());
         let read = other.get(NS, b"moved", ReadMode::Session).await.unwrap().unwrap();
         assert_eq!(read.etag, before.etag);

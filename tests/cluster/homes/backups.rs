@@ -12,11 +12,11 @@ use tetrarch::wire::{GroupView, HomeDetails};
 use tokio::process::{Child, Command};
 
 use super::start_with;
+use crate::keys::transactions::client;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch_with};
 use crate::support::node::binary;
 use crate::support::wait::wait_until;
-use crate::transactions::client;
 
 /// The zones of a cluster in which only `eu` can have a home.
 const ONE_FULL_REGION: [&str; 5] = ["eu", "eu", "eu", "us", "ap"];

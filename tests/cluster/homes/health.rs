@@ -5,7 +5,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{start, start_with};
-use crate::replace::state_is;
+use crate::membership::replace::state_is;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch_with};
 use crate::support::wait::wait_until;

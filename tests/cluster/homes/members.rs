@@ -2,7 +2,7 @@
 
 use super::health::{run, try_run, wait_for_output, wait_until_eu_can_be_lost};
 use super::start_with;
-use crate::replace::state_is;
+use crate::membership::replace::state_is;
 use crate::support::cluster::{Cluster, Shape};
 
 async fn assert_refused(cluster: &Cluster, command: &str, advice: &str) {

@@ -33,7 +33,8 @@ pub(super) struct Marker {
 impl Marker {
     /// Writes the marker, after the files of sled were synced. A power cut may lose it.
     pub(super) fn write(&self, dir: &Path) -> Result<(), StorageError> {
-        let mut bytes = postcard::to_io(self, vec![VERSION]).expect("a marker is plain data");
+        let mut bytes =
+            postcard::serialize_with_flavor(self, vec![VERSION]).expect("a marker is plain data");
         bytes.put_u32_le(crc32c::crc32c(&bytes));
         fs::write(dir.join(MARKER), bytes).map_err(|e| StorageError::io("close", dir, e))
     }

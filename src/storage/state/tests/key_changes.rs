@@ -317,13 +317,13 @@ fn one_call_skips_a_bounded_number_of_versions() {
 fn messages_of_searches_keep_their_bytes() {
     let query =
         KeyChangesQuery { key: "k".into(), below: 2, limit: 3, bytes_max: 4, until_ms: Some(5) };
-    assert_eq!(postcard::to_stdvec(&query).unwrap(), [1, b'k', 2, 3, 4, 1, 5]);
+    assert_eq!(postcard::to_vec(&query).unwrap(), [1, b'k', 2, 3, 4, 1, 5]);
     let versions = vec![KeyVersion { index: 2, kind: 3, at_ms: Some(4), row: Some("v".into()) }];
     let changes =
         KeyChanges { versions, replaced: Some((5, None)), next: Some(6), floor: 7, floor_ms: 8 };
     let bytes = [1, 2, 3, 1, 4, 1, 1, b'v', 1, 5, 0, 1, 6, 7, 8];
-    assert_eq!(postcard::to_stdvec(&changes).unwrap(), bytes);
+    assert_eq!(postcard::to_vec(&changes).unwrap(), bytes);
     let index =
         TimeIndex { first_later: Some(2), oldest_ms: Some(3), applied: 4, floor: 5, floor_ms: 6 };
-    assert_eq!(postcard::to_stdvec(&index).unwrap(), [1u8, 2, 1, 3, 4, 5, 6]);
+    assert_eq!(postcard::to_vec(&index).unwrap(), [1u8, 2, 1, 3, 4, 5, 6]);
 }

@@ -26,7 +26,7 @@ impl Paced {
         let clock = Arc::new(ManualClock::default());
         let left = Arc::clone(&credit);
         let admits = move || {
-            left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+            left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
                 .is_ok()
         };
         let permits = Arc::new(Semaphore::new(permits));
