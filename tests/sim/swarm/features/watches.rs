@@ -109,13 +109,21 @@ impl Feature for Watches {
             }
             Err(why) => {
                 self.began.set(user.now());
-                let call = Call::get("/v1/ns/feed/watch").header("prefer", "wait=1");
-                let now = user.decide(&call).await?;
-                self.watcher.cursor.replace(now.header("kv-cursor").unwrap().to_owned());
+                self.watcher.cursor.replace(cursor_after_all_writes(user).await?);
                 Ok(Step::Failed(why))
             }
         }
     }
+}
+
+/// Returns the cursor of a new watch that shows none of the acknowledged writes. Without the session of a linearizable
+/// scan, the watch would begin at the replicas of its node, which may lag.
+async fn cursor_after_all_writes(user: &User) -> Verdict<String> {
+    let scan = user.decide(&Call::get("/v1/ns/feed/keys")).await?;
+    let session = scan.header("kv-session").unwrap();
+    let call = Call::get("/v1/ns/feed/watch").header("kv-session", session);
+    let response = user.decide(&call.header("prefer", "wait=1")).await?;
+    Ok(response.header("kv-cursor").unwrap().to_owned())
 }
 
 /// Adds 1 to counters, one after the other.
