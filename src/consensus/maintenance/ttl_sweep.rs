@@ -147,7 +147,7 @@ mod tests {
                 sweep.rewind(entry);
             }
             if let Some((range, page)) = read {
-                sweep.read_finished(&range, Some(page).filter(|_| !has_fault()));
+                sweep.read_finished(&range, (!has_fault()).then_some(page));
             }
             most_read = most_read.max(sweep.read.len());
             let (mut expired, mut result) = (sweep.take_expired(now_ms), StepResult::AllExpired);

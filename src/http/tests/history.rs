@@ -56,7 +56,8 @@ async fn reads_of_the_past_are_refused_with_a_reason() {
     // The other nodes do not exist, and only a known time is compared with `history`.
     let env = api.service.env();
     let now_ms = env.clock.wall_ms();
-    env.cluster_clock().compare(&*env.clock, &[now_ms..=now_ms], Some(3));
+    let peer_clock = now_ms..=now_ms;
+    env.cluster_clock().compare(&*env.clock, &[peer_clock], Some(3));
     for body in
         [r#"{"name":"e","mode":"eventual","type":"lww"}"#, r#"{"name":"off","history":"0s"}"#]
     {

@@ -43,7 +43,7 @@ impl Expected {
         let from = index.map_or(0, |index| index + 1);
         let removed = group.entries.split_off(&from);
         if let Some((first, _)) = removed.first_key_value() {
-            group.next = Some(*first).filter(|_| !group.entries.is_empty());
+            group.next = (!group.entries.is_empty()).then_some(*first);
             group.next = group.next.or(group.purged.as_ref().map(|log_id| log_id.index + 1));
         }
     }
