@@ -6,7 +6,7 @@ use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::quota::Charge;
 use tetrarch_service::{CatalogChange, Context, Service};
 
-/// A ceiling, with what counts for it.
+/// A ceiling, with the usage that counts against it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ceiling {
     /// The names of the namespaces; `*` matches any characters.
@@ -22,7 +22,7 @@ pub struct Ceiling {
 pub struct Ceilings<'a>(pub &'a Service);
 
 impl Ceilings<'_> {
-    /// Returns those of a catalog.
+    /// Returns the ceilings that a catalog defines, each with its present usage.
     pub fn of(self, catalog: &Catalog) -> Vec<Ceiling> {
         let with_charge = |(pattern, bytes): (&String, &u64)| Ceiling {
             pattern: pattern.clone(),

@@ -4,8 +4,13 @@
 //! such case: if it made all nodes unready, the keys that work would be down too. A rolling restart asks whether the
 //! node serves everything again, so a node that has not been ready yet needs all groups.
 //!
-//! A home, a namespace with a group of its own in one zone, is down whenever that zone is. So a starting node waits only
-//! for the homes in which it votes, and for the rest clients ask about one namespace.
+//! A *home*, a namespace with a Raft group of its own in one zone, is down whenever that zone is. So a starting node
+//! waits only for the homes in which it votes. A client that needs another home asks for the readiness of that
+//! namespace.
+//!
+//! An *obstacle* is a reason, as text, why the node cannot serve something. The *catalog* is the replicated description
+//! of the cluster. A *shard* is this node's copy of an eventually consistent namespace. A node is *sick* if it runs but
+//! is degraded, for example by a slow link.
 //!
 //! Promises: sends no requests, and never waits. Relies on the consensus module for leaders, the age of their
 //! confirmation and the fitness of this node, and on the transport for the connected nodes.
@@ -42,7 +47,7 @@ pub struct Readiness {
 }
 
 impl Admin {
-    /// Returns when the node has been ready for the first time, so that this is known also if no client has asked.
+    /// Polls the readiness until the node is ready for the first time, so that this is recorded even if no client asks.
     #[boxed]
     pub async fn wait_until_ready(self) {
         while self.state.first_ready.get().is_none() {
@@ -70,9 +75,9 @@ impl Admin {
         let groups = self.unserved(&catalog, &common);
         obstacles.extend(groups.describe(|silent| coordinator.describe_unreachable(silent)));
         let linearizable = obstacles.is_empty();
-        let of_shards = coordinator.shards.obstacle();
-        let eventual = is_healthy && of_shards.is_none();
-        obstacles.extend(of_shards);
+        let shard_obstacle = coordinator.shards.obstacle();
+        let eventual = is_healthy && shard_obstacle.is_none();
+        obstacles.extend(shard_obstacle);
         let homes = self.unserved(&catalog, &home_groups(&catalog));
         if homes.groups().next().is_some() {
             obstacles
@@ -85,16 +90,17 @@ impl Admin {
         }
         let was_ready = self.state.first_ready.get().is_some();
         let sickness = self.own_sickness();
-        obstacles.extend(sickness.map(|it| format!("this node {}", health::sick::predicate(it))));
+        obstacles.extend(sickness.map(|why| format!("this node {}", health::sick::predicate(why))));
         let is_worse = sickness.is_some() || groups.is_own_fault(common.len());
         let overall = was_ready && is_running && has_shards && !is_worse;
         Readiness { overall, linearizable, stale, eventual, obstacles }
     }
 
     /// Returns why this node cannot serve the writes and the linearizable reads of a namespace; nothing if it can. The
-    /// texts have no names. A sickness does not count, since it is judged by nodes that the namespace may not need.
+    /// texts name no namespace. A sickness does not count, since it is judged by nodes that the namespace may not need.
     ///
-    /// An unknown name counts as that of a spread namespace, unless the client may learn that there is none.
+    /// `may_know` says whether the client may learn that the namespace does not exist. If not, an unknown name gets the
+    /// answer for a namespace whose keys are spread over all groups outside homes.
     pub fn namespace_obstacles(&self, name: &str, may_know: bool) -> Vec<String> {
         let coordinator = &*self.coordinator;
         let catalog = self.service.catalog();
@@ -222,7 +228,8 @@ impl Unserved {
         reasons
     }
 
-    /// Returns whether the node serves none of so many groups, or lags in most of its own.
+    /// Returns whether the node serves none of the `groups` that were checked, or lags in most of those that it holds.
+    /// A group that only changes its leader counts as served.
     const fn is_own_fault(&self, groups: usize) -> bool {
         let leaderless = self.leaderless.len() - self.electing;
         self.without_majority.len() + leaderless + self.unreachable.len() >= groups
@@ -258,7 +265,7 @@ impl Admin {
             }
             _ => symptom.is_unfit(),
         };
-        own.map(|it| it.symptom).filter(counts)
+        own.map(|diagnosis| diagnosis.symptom).filter(counts)
     }
 
     /// Returns those of these groups that this node cannot serve.
@@ -271,8 +278,8 @@ impl Admin {
             let status = self.coordinator.groups.status(*group);
             let is_reached = |node: &&NodeId| self.coordinator.transport.is_connected(**node);
             let others = entry.replicas.iter().filter(|node| **node != self.coordinator.node);
-            let (here, silent): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(is_reached);
-            let reached = here.len();
+            let (connected, silent): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(is_reached);
+            let reached = connected.len();
             unserved.any_unreadable |= reached == 0 && status.is_none();
             if entry.replicas.contains(&self.coordinator.node) && !is_quarantined(*group) {
                 unserved.held += 1;

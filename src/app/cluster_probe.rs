@@ -1,5 +1,8 @@
 //! Asks other nodes over HTTP whether they belong to a cluster, for a node that has none yet.
 //!
+//! The *founders*, the nodes that create a cluster, must not create a second one beside an existing one. So they first
+//! wait until each node in the setting `founding-probe` has answered that it has no cluster, or is absent from DNS.
+//!
 //! Promises: a node that is still reading its files is not taken for one without a cluster. The requests need no token,
 //! and work with nodes of release 0.3.0 and later. A node in `founding-probe` has to answer only once, since one that
 //! cannot join may exit and restart meanwhile.

@@ -1,7 +1,7 @@
 //! Asks the members that the setting `join` names to add this node, with its zone and role.
 //!
-//! Promises: the request may be repeated after any failure or crash. A reader does not join a cluster that
-//! would give it votes.
+//! Promises: the request may be repeated after any failure or crash. A *reader* (a read replica, which must never vote)
+//! does not join a cluster that would make it a voter.
 
 use futures_util::future::join_all;
 
@@ -19,7 +19,7 @@ use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{ChangeReply, KnownNode, NewNode, NodeView, Outcome};
 
-/// How the progress of a node begins after its request has failed.
+/// The start of the progress text that a node shows after its request has failed.
 const RETRYING: &str = "it is trying again to join the cluster";
 
 /// Returns a client of these members, which connects as this node does.
@@ -45,8 +45,8 @@ pub(super) fn request(config: &Config, identity: &Identity, address: &str) -> Ne
     request
 }
 
-/// Sends the request until a member decides; returns the record of the cluster. The node waits without a limit for
-/// founders that have not created the cluster yet.
+/// Sends the request until a member decides; returns the record of the cluster. The node waits without a limit while
+/// the nodes that it asks have not created their cluster yet.
 pub(super) async fn ask(
     mut client: Client,
     token: Option<&AdminToken>,
@@ -149,8 +149,8 @@ async fn would_vote_as_reader(client: &Client, request: &NewNode) -> Result<bool
         Err(error) if error.is_retryable() => Err(error),
         // A node's certificate does not allow reading the settings.
         Err(_refused) => {
-            let mut data = status.view.groups.iter().filter(|group| group.id != 0);
-            Ok(data.any(|group| group.voters.len() >= voters))
+            let mut data_groups = status.view.groups.iter().filter(|group| group.id != 0);
+            Ok(data_groups.any(|group| group.voters.len() >= voters))
         }
     }
 }

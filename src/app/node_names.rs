@@ -1,4 +1,5 @@
-//! Tells from DNS which of some nodes exist, for founders that must not overlook a member of an existing cluster.
+//! Tells from DNS which of some nodes exist. Nodes that are about to create a cluster need this, since they must not
+//! overlook a member of an existing one.
 //!
 //! Promises: an outage of DNS never counts as the absence of a node. A node is absent if the name server says that its
 //! name does not exist. In Kubernetes without upstream name servers, the lookup of an absent pod fails instead. There

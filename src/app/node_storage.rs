@@ -50,6 +50,8 @@ impl NodeStorage {
             log.close().await;
             return Err(error);
         }
+        // A setting names other nodes, but the directory may hold a one-node cluster from an earlier start. If nothing
+        // was ever stored in it, it is emptied so that the node can join. Otherwise the start may be refused.
         if let Some(setting) = setting {
             let opened = (identity.clone(), log.clone(), state.clone());
             let standing = env.tasks.blocking(move || examine(&opened.0, &opened.1, &opened.2));
@@ -111,7 +113,7 @@ fn open_files<'a>(
     let start_progress = env.tasks.progress().clone();
     let open = move || {
         let log = Log::open(Arc::clone(&disk), "log".into(), options, &own_env, log_metrics)?;
-        // Until the peers have accepted this node.
+        // What the log writes is marked as provisional until the peers have accepted this node.
         log.set_provisional(!planted::active(Bug::OfflineBatchesCount));
         let state_options = StateOptions {
             opens_without_damaged: true,

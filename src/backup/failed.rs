@@ -1,5 +1,8 @@
 //! Removes the chunks of a backup or a restore point that has failed, so that they do not fill the location.
 //!
+//! The *location* is the directory or bucket with the backups. Their data is in *chunks*, which backups share, and each
+//! backup has a *manifest* that lists its chunks. A *restore point* adds later changes to a backup.
+//!
 //! Promises: it removes only chunks that this process has added and that no backup uses, and runs alone like any other
 //! clean-up (`prune`). Other unused chunks may belong to backups whose manifests are only being moved or copied.
 

@@ -1,15 +1,20 @@
 //! Removes objects from a bucket that is too full to take the lock of a clean-up.
 //!
+//! A clean-up (`prune`) normally writes a lock object first, which keeps backups out, but a full bucket refuses that
+//! write. *Chunks* hold the data, and backups share them. A *manifest* lists the chunks of a backup, and a *point*
+//! those of a later restore point.
+//!
 //! ```text
 //!   take the lock ---> it is taken: remove the rest as usual
 //!     ^   '---> still full: read some objects, check, delete them, check ---> another process: write them back
 //!     '-------------------------------------------------------------------'
 //! ```
 //!
-//! Other processes cannot see this one, so it runs only at the operator's request (`prune --no-lock`), who must start no
-//! backup meanwhile. The checks are for one that starts nevertheless, such as by a schedule. A process that relies on a
-//! chunk has written its lock before it found the chunk, and has written its manifest or point before it ends the lock.
-//! So if there is no lock after a deletion, and then no new manifest or point, nobody relies on what was deleted.
+//! Without the lock, other processes cannot see this one, so it runs only at the operator's request
+//! (`prune --no-lock`), who must start no backup meanwhile. The checks are for one that starts nevertheless, such as by
+//! a schedule. A process that relies on a chunk has written its lock before it found the chunk, and has written its
+//! manifest or point before it ends the lock. So if there is no lock after a deletion, and then no new manifest or
+//! point, nobody relies on what was deleted.
 //!
 //! Promises: nothing is deleted while another process has a lock. If a backup begins during the one request that deletes
 //! some objects, they are written back, or the error says to verify that backup.

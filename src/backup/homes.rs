@@ -1,5 +1,8 @@
 //! What a backup records of homes, the namespaces with a group of their own in one zone, and where a restore puts them.
 //!
+//! A backup consists of a full copy, which its *manifest* describes, and of later restore *points* with the changes
+//! since. Each of them goes on without a home that is down:
+//!
 //! ```text
 //!   backup ---> point ---> point ---> point ---> point
 //!   has it      has it     missing    missing    has it again, with the changes since the first point
@@ -101,7 +104,8 @@ impl Manifest {
     pub(crate) fn home_copies(&self) -> BTreeMap<u64, HomeCopy> {
         let mut copies = self.earlier_home_copies.clone();
         for namespace in self.namespaces.iter().filter(|namespace| is_home(namespace)) {
-            // Without a history, its keys stay those of the full backup.
+            // If the nodes do not record its changes, restore points add nothing: its copy stays that of the full
+            // backup.
             if is_recorded(namespace) || !copies.contains_key(&namespace.id) {
                 let group = self.home_of(namespace.id).map(|home| home.group);
                 let name = namespace.name.clone();
@@ -111,8 +115,10 @@ impl Manifest {
         copies
     }
 
-    /// Returns those of [`Self::indexes`] that were read after an earlier time. The groups of missing and deleted homes
-    /// are older than the rest, and all homes are read shortly before the moment.
+    /// Returns the log index of each group that was certainly read after `time_ms`, a time before this state.
+    ///
+    /// That leaves out missing and deleted homes, whose indexes are from an earlier state. It leaves out all homes if
+    /// `time_ms` is within `CUT_HOME_AGE_MAX_MS` of this state, since a home may be read that much earlier.
     pub(crate) fn indexes_after(&self, time_ms: u64) -> BTreeMap<u64, u64> {
         let mut indexes = self.indexes();
         if self.moment_ms.is_some_and(|moment| moment.abs_diff(time_ms) <= CUT_HOME_AGE_MAX_MS) {

@@ -1,4 +1,4 @@
-//! Tells the errors of a store apart: a refusal, a lack of space, a refused certificate.
+//! Tells the errors of the object store that holds backups apart: a refusal, a lack of space, a refused certificate.
 //!
 //! Relies on: two texts of `object_store`, whose types for them are private. The tests fail if they change.
 
@@ -16,7 +16,7 @@ pub(super) fn is_refusal(error: &object_store::Error) -> bool {
     matches!(error, PermissionDenied { .. } | Unauthenticated { .. } | AlreadyExists { .. })
 }
 
-/// Returns whether a bulk delete of S3 or Azure has kept one object. The others are not affected.
+/// Returns whether a bulk delete of S3 or Azure has failed for one object, which does not affect the others.
 pub(super) fn is_kept_by_bulk_delete(error: &object_store::Error) -> bool {
     error.to_string().contains("request failed for key")
 }

@@ -1,7 +1,9 @@
 //! Finds writes that are missing from the restore points which a release up to 0.5.0 has made.
 //!
-//! Those releases did not notice if the history of an `ordered` namespace was turned off and on again between two restore
-//! points. Such a namespace numbers its changes without gaps, so a gap shows in the revisions of the recorded writes:
+//! A *restore point* adds the changes since the last one to a backup. It takes them from the *history* of a namespace,
+//! the nodes' record of its recent writes. Those releases did not notice if the history of an `ordered` namespace was
+//! turned off and on again between two restore points. A namespace with that layout gives its changes consecutive
+//! numbers, the *revisions*, so a gap shows in the recorded writes:
 //!
 //! ```text
 //! put with revision 7, delete, put with revision 9    complete
@@ -56,16 +58,19 @@ pub async fn unrecorded_writes(
     manifest: &Manifest,
 ) -> Result<Vec<String>, BackupError> {
     let ordered = || manifest.namespaces.iter().filter(|namespace| namespace.layout == "ordered");
-    let mut all: BTreeMap<NamespaceId, Revisions> = ordered()
+    let mut by_namespace: BTreeMap<NamespaceId, Revisions> = ordered()
         .map(|namespace| (NamespaceId(namespace.id), Revisions::default()))
         .collect_btree();
-    if all.is_empty() || manifest.has_lease_log() {
+    // Only later releases store the changes of leases (the lease log), so such a backup is not affected.
+    if by_namespace.is_empty() || manifest.has_lease_log() {
         return Ok(Vec::new());
     }
     for chunk in manifest.changes.iter().flat_map(|changes| &changes.chunks) {
         for change in repository.changes(chunk).await? {
             let namespace = rows::split_data_key(&change.key).map(|(namespace, _)| namespace);
-            let Some(revisions) = namespace.and_then(|id| all.get_mut(&id)) else { continue };
+            let Some(revisions) = namespace.and_then(|id| by_namespace.get_mut(&id)) else {
+                continue;
+            };
             let row = change.value.as_ref().map(Row::decode).transpose();
             let row = row.map_err(|error| chunk.damaged(&error.to_string()))?;
             revisions.add(row.map(|row| row.revision));
@@ -74,7 +79,7 @@ pub async fn unrecorded_writes(
     let mut warnings = Vec::new();
     for namespace in ordered() {
         if let Some((before, after)) =
-            all.get(&NamespaceId(namespace.id)).and_then(|found| found.gap)
+            by_namespace.get(&NamespaceId(namespace.id)).and_then(|found| found.gap)
         {
             warnings.push(format!(
                 "the restore points of the backup {} lack writes to {} between its revisions {before} and {after}, \

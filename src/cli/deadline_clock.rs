@@ -1,8 +1,9 @@
 //! The time by which `kv export`, `kv import` and `kv verify` judge the deadlines of keys.
 //!
-//! A file has deadlines, and a cluster counts TTLs. A wrong clock on either side would make an import take live keys for
-//! expired. So these commands use the cluster time, on which a majority of the nodes agree, and not the clock of this
-//! machine. A cluster of one node has no majority to ask: its clock counts only if this machine's confirms it.
+//! An exported file has *deadlines*, the wall times at which keys expire, while a cluster counts TTLs. A wrong clock on
+//! either side would make an import take live keys for expired. So these commands use the cluster time, on which a
+//! majority of the nodes agree, and not the clock of this machine. A cluster of one node has no majority to ask: its
+//! clock counts only if this machine's confirms it.
 //!
 //! Promises: the cluster is asked once, and only when a key has a deadline.
 
@@ -20,7 +21,7 @@ use tetrarch_wire::{TimeSourceView, TimeView};
 pub(super) struct DeadlineTime {
     /// In milliseconds since 1970.
     pub(super) now_ms: u64,
-    /// Whether a write accepts a TTL with its time left.
+    /// Whether a write can give both the time left and the full TTL that a renewal restores, as in `20s/60s`.
     pub(super) resumes_ttls: bool,
 }
 

@@ -1,7 +1,8 @@
-//! `tetrarch kv export`: reading many keys.
+//! `tetrarch kv export`: writes keys and their values to standard output, as NDJSON or TSV.
 //!
-//! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot.
-//! It counts and reports what a format cannot carry, and each key that is not as in the snapshot.
+//! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot. It counts and
+//! reports what a format cannot carry, and each key that differs from the snapshot because its lease ended during the
+//! export.
 
 use std::path::{Path, PathBuf};
 
@@ -59,7 +60,7 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
         return Err(CommandError::usage("export supports only the formats ndjson and tsv"));
     }
     let client = args.connection.client(env)?;
-    // An error recurs in the first read, which reports it.
+    // An error is ignored here: the first read meets it again, and reports it.
     let namespace = client.namespace(&args.ns).await.ok();
     let source =
         Source { clock: DeadlineClock::new(client.clone(), env), client, namespace, args: &args };
@@ -128,7 +129,7 @@ struct ExportOutput {
     types: u64,
     /// Keys whose expiry was left out.
     expiries: u64,
-    /// Keys with a later value than that of the view.
+    /// Keys with a later value than that of the snapshot.
     newer: u64,
     missing: u64,
     /// Keys whose deadline could not be read.
@@ -262,7 +263,7 @@ impl Source<'_> {
     ) -> Result<(), CommandError> {
         let has_deadline =
             matches!(key.exported, Exported::Value(_, Some(_)) | Exported::Newer(_, Some(_)));
-        // An eventual value has no lease, and its deadline is stored.
+        // Only the deadline of a lease is computed from the clock. A value of an eventual namespace stores its own.
         let has_lease = matches!(&key.exported, Exported::Value(row, _) | Exported::Newer(row, _) if row.lease.is_some());
         if has_deadline && has_lease && self.args.format == Format::Ndjson {
             self.clock.now().await.map_err(CommandError::failed)?;
@@ -352,8 +353,8 @@ impl Source<'_> {
 /// Fails for a key with concurrent values: a record holds one value, and none may be dropped
 /// silently.
 fn single(key: &[u8], siblings: Option<&Vec<Sibling>>) -> Result<(), CommandError> {
-    let Some(all) = siblings else { return Ok(()) };
-    let (key, count) = (quote::key(key), all.len());
+    let Some(siblings) = siblings else { return Ok(()) };
+    let (key, count) = (quote::key(key), siblings.len());
     Err(CommandError::failed(format!(
         "key \"{key}\" has {count} concurrent values: merge them first (kv put --context), or export \
          all of them with `tetrarch ns export`"

@@ -1,4 +1,7 @@
 //! The flags that give a namespace a home, and the texts about a home.
+//!
+//! The *home* of a namespace is the zone that holds all voters of its own Raft group. Its *read zones* are other zones
+//! whose read replicas (nodes that never vote) hold a copy.
 
 use clap::Args;
 

@@ -3,11 +3,10 @@
 //! Why it exists: an interrupted import can continue (`--resume`), and `kv verify` can check for
 //! each key whether the acknowledged value exists.
 //!
-//! Promises: a value's line is written only after the acknowledgement. An incomplete last line is removed
-//! when the journal is opened again. A line is the xxh3-64 of the value in 16 hex digits, a tab,
-//! and the percent-encoded key. If a record has attributes, such as a deadline, a line with `+` and their hash comes
-//! first; older releases take it for an earlier value. The journal ends with [`COMPLETE`] only while it lists
-//! every write that may have taken effect.
+//! Promises: a value's line is written only after the acknowledgement. An incomplete last line is removed when the
+//! journal is opened again. A line is the xxh3-64 of the value in 16 hex digits, a tab, and the percent-encoded key. If
+//! a record has attributes, such as a deadline, a line with `+` and their hash comes first; older releases take it for
+//! an earlier value. The journal ends with [`COMPLETE`] only while it lists every write that may have taken effect.
 
 use std::collections::HashMap;
 use std::fs::OpenOptions;
@@ -40,7 +39,7 @@ impl RecordHash {
             has_attributes.then(|| json!([content_type, expires_at_ms, ttl_ms, field_types]));
         Self {
             value: hash(&record.value),
-            attributes: attributes.map(|all| hash(all.to_string().as_bytes())),
+            attributes: attributes.map(|list| hash(list.to_string().as_bytes())),
         }
     }
 }
@@ -70,6 +69,7 @@ impl Journal {
         let mut file = options.create(true).truncate(false).read(true).write(true).open(path)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
+        // The length up to the end of the last complete line.
         let whole = bytes.iter().rposition(|b| matches!(b, b'\n' | b'\r')).map_or(0, |at| at + 1);
         let whole = u64::try_from(whole).unwrap_or(u64::MAX);
         file.set_len(whole)?;

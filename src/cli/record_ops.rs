@@ -1,7 +1,8 @@
 //! The operations that write one record of an import.
 //!
-//! Most records are one put. A counter cannot be put, and neither can the counters and sets of a map, or a set that is
-//! too large for one operation. They are written by patches.
+//! A *record* is one key and its value in the input. Most records are one put. Counters, sets and maps are the CRDT
+//! types of eventually consistent namespaces. A counter cannot be put, and neither can the counters and sets of a map,
+//! or a set that is too large for one operation. They are written by patches.
 //!
 //! Promises: the first operation of a record replaces all that its key holds, so writing a record again adds nothing
 //! twice. Relies on its caller to send each operation only after the one before it was acknowledged.
@@ -35,6 +36,7 @@ pub(super) enum Action {
     Skip,
 }
 
+/// Returns what a record does. `has_earlier` says whether the input has an earlier record of the same key.
 pub(super) fn action(expires_at_ms: Option<u64>, has_earlier: bool, now_ms: u64) -> Action {
     match expires_at_ms {
         Some(at) if at <= now_ms && has_earlier => Action::Delete,
@@ -43,6 +45,7 @@ pub(super) fn action(expires_at_ms: Option<u64>, has_earlier: bool, now_ms: u64)
     }
 }
 
+/// Returns an operation as a line of a batch request.
 fn line(op: Op) -> BatchOp {
     BatchOp { op, ..BatchOp::default() }
 }
@@ -127,9 +130,9 @@ pub(super) fn fallback_ops_of(record: &Record, data_type: Option<&str>) -> Optio
     match (data_type, &record.field_types) {
         (Some("set"), _) if is_large_array(record) => large_set_ops(record).ok(),
         (Some("map"), Some(field_types)) if is_large(record) => {
-            let mut all = map_ops(record, field_types).ok()?;
-            all.insert(0, delete_of(record));
-            Some(all)
+            let mut operations = map_ops(record, field_types).ok()?;
+            operations.insert(0, delete_of(record));
+            Some(operations)
         }
         _ => None,
     }
@@ -155,22 +158,22 @@ fn large_set_ops(record: &Record) -> Result<Vec<BatchOp>, String> {
     if elements.iter().any(|element| element.len() >= FIELD_BYTES_MAX) {
         return Err(format!("an element of a set must be shorter than {FIELD_BYTES_MAX} bytes"));
     }
-    let mut all = vec![delete_of(record)];
+    let mut operations = vec![delete_of(record)];
     for chunk in elements.chunks(IMPORT_PATCH_CELLS_MAX) {
-        all.push(patch_of(record, Op { set_add: Some(chunk.to_vec()), ..Op::default() }));
+        operations.push(patch_of(record, Op { set_add: Some(chunk.to_vec()), ..Op::default() }));
     }
-    Ok(all)
+    Ok(operations)
 }
 
 /// Puts the plain fields of a map, and then adds its counters and sets.
 fn map_ops(record: &Record, field_types: &Value) -> Result<Vec<BatchOp>, String> {
     let mut patches = FieldPatches::default();
     let plain = patches.take_fields(&record.value, field_types, &[])?;
-    let mut all = vec![line(ops::put(&record.key, plain.get().as_bytes()))];
+    let mut operations = vec![line(ops::put(&record.key, plain.get().as_bytes()))];
     for fields in patches.patches {
-        all.push(patch_of(record, Op { fields: Some(fields), ..Op::default() }));
+        operations.push(patch_of(record, Op { fields: Some(fields), ..Op::default() }));
     }
-    Ok(all)
+    Ok(operations)
 }
 
 /// The patches that add the counters and sets of a map.

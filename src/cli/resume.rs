@@ -1,7 +1,8 @@
 //! Which records a resumed import skips.
 //!
-//! The journal has the hash of each key's last acknowledged record. A key may have several records, lines may have
-//! been corrected since, and an import that was killed has made writes that its journal lacks.
+//! A *record* is one key and its value in the input. The *journal*, a file that the import writes, has the hash of each
+//! key's last acknowledged record. A key may have several records, the input may have been corrected since, and an
+//! import that was killed has made writes that its journal lacks.
 //!
 //! Promises: only the first records of a key are skipped, never one after a record that is written. A key's last
 //! record is skipped only if the journal proves that no other record was written after it.
@@ -22,7 +23,8 @@ struct KeyRecords {
 }
 
 impl KeyRecords {
-    /// Returns how many of the records are skipped. In doubt that is all but the last, which is never an older value.
+    /// Returns how many of the records are skipped. In doubt that is all but the last: writing the last one again never
+    /// brings back an older value.
     fn skipped(self, is_journal_complete: bool) -> u64 {
         let may_be_overwritten = self.count > 1 && !is_journal_complete;
         if self.matches != 1 || may_be_overwritten { self.count - 1 } else { self.last_match }
@@ -34,7 +36,7 @@ impl KeyRecords {
 enum Skips {
     /// Of an input that is read only once: a key's first record, if it is the acknowledged one.
     FirstRecords(Acked),
-    /// So many records of each key.
+    /// How many more records of each key are skipped.
     Counted(HashMap<Vec<u8>, u64>),
 }
 

@@ -1,7 +1,8 @@
 //! Ctrl-C and SIGTERM for the commands other than `serve`.
 //!
 //! A command that must clean up listens for these signals here. Any other command ends by their default action. The
-//! kernel has no default action for process 1, as which a container runs its command, so there a task ends the process.
+//! kernel has no default action for PID 1, which is what the command of a container runs as. So in PID 1 a task ends
+//! the process.
 
 use std::io;
 

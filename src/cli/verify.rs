@@ -1,4 +1,5 @@
-//! `tetrarch kv verify`: compares the keys of a file or journal with those of a cluster.
+//! `tetrarch kv verify`: compares the keys of a cluster with an imported file, or with the journal of acknowledged keys
+//! that `kv import --acked` wrote.
 //!
 //! Promises: it reads every key at **every** endpoint, without routing to leaders, and fails on any difference.
 

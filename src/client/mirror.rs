@@ -1,5 +1,8 @@
 //! A copy of the keys with a prefix, which a background task keeps current.
 //!
+//! The task follows a watch in *units*: batches of changes that never split a transaction. A watch resumes from a
+//! *cursor*, which works only while the nodes still have the changes after it, the *history*.
+//!
 //! Promises: a snapshot never has a part of a transaction. While the cluster is unavailable, or the copy is loaded
 //! again because its history is gone, the last state stays readable. The task ends with the last clone of the mirror,
 //! or with an error that a node has declared permanent.
@@ -119,7 +122,8 @@ impl State {
 }
 
 fn bytes_of(row: &Row) -> usize {
-    let siblings = row.siblings.iter().flatten().flat_map(|it| [&it.value, &it.value64]);
+    let siblings =
+        row.siblings.iter().flatten().flat_map(|sibling| [&sibling.value, &sibling.value64]);
     let siblings: usize = siblings.flatten().map(String::len).sum();
     size_of::<Row>() + row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + siblings
 }
@@ -165,8 +169,9 @@ impl Source {
         self.load_with(true).await
     }
 
-    /// Returns a watch. Without units it fails at a row with a revision, which only linearizable keys have.
-    /// Deletions have none, but they change nothing before the first such row.
+    /// Returns a watch. One without `has_units` may split transactions, so it must end if the namespace becomes
+    /// linearizable. It notices that at the first row with a revision, which only linearizable keys have. Deletions
+    /// have none, but they change nothing before the first such row.
     fn watch(&self, request: WatchRequest, has_units: bool) -> Units {
         let check = move |unit: Unit| {
             if has_units || unit.changes.iter().all(|change| change.row.revision.is_none()) {
@@ -256,7 +261,7 @@ impl Source {
         Ok(())
     }
 
-    /// Keeps the state current until an error is permanent. Without units, it begins with a load.
+    /// Keeps the state current until an error is permanent. If `units` is `None`, it begins with a load.
     async fn follow(
         &self,
         units: Option<Units>,

@@ -1,7 +1,7 @@
 //! Tells a node's success from that of a proxy, such as a maintenance page with the status 200.
 //!
-//! Promises: a refused response counts as no response, so a write is retried or ends as unknown. Behind a proxy that
-//! removes a node's own headers, a response is accepted if its ETag or its body can tell.
+//! Promises: a response that fails this check counts as no response, so a write is retried or ends as unknown. Behind a
+//! proxy that removes a node's own headers, a response is accepted if its ETag or its body can tell.
 
 use reqwest::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName};
 
@@ -9,7 +9,8 @@ use super::ClientError;
 use super::call::Target;
 use tetrarch_wire::REQUEST_ID;
 
-/// The ETag of a web server's file can have the form of a node's. It then begins with a time of so many digits.
+/// The ETag of a web server's file can look like a node's, `GROUP-INDEX`. Its first part is then the time of the file,
+/// which has this many digits.
 const FILE_TIME_DIGITS: usize = 8;
 
 /// Fails if a successful response may be a proxy's own, and reading its body would not show that.

@@ -1,4 +1,4 @@
-//! The HTTP request of one try of a call.
+//! Builds the HTTP request for one try of a call. A *call* is one operation of the client, with all its retries.
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ impl Client {
         let url = format!("{endpoint}{}", call.path);
         let mut request = http.request(call.method.clone(), url);
         if !call.streams {
+            // The node gets a shorter limit, so that its answer arrives before the client gives up.
             let server_ms = (timeout.mul_f64(0.9)).as_millis().max(1);
             request = request.timeout(timeout).header(REQUEST_TIMEOUT, format!("{server_ms}ms"));
         }

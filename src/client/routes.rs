@@ -1,6 +1,10 @@
-//! Chooses the node for a call, and reads what that needs: the groups' slots, and the layouts and homes of namespaces.
+//! Chooses the node for a call, and reads the routing information that this needs.
 //!
-//! Promises: no call fails for such a read, and only a call in the namespace `default` waits for it.
+//! Keys hash to *slots*, and each Raft group owns a range of them. The *layout* of a namespace says how its keys map to
+//! slots. A *home* is a namespace with a group of its own. A *weak read* is one that any replica may serve.
+//!
+//! Promises: no call fails because the routing information cannot be read, and only a call in the namespace `default`
+//! waits for it.
 
 use super::call::{Call, Target};
 use super::endpoints::NamespaceSlots;

@@ -1,5 +1,8 @@
 //! The regions of the nodes, and moves of homes between them.
 //!
+//! A *region* is the first part of a node's zone: `eu` for `eu/a`. A *home* is a namespace with a Raft group of its
+//! own, whose voters are in one region. A *view* is the status of the cluster as one node reports it.
+//!
 //! Promises: a node's zone follows from its number, so a node that has lost its disk is replaced in the same zone.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +21,7 @@ const VIEW_WITHIN: Duration = Duration::from_secs(10);
 /// How often a node is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The order that a home moves to another region.
+/// A request to move a home to another region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HomeMove {
     /// The group of the home.
@@ -60,7 +63,7 @@ impl Cluster {
         regions
     }
 
-    /// Orders a random home into another region, and returns once a further node of that region votes for it.
+    /// Starts to move a random home to another region, and returns once its group has gained a voter there.
     ///
     /// # Errors
     ///
@@ -106,7 +109,8 @@ impl Cluster {
         }
     }
 
-    /// Waits for a voter in the new region beside these; returns `false` if the home is deleted before.
+    /// Waits for a voter in the new region that is not among the `known` ones; returns `false` if the home is deleted
+    /// first.
     async fn wait_for_arrival(&self, order: &HomeMove, known: &BTreeSet<u64>, url: &str) -> bool {
         loop {
             if let Ok(view) = self.status_client.cluster(url).await {

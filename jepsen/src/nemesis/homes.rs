@@ -1,7 +1,8 @@
-//! Moves of homes to other regions.
+//! The fault `move:home`, which moves a home to another region. A *home* is a namespace with a Raft group of its own,
+//! whose voters are in one region.
 //!
-//! Promises: `installed` means that a node of the new region has got a vote in the group of the home. The faults that
-//! begin after it meet the rest of the move, which continues after the end of the fault.
+//! Promises: the fault is reported as `installed` (in force) once the group has gained a voter in the new region.
+//! Ending the fault neither undoes the move nor waits for it, so later faults can hit the rest of the move.
 
 use async_trait::async_trait;
 use fastrand::Rng;
@@ -16,7 +17,7 @@ pub(super) const HOME: &str = "home";
 /// Its name in plans.
 pub const MOVE_HOME: &str = "move:home";
 
-/// The change that a home moves to another region.
+/// The fault that moves a home to another region.
 #[derive(Debug, Default)]
 pub(super) struct MoveHome {
     order: Option<HomeMove>,

@@ -1,4 +1,6 @@
 //! Measures the effect of each fault on the clients, for the table of faults.
+//!
+//! A *window* is the time from the beginning of a fault to its end. Times are in nanoseconds.
 
 use crate::history::faults::Window;
 use crate::history::{History, Kind};
@@ -11,15 +13,17 @@ pub(super) struct Impact {
     /// The longest time without a successful operation, from the beginning of the fault to the
     /// recovery.
     pub(super) silence: u64,
-    /// The time from the end of the fault until a second had half the usual rate; `None` if that
-    /// did not happen.
+    /// The time from the end of the fault to the first second with at least half the usual rate of successes; `None` if
+    /// that did not happen.
     pub(super) recovered: Option<u64>,
 }
 
 /// Measures faults by the successful operations.
 #[derive(Debug)]
 pub(super) struct ImpactMeter {
+    /// When each successful operation ended, ascending.
     ok: Vec<u64>,
+    /// The usual number of successful operations per second.
     baseline: f64,
 }
 
@@ -46,6 +50,7 @@ impl ImpactMeter {
         self.baseline
     }
 
+    /// Returns the median over the seconds without a fault, or over all seconds if each had one.
     fn baseline_rate(&self, windows: &[Window]) -> f64 {
         let seconds = self.ok.last().map_or(0, |last| last / SECOND);
         let usual = |without_faults: bool| {

@@ -1,4 +1,7 @@
 //! Starts the cluster that a workload and a nemesis need, and refuses options that cannot give them one.
+//!
+//! With `--home`, the nodes are spread over regions, and the namespaces are *homes*: each has a Raft group of its own,
+//! whose voters are in one region.
 
 use std::sync::Arc;
 
@@ -99,9 +102,9 @@ pub(super) async fn start(
             let requirements = plan.requirements();
             let mut flags: Vec<String> =
                 workload.serve_flags().into_iter().chain(flags.iter().cloned()).collect();
-            let is_given = flags.iter().any(|flag| flag.starts_with("--groups"))
+            let has_group_count = flags.iter().any(|flag| flag.starts_with("--groups"))
                 || environment.iter().any(|(name, _)| name == "TETRARCH_GROUPS");
-            if !options.steady && !is_given {
+            if !options.steady && !has_group_count {
                 flags.push(format!("--groups={}", nodes * GROUPS_A_NODE));
             }
             flags.extend(options.home.then(|| zones_flag(*nodes)));
@@ -130,7 +133,7 @@ pub(super) async fn start(
     }
 }
 
-/// Returns the end of the names of the run's namespaces.
+/// Returns the suffix for the names of the run's namespaces.
 pub(super) fn run_name(options: &TestOptions, run_dir: &RunDirectory) -> String {
     format!("{}-{}", run_dir.started().replace([':', '-'], "").to_lowercase(), options.seed)
 }

@@ -1,5 +1,7 @@
-//! The homes and the regions of the cluster, as its status shows them. A home is a namespace with a group of its own in
-//! one zone.
+//! The homes and the regions of the cluster, as its status shows them.
+//!
+//! A *home* is a namespace with a Raft group of its own, whose voters are in one zone. A *region* is the first part of
+//! a node's zone: `eu` for `eu/rack-2`.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +18,11 @@ pub struct HomeInfo {
     pub voters_outside: Vec<NodeId>,
     /// Whether its namespace is deleted.
     pub is_deleted: bool,
-    /// The zones whose loss would cost it its majority; empty if it has none.
+    /// The zones whose loss would cost it its majority; empty if it has no majority now.
     pub critical_zones: Vec<String>,
 }
 
-/// Returns the homes among these groups, by their names.
+/// Returns the homes among these groups, sorted by name.
 pub(crate) fn of_reports(catalog: &Catalog, groups: &[GroupInfo]) -> Vec<HomeInfo> {
     let mut homes = Vec::new();
     for group in groups {
@@ -48,7 +50,7 @@ impl ClusterView {
         self.homes.iter().find(|info| info.home.group == group)
     }
 
-    /// Returns the nodes that have a zone, by its widest part.
+    /// Returns the nodes of each region. Removed nodes and those without a zone are left out.
     pub fn regions(&self) -> BTreeMap<&str, Vec<NodeId>> {
         let mut regions: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for node in self.nodes.iter().filter(|node| node.state != NodeState::Removed) {

@@ -1,7 +1,10 @@
-//! What the cluster can lose at this moment, by the reports of all nodes or by what this node knows itself.
+//! The fault tolerance of the cluster at this moment: how many nodes, and which zones, can fail while every Raft group
+//! keeps a majority. It is computed from the reports of all nodes, or from what this node knows itself.
 //!
-//! Promises: a home counts for the nodes that can fail as long as it has a majority, and never for the zones, since it is
-//! meant to be in one. Relies on `placement` for the computation.
+//! A *home* is a namespace with a Raft group of its own, whose voters are in one zone.
+//!
+//! Promises: a home limits the number of nodes that can fail only while it has a majority. It never makes a zone count
+//! as one that cannot be lost, since it is meant to depend on its zone. Relies on `placement` for the computation.
 
 use std::collections::BTreeSet;
 
@@ -37,12 +40,14 @@ fn of_voters(catalog: &Catalog, mut groups: Vec<GroupVoters>) -> FaultTolerance 
     if catalog.homes.is_empty() {
         return tolerance;
     }
+    // Count the nodes again without the homes that are down, and then the zones without any home.
     let is_home = |group| catalog.home_of_group(group).is_some();
     let stopped = &tolerance.without_majority;
     groups.retain(|voters| !(is_home(voters.group) && stopped.contains(&voters.group)));
     tolerance.nodes = catalog.fault_tolerance(&groups).nodes;
     groups.retain(|voters| !is_home(voters.group));
     let mut shared = catalog.fault_tolerance(&groups);
+    // The result for a zone in which only homes have voters.
     let only_homes = ZoneTolerance { can_be_lost: shared.nodes.is_some(), ..Default::default() };
     for (name, zone) in &mut tolerance.zones {
         let of_shared = shared.zones.remove(name).unwrap_or_else(|| only_homes.clone());

@@ -1,4 +1,7 @@
 //! Problems of the link between two nodes that both run: it is broken, or it is degraded.
+//!
+//! A *broken* link has no connection. A *degraded* one connects, but breaks repeatedly or is much slower than the way
+//! through a third node.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +25,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     broken.chain(degraded).collect()
 }
 
-/// Returns whether a degraded link explains why a node has not answered the one that responds.
+/// Returns whether a degraded link explains why a node has not answered the node that serves this health check.
 pub(super) fn explains(facts: &Facts, node: NodeId) -> bool {
     degraded_links(facts).contains_key(&pair(facts.view.answered_by, node))
 }
@@ -37,7 +40,7 @@ fn broken_links(facts: &Facts) -> BTreeMap<Pair, Option<u64>> {
     let max = tetrarch_runtime::clock::ms(HEALTH_RECONNECT_MAX);
     let mut pairs: BTreeMap<Pair, Option<u64>> = BTreeMap::new();
     for (from, report) in &facts.reports {
-        // A node that has just started connects at the moment.
+        // A link that has never connected is as old as the node's uptime, so a starting node gets time to connect.
         let known = facts.view.nodes.iter().find(|node| node.id == *from);
         let uptime = known.and_then(|node| node.answered.as_ref()).map_or(0, |answered| answered.0);
         for (to, age) in &report.lost_nodes {

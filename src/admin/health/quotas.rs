@@ -1,4 +1,7 @@
 //! Problems of quotas and ceilings: keys and values, or the overhead, are near their limit or have reached it.
+//!
+//! A *quota* limits the size of one namespace, and a *ceiling* that of all namespaces whose names match a pattern. Each
+//! also limits, as a separate sum, the *overhead*: what is stored besides keys and values, such as metadata and locks.
 
 use super::text::size;
 use super::{Facts, NamespaceFacts, Problem, Severity, Subject};
@@ -10,6 +13,7 @@ use tetrarch_placement::{Feature, Mode, matches_pattern};
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     let upgrade = facts.view.upgrade.as_ref();
+    // Overhead is limited only once the upgrade to a release with that limit is finalized.
     let is_finalized =
         upgrade.is_none_or(|upgrade| upgrade.format >= Feature::SharedQuotas.min_format());
     let of_quotas = facts.namespaces.iter().filter_map(|namespace| quota(namespace, is_finalized));
@@ -25,7 +29,7 @@ struct Level {
 }
 
 impl Level {
-    /// Returns the higher one of the two levels under a quota or ceiling, if it is a problem.
+    /// Returns the level of the data or of the overhead, whichever is fuller; `None` below `HEALTH_QUOTA_PERCENT`.
     fn of(used: u64, overhead: u64, limit: u64) -> Option<Self> {
         let of_overhead = Self { used: overhead, limit: overhead_limit(limit), is_overhead: true };
         let levels = [of_overhead, Self { used, limit, is_overhead: false }];

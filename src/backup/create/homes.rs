@@ -1,5 +1,8 @@
 //! Reads the groups of homes, and goes on without those that cannot be read.
 //!
+//! A *home* is a namespace with a Raft group of its own, whose voters are in one zone. That zone may be down while the
+//! rest of the cluster works, which must not prevent a backup. To *give up* a home is to go on without it.
+//!
 //! Promises: a home that is given up stays so for this backup or restore point, and the result marks it as missing.
 //! All homes without a majority together delay the reading of rows by `HOME_WAIT_MAX`.
 
@@ -25,10 +28,10 @@ pub(crate) struct Listing {
 
 /// What a reader knows of the groups of homes.
 pub(super) struct HomeGroups {
-    /// The name of the namespace of each one that was listed.
+    /// The name of each listed home, by its group.
     names: BTreeMap<u64, String>,
     given_up: BTreeSet<u64>,
-    /// Those of which the user knows why they are missing.
+    /// The groups of the missing homes about which the user has been warned.
     explained: BTreeSet<u64>,
     /// The time that is left to wait for majorities.
     budget: RetryBudget,
@@ -104,7 +107,7 @@ impl BackupReader<'_> {
         }
         while !self.is_given_up(group) && !has_majority(&self.nodes.view, group) {
             let has_time = self.homes.budget.pause().await;
-            // The view may be older than the home.
+            // Even without time left, refresh a view of the cluster that lacks the group: the home may be newer.
             if has_time || self.nodes.view.groups.iter().all(|known| known.id != group) {
                 self.nodes.refresh().await;
             }

@@ -1,4 +1,7 @@
 //! Why a backup lacks a home, or a restore cannot write one.
+//!
+//! A *home* is a namespace with a Raft group of its own, whose voters are in one zone. A backup goes on without a home
+//! that is down.
 
 /// Why a backup lacks a home, or a restore cannot write one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

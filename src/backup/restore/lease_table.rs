@@ -14,7 +14,7 @@ use tetrarch_model::LeaseId;
 /// The leases in a block of the file.
 const BLOCK_LEASES: usize = 128;
 
-/// The numbers of a lease in the file, of 8 bytes each: its id, and the fields of [`SavedLease`].
+/// How many 8-byte numbers a lease takes in the file: its id, and the fields of [`SavedLease`].
 const LEASE_NUMBERS: usize = 6;
 
 /// A lease as a backup knows it. Times are in milliseconds.

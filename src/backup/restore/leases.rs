@@ -1,5 +1,9 @@
 //! Computes the TTL and the time left of each key of a backup, as of the backup's restore point.
 //!
+//! A *restore point* is a full backup plus the changes up to some time. Every key with a TTL has a lease, which ages by
+//! the *lease clock* of its Raft group. Nodes record the recent changes of a namespace in its *history*, and those of
+//! leases and lease clocks in the *lease log*, which older releases lack.
+//!
 //! The row of a key only names its lease. This module replays the leases and the lease clock of each group: first the
 //! rows of the full backup, then the changes up to the restore point.
 //!
@@ -14,7 +18,7 @@
 //!
 //! Promises: no key is left out because of its lease. One whose lease had ended gets the shortest TTL. If the backup
 //! cannot tell what has become of a lease, the key gets `UNKNOWN_TTL_MS`, and the restore warns. That happens only
-//! without the lease log, or to keys that were read at a time of their own.
+//! without the lease log, or to keys that were not read at the same moment as the leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -223,7 +227,8 @@ impl LeaseTimes {
             _ => &self.at_point,
         };
         Ok(match table.get(id).map_err(BackupError::TemporaryFile)? {
-            // A key that was read at a time of its own may have left its lease before that ended.
+            // An ended lease counts as such only for an exact namespace. In any other, the key was read at another
+            // moment, and may have left the lease before that ended.
             Some(lease) if !(lease.has_ended && is_exact) => {
                 let age_ms =
                     clocks.get(&lease.group).map_or(0, |clock| clock.age_ms(lease.renewed));
@@ -257,8 +262,9 @@ impl LeaseTimes {
         let dropped = "keys whose lease had more than 366 days left were restored without a TTL, and do not expire";
         let unknown = "the backup lacks leases that ended while it was made: keys that still had one expire in an \
                        hour, unless they are written again";
-        let all = [(&self.has_dropped_ttl, dropped), (&self.has_unknown_lease, unknown)];
-        all.into_iter()
+        let warnings = [(&self.has_dropped_ttl, dropped), (&self.has_unknown_lease, unknown)];
+        warnings
+            .into_iter()
             .filter(|(is_due, _)| is_due.load(Ordering::Relaxed))
             .map(|(_, text)| text)
             .collect()
@@ -268,8 +274,8 @@ impl LeaseTimes {
 /// Returns the namespaces that a backup has followed, together with the lease log, to its restore point.
 fn exact_namespaces(manifest: &Manifest) -> BTreeSet<NamespaceId> {
     let has_moment = manifest.moment_ms.is_some() && manifest.has_lease_log();
-    let all = manifest.namespaces.iter();
-    let followed = all
+    let namespaces = manifest.namespaces.iter();
+    let followed = namespaces
         .filter(|namespace| has_moment && (is_recorded(namespace) || namespace.layout == "spread"));
     followed.map(|namespace| NamespaceId(namespace.id)).collect_btree()
 }

@@ -1,4 +1,4 @@
-//! Finds the time of the newest backup of one cluster, in a location that other clusters and its own copies may use too.
+//! Finds the time of the newest backup of one cluster, in a location shared with other clusters and its own copies.
 //!
 //! A *copy* is a cluster that was started from copies of this one's disks, so its backups have the same cluster id. A
 //! [`Position`] tells them apart: one position *continues* another if that is in its past. A backup counts as this

@@ -1,7 +1,12 @@
-//! Finds the sources of the homes that the lead of a restore lacks.
+//! Finds earlier backups from which a restore can take the homes that its newest backup lacks.
+//!
+//! A *home* is a namespace with a Raft group of its own, whose voters are in one zone. A backup goes on without a home
+//! that is down. A *source* is the backup or restore point from which a namespace is restored. The *lead* is the newest
+//! source, which says which namespaces exist.
 //!
 //! Promises: a missing home comes from the newest backup or restore point that has it, and the user is told from when.
-//! Without one, it is named. A deleted home comes back only if the user names it, and wants no certain time.
+//! If there is none, the user is told which home is left out. A deleted home comes back only if the user names it, and
+//! gives no time to restore to.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,7 +21,7 @@ use crate::id::time_text;
 use crate::manifest::Selection;
 use crate::repository::Repository;
 
-/// The copies of homes in the backups that were read so far, by the ids of these.
+/// The copies of homes in the backups that were read so far, by the id of the backup and then of the namespace.
 type ReadCopies<'a> = BTreeMap<&'a str, BTreeMap<u64, HomeCopy>>;
 
 /// A home that the lead lacks.

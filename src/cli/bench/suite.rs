@@ -1,4 +1,4 @@
-//! The steps that the commands of the suites share: choose the parts, measure, print the report.
+//! The steps that the benchmark suites of `tetrarch bench` share: choose the parts, measure, print the report.
 //!
 //! A suite starts its own clusters, and returns one report at its end.
 
@@ -34,7 +34,7 @@ pub(super) async fn run<Report>(
     let progress_bar = RunProgressBar::new();
     let measured = tokio::select! {
         measured = measure(&progress_bar) => measured,
-        // Dropped children are killed.
+        // Dropping the measurement kills the child processes that it has started.
         () = stopped() => Err("stopped".to_owned()),
     };
     progress_bar.end();

@@ -3,7 +3,8 @@
 //! Why it exists: Kubernetes stops all surplus pods at once, regardless of the disruption budget, and that can cost
 //! groups their quorum. The Helm chart runs this command first; its image has no shell for a script.
 //!
-//! Promises: it changes nothing, and succeeds only after a node with the newest catalog has listed the members.
+//! Promises: it changes nothing, and succeeds only after a node has listed the members from a state that a quorum has
+//! confirmed as current.
 
 use futures_util::future::select_ok;
 use serde_json::json;
@@ -65,8 +66,10 @@ pub(super) async fn run(
     if surplus.is_empty() {
         return Ok(());
     }
-    let nodes: Vec<_> =
-        surplus.iter().map(|it| format!("node {} ({}, {})", it.id, it.address, it.state)).collect();
+    let nodes: Vec<_> = surplus
+        .iter()
+        .map(|node| format!("node {} ({}, {})", node.id, node.address, node.state))
+        .collect();
     Err(CommandError::failed(format!(
         "scaling {name} to {pods} pods would stop members, and could lose the quorum: {}. Keep the present size, \
          or run `tetrarch cluster remove NODE` for each and wait until it is removed; `cluster status` shows what that waits for. \
@@ -78,7 +81,9 @@ pub(super) async fn run(
 /// Returns whether an address is that of a pod which a StatefulSet of this size lacks.
 fn is_surplus(address: &str, name: &str, pods: u32) -> bool {
     let pod = address.split(['.', ':']).next().and_then(|host| host.rsplit_once('-'));
-    pod.is_some_and(|(set, ordinal)| set == name && ordinal.parse().is_ok_and(|it: u32| it >= pods))
+    pod.is_some_and(|(set, ordinal)| {
+        set == name && ordinal.parse().is_ok_and(|number: u32| number >= pods)
+    })
 }
 
 #[cfg(test)]

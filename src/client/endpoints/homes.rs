@@ -1,8 +1,11 @@
-//! The groups of homes. All keys, locks and leases of a home are in one group, so each request has a known leader.
+//! Routes the calls for homes. A *home* is a namespace with a Raft group of its own, whose voters are in one zone. All
+//! its keys, locks and leases are in that group, so each request has a known leader.
+//!
+//! The *endpoints* are the addresses that the client was given. Once all have failed, it calls other members instead.
 //!
 //! Promises: that group is learned from the description of the namespace or from one of its leases, never from the
-//! view of the cluster, which asks every region. The failures of other namespaces do not drive a home's calls from the
-//! endpoints.
+//! status of the cluster, which asks every region. A home's calls stay with the endpoints even if calls for other
+//! namespaces have failed there.
 
 use super::{EndpointSelector, Known};
 use crate::call::Target;

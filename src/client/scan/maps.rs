@@ -1,4 +1,6 @@
-//! Scans of maps that tell which fields are counters and sets, as a copy needs it.
+//! Scans a namespace of the type `map`, whose values are JSON objects, together with the types of their fields.
+//!
+//! In JSON, a counter looks like a number and a set like an array. A copy needs the types to write them as they were.
 
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,7 +1,8 @@
 //! Receives a watch over as many connections as it needs.
 //!
 //! Promises: once it has been connected, a watch ends only with an error that a node has declared permanent, or when
-//! its `patience` is over. Whatever a proxy sends is retried with a growing pause.
+//! all endpoints have failed for as long as the `patience` of its request. Whatever a proxy sends is retried with a
+//! growing pause.
 
 use async_stream::stream;
 use futures_util::Stream;
@@ -16,6 +17,7 @@ use tetrarch_wire::{KV_CURSOR, NDJSON};
 
 /// How a watch is received.
 pub(crate) struct ReceiveOptions {
+    /// Whether the changes come in units, batches that never split a transaction.
     pub(crate) has_units: bool,
     /// Whether it continues another watch, so that its first connection is retried too.
     pub(crate) is_continued: bool,
@@ -118,7 +120,8 @@ impl Client {
         position: &mut Position,
         begun: bool,
     ) -> Result<(Lines, bool), ClientError> {
-        // In an eventual namespace, only a node that is away may have what the watch has shown.
+        // In an eventual namespace, the only node with the writes that the watch has shown may be down. The others then
+        // refuse the cursor with `session_behind`, and offer one from which to start over.
         let restart = match self.resume_watch(ns, request, position, begun).await {
             Err(ClientError::Refused { problem, .. })
                 if problem.code == "session_behind" && problem.restart.is_some() =>
@@ -148,6 +151,7 @@ impl Client {
                 opened => return Ok((opened?, false)),
             }
         }
+        // A watch without a known position starts over, unless its request names a fixed start.
         let fixed = matches!(request.since, Since::Start | Since::Cursor(_)) && !request.initial;
         let restarted = begun && !position.is_known() && !fixed;
         if !position.is_known() {

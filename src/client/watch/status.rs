@@ -1,4 +1,4 @@
-//! Whether a watch or mirror is out of date, and why.
+//! Whether a watch or a mirror (a local copy of keys that a watch keeps current) is out of date, and why.
 
 use std::collections::BTreeSet;
 use std::fmt;

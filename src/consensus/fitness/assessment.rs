@@ -1,12 +1,16 @@
 //! Turns the reports of all nodes into what this node acts on: sick nodes, unfit leaders, and relays. Pure.
 //!
+//! Each node *reports* the delays and broken links that it measures. A node is *sick* if it runs but is unreachable, or
+//! has a slow link, CPU or disk. It is *unfit* if others should lead instead, and *overdue* once they should take its
+//! groups over without waiting for a transfer. A *relay* forwards messages around a bad link.
+//!
 //! Health and readiness judge a node by the whole cluster. Whether it may lead a group depends on that group's voters:
 //!
 //! ```text
 //!   in the cluster               among the voters of a group      may lead that group
 //!   well                         slow, or reaches no majority     no
 //!   reaches no majority          reaches a majority               yes
-//!   has a slow link              on time for all                  yes
+//!   has a slow link              late for none of them            yes
 //! ```
 //!
 //! Promises: an assessment changes only when an action should, so that a task can wait for it. A relay is a node that
@@ -35,7 +39,7 @@ type Diagnoses = BTreeMap<NodeId, Diagnosis>;
 pub struct Assessment {
     /// The nodes with a symptom. This node may be one of them.
     pub nodes: Diagnoses,
-    /// What holds instead for a group with a replica here, where that differs.
+    /// For each group with a replica here whose voters see the nodes differently: the diagnoses that replace `nodes`.
     groups: BTreeMap<GroupId, Diagnoses>,
     /// For each node to which the link is broken or avoided, a node that reaches it.
     pub relays: BTreeMap<NodeId, NodeId>,
@@ -182,6 +186,7 @@ impl Assessor {
         self.reports.get(&node).is_some_and(|(at, report)| report.is_unfit && is_valid(now, *at))
     }
 
+    /// Returns from when on a node counts as stable; `None` if it has been neither out nor slow lately.
     pub(super) fn stable_from(&self, node: NodeId) -> Option<Instant> {
         self.outages.stable_from(node).max(self.slowness.stable_from(node))
     }
@@ -235,9 +240,10 @@ impl Assessor {
                 first.max(reports.delay(relay, node, Estimate::High))
             };
             let candidates = self.relays(view, node).filter(|relay| !next.is_unfit(*relay));
-            // A bad detour is better than a broken link only.
+            // A slow relay is accepted only if the direct link is suspected to be broken.
             let candidates = candidates
                 .filter(|relay| suspected_since.is_some() || detour_ms(*relay) < DEGRADED_DELAY_MS);
+            // Prefer a relay without delay, then the one in use, then the nearest.
             let relay = candidates.min_by_key(|relay| {
                 let is_new = before.relays.get(&node) != Some(relay);
                 (detour_ms(*relay) >= SLOW_DELAY_MIN_MS, is_new, view.distances.get(relay))
@@ -275,7 +281,7 @@ impl Assessor {
     }
 
     fn record_episodes(&mut self, view: &View, assessment: &Assessment) {
-        // A restart is no reason to wait.
+        // Only silence counts as an outage here: a node that has merely restarted need not wait before it leads again.
         let silent = view.suspected_since.iter().filter(|(_, (why, _))| *why == Suspicion::Silent);
         let mut out: BTreeSet<NodeId> = silent.map(|(node, _)| *node).collect_btree();
         let mut slow = BTreeSet::new();
@@ -295,7 +301,7 @@ fn is_valid(now: Instant, received: Instant) -> bool {
     now.since(received) < REPORT_AGE_MAX
 }
 
-/// Returns the diagnoses of the members that some reports compare.
+/// Returns the diagnoses of the members that `reports` covers: the whole cluster, or the voters of one group.
 fn diagnoses(view: &View, reports: &Reports<'_>, before: &Diagnoses) -> Diagnoses {
     // A node that hears no majority cannot tell a firewall from the death of the others.
     let heard = reports.voters().filter(|node| view.hears(*node)).count();

@@ -1,9 +1,13 @@
 //! Checks eventual writes with `?ack=N` and with a TTL, against what each node returns for their keys.
 //!
-//! Promises: after a write that N nodes have confirmed, at most the other nodes lack it. A node that had a key keeps it
-//! until its deadline, hides it from then on, and reports the time left. At the end every node has each unexpired key,
-//! unless as many disks were lost as had confirmed it. Deadlines follow wall clocks, so keys with a TTL may expire at
-//! any time after the first fault of a clock. Relies on: each key is written once; the final scans follow convergence.
+//! In an *eventual* namespace any node accepts a write, and replicates it later. With `?ack=N` it answers only once N
+//! nodes have the write.
+//!
+//! Promises: after a write that N nodes have confirmed, at most as many nodes lack it as the cluster has beyond N. A
+//! node that had a key keeps it until its deadline, hides it from then on, and reports the time left. At the end every
+//! node has each unexpired key, unless as many disks were lost as had confirmed it. Deadlines follow wall clocks, so
+//! keys with a TTL may expire at any time after the first fault of a clock. Relies on: each key is written once; the
+//! final scans follow convergence.
 
 #[cfg(test)]
 mod tests;
@@ -89,7 +93,7 @@ struct Check {
     /// When each fault began that may have added a node.
     additions: Vec<u64>,
     findings: Findings,
-    /// The number of checked times left.
+    /// The number of answers whose remaining TTL was checked.
     times: u64,
 }
 
@@ -134,8 +138,10 @@ impl AckTtlChecker {
         let (mut old, mut expired, mut both) = (0, 0, 0);
         for key in keys(history) {
             let Some((_, latest)) = key.deadlines() else { continue };
-            let has_ack = number(&key.write.invoke.value, 2);
-            both += u64::from(key.write.kind() == Kind::Ok && has_ack == Some(key.extra("copies")));
+            let wanted_copies = number(&key.write.invoke.value, 2);
+            let is_confirmed =
+                key.write.kind() == Kind::Ok && wanted_copies == Some(key.extra("copies"));
+            both += u64::from(is_confirmed);
             for answer in key.answers.iter().filter(|answer| !answer.is_scan()) {
                 let began = answer.read.invoke.time;
                 old += u64::from(answer.left.is_some() && began > key.write.invoke.time + OLD_TTL);

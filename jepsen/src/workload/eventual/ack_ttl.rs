@@ -1,6 +1,10 @@
 //! `ack-ttl`: writes `lww` and `mv` keys with `?ack=N`, with a TTL of 5 to 30 s, with both or with neither.
 //!
-//! Why it exists: a write that too few nodes have, or that expires at the wrong time, still converges.
+//! The keys are in *eventual* namespaces, where any node accepts a write and replicates it later. Of concurrent values,
+//! `lww` (last writer wins) keeps one and `mv` (multi-value) all. `?ack=N` makes a write wait until N nodes have it.
+//!
+//! Why it exists: a write that too few nodes have, or that expires at the wrong time, still converges, so a check of
+//! convergence misses it.
 //!
 //! Promises: a key is a number, and is written once, with that number as its value. A write that ends with 504
 //! `unacknowledged` is `ok`, since it is kept. Clients can reach every node during a partition, so the `read-all`

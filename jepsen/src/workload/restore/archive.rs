@@ -1,5 +1,8 @@
 //! Keeps a process of `tetrarch backup archive` running, and lists its restore points.
 //!
+//! That command takes a full backup, and then keeps adding *restore points*: later states to which the backup can be
+//! restored. `list` is the operation of the workload that runs `tetrarch backup list`.
+//!
 //! Promises: at most one such process runs. Before each list, it is started again if it has exited or if the nodes
 //! of the cluster have changed. Its output is in `archive.log`, beside the backup location `backups`.
 

@@ -1,5 +1,8 @@
 //! Chooses the operations of the workload `restore`.
 //!
+//! An *abandoned* key is never written again. `list` lists the restore points of the backup, `history` switches the
+//! recording of a namespace's changes off or on, and `move` puts a key under a new lease.
+//!
 //! Promises: a key is reserved from the choice of an operation until its end, except for a read. A key whose
 //! operation has an unknown outcome is abandoned. Other keys are abandoned at random, so that old values stay and
 //! TTLs run out. At most one `list` and one `history` are under way.
@@ -18,9 +21,9 @@ use crate::workload::ttl_keys::{RecentKeys, random_ttl_ms};
 
 /// A new key is made while fewer keys of its kind are free.
 const FREE_KEYS: usize = 3;
-/// One choice in so many abandons a key.
+/// A chosen key is abandoned with a chance of 1 in this number.
 const ABANDON_ONE_IN: u32 = 5;
-/// One move in so many is not directly followed by another one of its key.
+/// A `move` is directly followed by another one of its key, except with a chance of 1 in this number.
 const LAST_MOVE_ONE_IN: i64 = 4;
 /// The pause between two lists of the restore points.
 const LIST_EVERY: Duration = Duration::from_millis(300);
@@ -31,6 +34,7 @@ const HISTORY_STAYS: Duration = Duration::from_secs(12);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyKind {
     Permanent,
+    /// Together with a second key, in one transaction.
     Twins,
     Ttl,
     Leased,

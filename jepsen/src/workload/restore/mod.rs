@@ -1,5 +1,9 @@
 //! `restore`: clients write while `backup archive` runs, and its restore points are restored after the faults.
 //!
+//! A *restore point* is a state that this continuous backup has saved. Points are built from the *history* of each
+//! namespace, the record of its recent changes. There is one namespace of each *layout*: `spread` hashes its keys over
+//! all Raft groups, and `ordered` keeps them in one.
+//!
 //! Why it exists: a backup that loses writes or changes TTLs reports no error. The workload also uses the other
 //! features that depend on a key's past: its list of versions, rollbacks, and TTLs that outlast several faults.
 //!
@@ -14,7 +18,7 @@
 //! | `rollback [key value]` | `expired` says whether the key was left as it is |
 //! | `read [key]` | `[key value left-ms]` |
 //! | `versions [key]` | `[key [value …]]`, the oldest first |
-//! | `history length` changes the ordered namespace | |
+//! | `history length` sets how long the ordered namespace keeps its changes; `0s` is off | |
 //! | `list` | `[[backup time] …]`, the last restore point of each backup |
 //! | `restore [backup time]`, or `nil` for the last point | see [`restored`] |
 

@@ -1,9 +1,10 @@
-//! Restores a point with `tetrarch backup restore` under new names, reads the copies, and deletes them.
+//! Restores a *point*, a state that the continuous backup has saved, with `tetrarch backup restore` under new names,
+//! reads the copies, and deletes them.
 //!
 //! The result is `[point used [[layout is-of-point scanned-ms rows] …]]`. `used` is the point that the command reports,
-//! and `is-of-point` says whether the namespace has its time. A row is `[key value]`, or with a TTL `[key value left-ms
-//! read-ms renewed-ms]`, where `renewed-ms` is the TTL that a renewal gave. `scanned-ms` and `read-ms` count from the
-//! start of the command, since the restored TTLs run meanwhile.
+//! and `is-of-point` says whether the namespace was restored as of that point, and not as of the full backup. A row is
+//! `[key value]`, or with a TTL `[key value left-ms read-ms renewed-ms]`, where `renewed-ms` is the TTL that a renewal
+//! gave. `scanned-ms` and `read-ms` count from the start of the command, since the restored TTLs run meanwhile.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::Method;

@@ -159,9 +159,10 @@ impl<'a> KeyAtNode<'a> {
     async fn versions(&self) -> Step<Vec<Json>> {
         let path = format!("/v1/ns/{}/history?key={}&limit=1000", self.namespace, self.key);
         let page = applied(self.send(Request::new(Method::GET, path)).await)?.json();
-        let mut all = page.get("versions").and_then(Json::as_array).cloned().unwrap_or_default();
-        all.retain(|version| version.get("type").and_then(Json::as_str) != Some("expire"));
-        Ok(all)
+        let mut versions =
+            page.get("versions").and_then(Json::as_array).cloned().unwrap_or_default();
+        versions.retain(|version| version.get("type").and_then(Json::as_str) != Some("expire"));
+        Ok(versions)
     }
 
     async fn list_versions(&self) -> Step<Completion> {

@@ -1,4 +1,7 @@
 //! The part of `tetrarch backup restore` about homes: their zones, and those that no backup has.
+//!
+//! A *home* is a namespace with a Raft group of its own, whose voters are in one zone. A backup goes on without a home
+//! that is down.
 
 use clap::Args;
 

@@ -1,5 +1,8 @@
 //! Checks the listed versions of keys against their acknowledged writes.
 //!
+//! A namespace records its recent changes, and lists the versions of a key from that *history*. A *gap* is a time in
+//! which it may have lost changes, because the recording was off or a disk was full.
+//!
 //! Promises: a list has each write once and in order. It lacks only its oldest writes, and only those from before a
 //! gap in the history of its namespace. Relies on: no write of the key is under way during the list.
 

@@ -1,7 +1,9 @@
 //! The checkers of the workload `restore`, and the cases that a run must cover.
 //!
-//! All checkers compare an observation with the versions of its key (`writes`). An observation has a window: that of
-//! its request, or that in which its restore point was taken (`points`).
+//! The workload writes keys during a continuous backup, and then restores several *restore points*, the states that the
+//! backup has saved. All checkers compare an observed value with the *versions* of its key, one for each write that may
+//! have taken effect (`writes`). The key must have had the value at some time in a *window*: while the read was open,
+//! or while the restore point can have been taken (`points`).
 
 mod gaps;
 mod key_histories;
@@ -40,8 +42,8 @@ fn ok_results<'a, 'b>(
     of_kind.filter_map(|operation| Some((operation, &operation.complete?.value)))
 }
 
-/// Returns the kind of the anomaly, if a key cannot have had a value within a window; for `margin`, see
-/// [`KeyWrites::spans_of`].
+/// Returns the kind of the anomaly, if a key cannot have had a value within a window; a key whose TTL had at most
+/// `margin` left may be missing.
 fn wrong_value(
     key: &KeyWrites<'_>,
     value: &Value,

@@ -1,5 +1,8 @@
 //! Determines when each restore point was taken, without the wall clocks of the nodes.
 //!
+//! A *restore point* is a state that the continuous backup (the *archive*) has saved. The workload lists the points
+//! repeatedly, and these lists give each point a *window*: the interval in which it was taken.
+//!
 //! A point was taken before the first list that shows it has ended. The archive begins a point only after it has
 //! stored the one before. So the point was taken after the start of the last list that lacked the point before it.
 
@@ -18,6 +21,7 @@ pub(super) struct PointWindows(pub(super) BTreeMap<Point, Span>);
 impl PointWindows {
     pub(super) fn of(operations: &[Operation<'_>]) -> Self {
         let mut windows = BTreeMap::new();
+        // When the previous list began, and a time after which the newest point so far was stored.
         let mut previous_list = 0;
         let mut newest_stored_after = 0;
         for (list, result) in ok_results(operations, "list") {

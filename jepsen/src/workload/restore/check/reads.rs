@@ -1,5 +1,8 @@
 //! Checks the reads, renewals and rollbacks in the namespaces that the clients write.
 //!
+//! A *renewal* restarts the TTL of a key. A *rollback* writes an earlier version of a key again, with the rest of its
+//! TTL, unless that version has expired.
+//!
 //! Promises: a read returns a value that its key can have had meanwhile, so no key expires early and a rollback writes
 //! the earlier value. The reported time left is within its bounds, and no key stays long after its deadline. A renewal
 //! gives the full TTL. A rollback calls a version expired only if it can be.
@@ -79,6 +82,7 @@ impl<'a> Check<'a> {
         }
         let left = number(result, 2).map(|left_ms| left_ms * MILLISECOND);
         let candidates = key.within(window).filter(|version| version.value == value);
+        // Several versions may have this value. The result is `None` if any of them explains the time left.
         let violations: Option<Vec<_>> =
             candidates.map(|version| self.wrong_time(version, left, window)).collect();
         if let Some((kind, expected)) = violations.and_then(|mut all| all.pop()) {

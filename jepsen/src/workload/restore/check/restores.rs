@@ -1,8 +1,13 @@
 //! Checks the restored namespaces against the writes of the clients.
 //!
+//! A *restore point* is a state that the continuous backup has saved, and its *window* is the interval in which that
+//! happened. Points are built from a full backup and the *history* of each namespace, the record of its changes, which
+//! the workload switches off at times.
+//!
 //! Promises: there is one moment in the window of the restore point at which all keys can have had their restored
-//! values, or none. Both keys of a transaction are equal. Each key has the time left that it had at that moment, and
-//! a renewal gives its full TTL. A namespace whose history was off may be as old as the full backup.
+//! values, and the keys that were not restored can have been absent. Both keys of a transaction are equal. Each key has
+//! the time left that it had at that moment, and a renewal gives its full TTL. A namespace whose history was off may be
+//! as old as the full backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +33,7 @@ pub(in crate::workload::restore) struct Restores;
 /// A restored namespace.
 struct Restored<'a> {
     layout: &'a str,
+    /// Whether it was restored as of the restore point, and not as of the full backup.
     is_of_point: bool,
     /// A key that had at most this time left can have expired before the scan.
     margin: u64,
@@ -178,6 +184,7 @@ impl Check<'_> {
             let Some(key) = self.writes.get(*name) else { continue };
             self.ttls += usize::from(number(row, 2).is_some());
             let candidates = key.within(source.window).filter(|one| one.value == at(row, 1));
+            // Several versions may have this value. The result is `None` if any of them explains the row.
             let violations: Option<Vec<_>> =
                 candidates.map(|version| self.wrong_time(version, row, source.window)).collect();
             if let Some((kind, words)) = violations.and_then(|mut all| all.pop()) {
@@ -188,6 +195,9 @@ impl Check<'_> {
     }
 
     /// Returns the kind and the words of the anomaly, if a row does not have the TTL of a version.
+    ///
+    /// A row is `[key value left-ms read-ms renewed-ms]`: its time left, when that was read (counted from the start of
+    /// the restore), and the TTL that a renewal gave.
     fn wrong_time(
         &self,
         version: &Version<'_>,

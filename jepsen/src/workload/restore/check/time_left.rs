@@ -1,9 +1,10 @@
-//! Bounds the time that a version with a TTL or a lease has left.
+//! Computes the least and the most time that a written value with a TTL or a lease can have left.
 //!
 //! The lower bound is exact: a TTL runs at the earliest from the invocation of its write or renewal. The upper bound
-//! allows for the lease clock of a group, which only a leader advances. The history does not show when a group had one,
-//! so the clock may have stood still during each fault, shortly after it, while any request was slow, and while the
-//! clients paused, when no request would have shown an overloaded machine.
+//! allows for the *lease clock*, by which a Raft group counts TTLs. Only a leader advances it, in steps of one
+//! *interval*. The test does not see when a group had a leader, so the clock may have stood still during each fault,
+//! shortly after it, while any request was slow, and while the clients paused, when no request would have shown an
+//! overloaded machine.
 
 use super::span::{MILLISECOND, SECOND, Span, acknowledged, intersection, merged};
 use super::writes::Version;
@@ -110,6 +111,7 @@ impl LeaseClocks {
     }
 }
 
+/// Returns whether an operation runs `tetrarch backup`, which may be slow although every group has a leader.
 fn is_command(operation: &Operation<'_>) -> bool {
     ["list", "restore"].contains(&operation.invoke.f.as_str())
 }

@@ -1,4 +1,5 @@
-//! The versions that the history gives to each key, and the times at which a key can have had a value.
+//! The versions of each key, one for each write of the test that may have taken effect, and the times at which a key
+//! can have had a value.
 //!
 //! Relies on: a key has one write or renewal at a time, and none after one whose outcome is unknown. So the order of
 //! the invocations is the order of the versions.
@@ -53,8 +54,8 @@ pub(super) struct KeyWrites<'a> {
 }
 
 impl<'a> KeyWrites<'a> {
-    /// Returns the times at which the key can have had a value, or for nil none. A key that had at most `margin` left
-    /// may be missing too.
+    /// Returns the times at which the key can have had `value`; for nil, at which it can have been absent. A key whose
+    /// TTL had at most `margin` left may count as absent too.
     pub(super) fn spans_of(&self, value: &Value, margin: u64) -> Vec<Span> {
         let equal = self.versions.iter().filter(|version| version.value == value);
         let mut spans: Vec<Span> = equal.map(|version| version.span).collect();
