@@ -1,4 +1,8 @@
-//! A cut: one index of each shared group, all of one moment, and one of each home from just before.
+//! Finds a *cut*: a log index for each Raft group, which together are a consistent snapshot of the cluster.
+//!
+//! A *home* is a namespace with a group of its own, and the *shared* groups hold all other linearizable keys. The
+//! indexes of the shared groups are all of one moment, and those of the homes from just before. To *hold* a group is to
+//! pause its writes.
 //!
 //! ```text
 //!   read the homes -> hold the shared groups -> read their indexes -> read them again -> equal? release
@@ -9,13 +13,15 @@
 //! Why it exists: each group has a total order, but there is none over all groups. A backup of one moment needs
 //! the index of each group at that moment.
 //!
-//! Promises: every write that was acknowledged before some moment during the call is within the cut, and no
-//! write is that began after that moment. This follows from the two equal readings alone: all first readings end
-//! before the second ones begin, and what was not changed at both was not changed in between. No participant of a
-//! committed transaction still has its intent at that moment. Holding the writes only makes all that likely.
-//! No large deletion of etcd's API is half done in it.
+//! Promises: every write that was acknowledged before some moment during the call is within the cut, and no write that
+//! began after that moment is. This follows from the two equal readings alone: all first readings end before the second
+//! ones begin, and what was not changed at both was not changed in between. No participant of a committed transaction
+//! still has its *intent*, its prepared changes, at that moment. No large range deletion of etcd's API is half done in
+//! the cut. Holding the writes is not needed for correctness: it only makes an attempt likely to succeed.
+//!
 //! No transaction spans a home and another group, so any index of a home is consistent, and its writes are not held.
 //! That index has every write that was acknowledged before the call, and none that began after the moment.
+//!
 //! Relies on: linearizable read indexes (`replica_read`).
 
 use std::collections::BTreeMap;
@@ -90,7 +96,7 @@ impl Jobs {
         // An older catalog may lack a home that the caller has listed.
         let routes = self.service.newest_routes(context).await?;
         let began = self.service.env().clock.now();
-        let (mut of_homes, missing_homes) = self.home_indexes(&routes.catalog, context).await;
+        let (mut home_indexes, missing_homes) = self.home_indexes(&routes.catalog, context).await;
         if let Some((name, reason)) = missing_homes.first_key_value()
             && on_missing == OnMissingHome::Fail
         {
@@ -103,12 +109,12 @@ impl Jobs {
         let mut cut =
             across_resharding!(self.coordinator, context, self.shared_cut(context).await)?;
         let age = self.service.env().clock.now().since(began);
-        if !of_homes.is_empty() && age > Duration::from_millis(CUT_HOME_AGE_MAX_MS) {
+        if !home_indexes.is_empty() && age > Duration::from_millis(CUT_HOME_AGE_MAX_MS) {
             let reason =
                 "the shared groups took too long to reach a common point in time: try again";
             return Err(ErrorKind::Unavailable { reason: reason.to_owned() }.into());
         }
-        cut.groups.append(&mut of_homes);
+        cut.groups.append(&mut home_indexes);
         Ok(Cut { missing_homes, ..cut })
     }
 

@@ -1,10 +1,10 @@
 //! Leases: keys and lock queue places that depend on a lease are removed when it ends.
 //!
-//! A lease belongs to its *owner group*: the group that owns the slot in its id. Only that group's
-//! leader counts down its time to live. If keys or locks of another group depend on the lease, that
-//! group stores a row for a *remote* lease, which has no time to live. A key with a time to live of
-//! its own has a *single-key* lease, created and removed with it, which the [TTL index](crate::ttl_index) keeps
-//! out of memory.
+//! A lease belongs to its *owner group*: the Raft group that owns the *slot*, or hash bucket, in its id. That is one of
+//! the *shared* slots, or the slot of a *home*, a namespace with a group of its own. Only that group's leader counts
+//! down its time to live. If keys or locks of another group depend on the lease, that group stores a row for a *remote*
+//! lease, which has no time to live. A key with a time to live of its own has a *single-key* lease (`own` in names),
+//! created and removed with it, which the [TTL index](crate::ttl_index) keeps out of memory.
 //!
 //! Promises: no id is given twice; [`LeaseRow::decode`] of [`LeaseRow::encode`] returns the same
 //! row. There is no clock here: only leaders measure time.
@@ -44,7 +44,7 @@ const LOW_BITS: u32 = 44;
 const LOW_MASK: u64 = (1 << LOW_BITS) - 1;
 
 /// The bits that are all set only in the id of a home. In a shared slot they would stand for a single-key lease with a
-/// number that neither log indexes nor floors reach.
+/// number that is never reached, neither by log indexes nor by the numbers from which a restore continues.
 const HOME_MARK: u64 = OWN_BIT | (NUMBER_MASK & !LOW_MASK);
 const HOME_SHIFT: u32 = 56;
 const HOME_OWN_BIT: u64 = 1 << 55;
@@ -146,7 +146,8 @@ pub struct LeaseRow {
 
 const WHAT: &str = "lease";
 
-/// What `granted` of a resumed lease has beyond its full TTL. No log index and no stated time is this high.
+/// The offset that marks a resumed lease: its `granted` is this plus its full TTL. No log index and no stated time is
+/// this high.
 const RESUMED: u64 = 1 << 56;
 
 impl LeaseRow {
@@ -221,8 +222,8 @@ impl LeaseState {
 
     /// Returns the state that a row describes.
     pub const fn of(id: LeaseId, row: &LeaseRow) -> Self {
-        let (ttl_ms, renewed, borrowed) = (row.ttl_ms, row.renewed, row.remote);
-        Self { id, ttl_ms, renewed, remote: borrowed, single_key: id.is_own() }
+        let (ttl_ms, renewed, remote) = (row.ttl_ms, row.renewed, row.remote);
+        Self { id, ttl_ms, renewed, remote, single_key: id.is_own() }
     }
 }
 

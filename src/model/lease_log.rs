@@ -1,5 +1,9 @@
 //! The lease log: the grants, renewals and ends of a group's leases, and the readings of its lease clock.
 //!
+//! The *lease clock* is the replicated time by which a group measures the ages of its leases. A *granted* lease is one
+//! that a client has asked for, and a *single-key* lease holds the TTL of one key. A *control record* is an item of the
+//! change history that changes no key.
+//!
 //! The row of a key only names its lease. A reader that looks the lease up later gets the state of another moment, or
 //! none if the lease has ended meanwhile. So each log entry that changes a lease records that in the group's change
 //! history, beside the changes of keys. A reader that replays the history up to an index gets the keys, the leases and
@@ -15,8 +19,8 @@
 //! end of a granted lease is also recorded under a key of its own, so that a scan can find it without a replay.
 //!
 //! Invariant: once the row [`LeaseLogStart`] exists, every entry records its changes. Only the copies that fill a
-//! restored namespace or the child of a resharding do not: after these, a backup reads all rows again. The end of a
-//! single-key lease is not recorded, since the same entry changes its key. All of it needs catalog format 6.
+//! restored namespace or a new group of a split or merge do not: after these, a backup reads all rows again. The end of
+//! a single-key lease is not recorded, since the same entry changes its key. All of it needs catalog format 6.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

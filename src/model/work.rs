@@ -1,7 +1,7 @@
-//! Tells the commands whose work depends on the stored data, and not on their own length.
+//! Identifies the commands whose work depends on the stored data, and not on their own length.
 //!
 //! Why it exists: a patch of 30 bytes may parse a megabyte, and a comparison may read 200,000 keys. Admission control
-//! charges such a command what the last ones of its kind in its namespace have read.
+//! estimates the cost of such a command from the bytes that recent ones of the same kind and namespace have read.
 
 use std::num::NonZeroU16;
 
@@ -10,7 +10,7 @@ use crate::etcd::{EtcdOp, Step, Txn};
 use crate::id::NamespaceId;
 use crate::op::{Patch, WriteOp};
 
-/// Why a command may read far more than it has.
+/// Why a command may read far more bytes than its own length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkKind {
     /// It names several keys.

@@ -1,8 +1,9 @@
 //! Keeps the ids of a key's versions apart between the generations of a namespace's history.
 //!
-//! The id of a version is the log index of its change, plus a base. A mode switch, a restore, a recovery and the
-//! creation under the name of a deleted namespace each begin a new *generation*: the keys get other groups, with
-//! unrelated indexes. So such a namespace gets a range of ids of its own, and an id from before is outside that range:
+//! The id of a version is the log index of its change, plus a base. A switch between the linearizable and the eventual
+//! mode, a restore, a recovery and the creation under the name of a deleted namespace each begin a new *generation*:
+//! the keys get other groups, with unrelated indexes. So such a namespace gets a range of ids of its own, and an id
+//! from before is outside that range:
 //!
 //! ```text
 //! first generation       63                 the log index alone
@@ -52,7 +53,7 @@ fn hash_of(name: &str) -> u64 {
 }
 
 impl Catalog {
-    /// Returns what the ids of a namespace's versions have beyond their log indexes.
+    /// Returns the base that is added to a log index to get the id of a version in this namespace.
     pub fn version_id_base(&self, namespace: NamespaceId) -> u64 {
         if self.generations.later.contains(&namespace) && !planted::active(Bug::VersionIdsRepeat) {
             let range = (self.cluster.0 % RANGES + namespace.0 % RANGES) % RANGES;

@@ -7,8 +7,10 @@
 //!   namespace id --> slot 16,384 + id % 256 --> group --> voters in the zone
 //! ```
 //!
-//! A move changes only the zone here; the planner then replaces the voters one by one. A deleted home keeps its slot
-//! and its group until that group has an epoch fence, so a name never has two groups that serve it.
+//! Keys are routed by *slot*. The shared groups divide 16,384 slots among them, and each home has one more. A move
+//! changes only the zone here; the planner then replaces the voters one by one. A deleted home keeps its slot and its
+//! group until that group is *fenced*: it refuses requests that were routed by a catalog from before the deletion. So a
+//! name never has two groups that serve it.
 //!
 //! Promises: a namespace has a home if and only if its layout says so. No two homes have the same slot. No voter is
 //! added outside the zone. [`changes`] has the commands.
@@ -113,8 +115,9 @@ impl Catalog {
         staying.filter(|node| is_in_zone(self.zone(*node), zone)).collect_btree()
     }
 
-    /// Returns the index at which the log of a new home begins. A session with a lower one would count as from before
-    /// the last recovery. The ids of single-key leases are a slot and an index, so each home of a slot has its own range.
+    /// Returns the index at which the log of a new home begins. It is above the indexes from before the last recovery,
+    /// or a client's session token would seem to be from that time. Homes that use one slot after each other get
+    /// different ranges, because the id of a key's TTL lease is made of the slot and a log index.
     pub fn first_index_of(&self, home: &Home) -> u64 {
         if planted::active(Bug::HomeSeededAtZero) {
             return 0;

@@ -1,8 +1,10 @@
 //! What requests need for homes, the namespaces with a Raft group of their own in one zone.
 //!
-//! Why it exists: the system group confirms the newest catalog, and its majority may be in other regions. A home must
-//! work without them, so its own group confirms what the catalog says of it. Every change of a namespace raises the
-//! minimum epoch of its groups before it is acknowledged, and a linearizable read fails below that epoch.
+//! Why it exists: the *catalog* describes all namespaces, and its version is its *epoch*. Normally the system group,
+//! which replicates it, confirms that a node has the newest one. But the majority of that group may be in other
+//! regions. A home must work without them, so its own group confirms what the catalog says of it. Every change of a
+//! namespace raises the minimum epoch of its groups before it is acknowledged, and a linearizable read that was routed
+//! by an older catalog fails. So a read that succeeds confirms the catalog.
 //!
 //! Promises: a name is not given to a new namespace while a deleted home may still serve it.
 
@@ -84,7 +86,7 @@ impl Homes<'_> {
         self.0.coordinator.wait_for_catalog(context).await
     }
 
-    /// Does the same, but also succeeds while a home is down, if the system group responds.
+    /// Like [`Self::routes_of`], but also succeeds while a home is down, if the system group responds.
     #[boxed]
     pub(crate) async fn routes_to_describe(
         &self,
@@ -119,7 +121,7 @@ impl Homes<'_> {
         Ok(routes.is_home(name))
     }
 
-    /// Fences the deleted homes with a name, so that none of them serves it any more.
+    /// Raises the minimum epoch of the deleted homes with a name, so that none of them serves it any more.
     ///
     /// # Errors
     ///

@@ -12,8 +12,9 @@ use tetrarch_runtime::CollectBTree;
 use super::{Coordinator, ErrorCode, Service};
 
 impl Coordinator {
-    /// Returns the sets of voters that the local replica of a group uses if it votes, and otherwise the
-    /// voters that the catalog records. A replica that is still being copied knows earlier voters.
+    /// Returns the sets of voters that the local replica of a group uses if it votes, and otherwise the voters that the
+    /// catalog records. A replica that is still being copied may know only outdated voters. There are two sets during a
+    /// membership change (joint consensus).
     pub fn known_voter_sets(
         &self,
         catalog: &Catalog,
@@ -53,7 +54,8 @@ impl Coordinator {
         self.describe_unreachable_with(silent, remedy)
     }
 
-    /// Returns that sentence for the voters of a home, whose loss needs no recovery of the cluster.
+    /// Returns that sentence for the voters of a home, a namespace with a group of its own. Its loss needs no recovery
+    /// of the cluster.
     pub fn describe_unreachable_home(&self, silent: &[&NodeId]) -> String {
         let remedy = "if that region is lost for good, delete the namespace, remove these nodes with --drop-writes, \
             and restore it from a backup";

@@ -4,8 +4,12 @@
 //! each on its own: the keys and values with their history, and the *overhead*, which is the metadata of keys, the locks
 //! and the records of lost writes.
 //!
-//! Promises: the limits are those of the catalog that the caller gives, so a higher one applies at once. A namespace
-//! that is newer than the sums, or has switched its mode since, is under its ceilings too. Relies on `usage` for sums that are never too high.
+//! A [`Charge`] is what counts against a limit. The *sums*, [`Charges`], are those of all namespaces at one earlier
+//! moment.
+//!
+//! Promises: the limits are those of the catalog that the caller gives, so a higher one applies at once. Ceilings also
+//! apply to a namespace that was created after the sums, or has since got a new id by a switch between the linearizable
+//! and the eventual mode. Relies on `usage` for sums that are never too high.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +109,8 @@ pub struct Allowance {
     pub limit: Option<u64>,
     /// Whether a limit is reached, so that the namespace may not grow.
     pub is_reached: bool,
-    /// Whether the history has a part in that, so that no value may be replaced either.
+    /// Whether the history counts towards a limit that is reached. No value may then be replaced either, since the old
+    /// one would go to the history.
     pub refuses_values: bool,
     /// Whether the overhead has reached a limit, so that no lock may be acquired.
     pub refuses_locks: bool,

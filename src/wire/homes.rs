@@ -1,7 +1,8 @@
 //! Bodies about homes: namespaces with a Raft group of their own, whose voters are all in one zone.
 //!
-//! Why it exists: [`NamespaceCreate`] and [`NamespaceChange`] keep their fields, since programs construct them. The
-//! orders here have all fields of the same bodies.
+//! Why it exists: [`NamespaceCreate`] and [`NamespaceChange`] cannot get new fields, since that would break the
+//! programs that construct them. So each `...Order` type here is the whole request body: those fields, and the settings
+//! of the home.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;

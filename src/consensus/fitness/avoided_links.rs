@@ -1,7 +1,10 @@
-//! Decides which of this node's links it goes around, and when it tests them. Pure.
+//! Decides which direct links to other nodes this node avoids, and when it tests them. Pure.
+//!
+//! The messages of an avoided link go through a *relay*, a third node that reaches both ends. A link is *suspected*
+//! while the failure detector has lost the node at its other end, and *late* while that node answers slower than usual.
 //!
 //! A link with packet loss, an MTU black hole or little bandwidth answers pings, or connects again after each failure.
-//! So the end of a suspicion does not show that it works. A link that was relayed stays so until it passes a test:
+//! So the end of a suspicion does not show that it works. A link that was relayed stays relayed until it passes a test:
 //!
 //! ```text
 //!              suspected while a relay reaches the node,
@@ -39,7 +42,8 @@ pub(super) struct LinkFacts {
 }
 
 impl LinkFacts {
-    /// Returns whether another node has reached the target soon after this one lost it.
+    /// Returns whether another node has reached the target soon after this one lost it: then the link has failed, and
+    /// not the target.
     fn blames_the_link(&self) -> bool {
         let Some((since, reported_at)) = self.suspected_since.zip(self.relay_reported_at) else {
             return false;

@@ -1,12 +1,15 @@
 //! Finds the sick nodes among some members, by the reports of all nodes. The members are those of the cluster, or the
 //! voters of one group. Pure.
 //!
+//! Each node *reports* to all others which of its links are late or down, and its *stall*: how late its own timers fire
+//! for lack of CPU. A sick node is *unfit* if other nodes should lead its groups instead.
+//!
 //! A link is as bad as the worse of what its two ends report. A node's *score* is the delay within which it reaches a
 //! majority of the members, which is what a leader waits for. So one bad link makes neither of its ends sick. A node is
 //! slow if its score is far above the median of all scores, in which a dead node counts as infinitely late.
 //!
-//! Promises: fewer than half of the voting nodes are unfit, since those up to the median never are. A link of which no
-//! report is known counts as working.
+//! Promises: fewer than half of the voting nodes are unfit, since a node whose score is at most the median never is. A
+//! link of which no report is known counts as working.
 
 use std::collections::BTreeMap;
 
@@ -90,12 +93,12 @@ pub(super) struct Finding {
     pub(super) time_ms: u32,
 }
 
-/// Which of the two figures of a reported delay counts.
+/// Which of the two figures of a reported delay counts. The choice favours the node that is judged.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Estimate {
-    /// For a node that is accused.
+    /// The median, for the node that is judged.
     Low,
-    /// For the nodes that it is compared with.
+    /// The upper quartile, for the nodes that it is compared with.
     High,
 }
 
@@ -170,7 +173,8 @@ impl<'a> Reports<'a> {
         Typical { score_ms, distance_ms, is_known: reporting * 2 > self.voters().count() }
     }
 
-    /// Returns which direction fails of a node that reaches no majority; `None` if most nodes reach none either.
+    /// For a node that reaches no majority, returns whether its inbound or its outbound connections fail; `None` if
+    /// most nodes reach none either.
     fn outage(&self, node: NodeId, typical: Typical) -> Option<Finding> {
         if typical.score_ms == NEVER {
             return None;

@@ -78,7 +78,7 @@ impl Fitness {
         self.assessment.borrow()
     }
 
-    /// Returns whether another node may be given leadership: neither it nor this node holds it unfit.
+    /// Returns whether another node may be given leadership: neither that node nor this one considers it unfit.
     pub(crate) fn is_fit(&self, now: Instant, node: NodeId) -> bool {
         let is_unfit = self.assessment().is_unfit(node);
         !is_unfit && self.disks.is_well(now, node) && !self.assessor.lock().declines(now, node)
@@ -94,7 +94,7 @@ impl Fitness {
         self.assessor.lock().report(node).map_or(0, FitnessReport::bad_links)
     }
 
-    /// Returns whether a node sends reports. Released nodes do not.
+    /// Returns whether a node sends reports. Nodes of older releases do not.
     pub(crate) fn has_report(&self, node: NodeId) -> bool {
         self.assessor.lock().report(node).is_some()
     }

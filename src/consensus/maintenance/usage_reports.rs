@@ -1,5 +1,8 @@
 //! Exchanges between nodes how much of each namespace their groups hold.
 //!
+//! Quotas need this *usage*: the number and the bytes of the keys, the bytes of old values in the history, and the
+//! *overhead*, which is the metadata of keys and the locks.
+//!
 //! The usage in a replica is exact for its applied index, so a node sends no request about a group
 //! that has a replica here. For the other groups it asks the nodes that lead them, and only about
 //! the namespaces whose usage is requested.
@@ -54,7 +57,7 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
             }
         }
     }
-    let of = |group: GroupId| {
+    let usage_of = |group: GroupId| {
         // Read before the usage, which may then be newer than this index, never older.
         let applied = groups.state().applied(group.0).map_or(0, |applied| applied.index);
         // A replica that was just removed, or cannot be read, reports nothing here; a failed read
@@ -78,7 +81,7 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
             overhead: usages.iter().map(|(id, usage)| (*id, usage.overhead)).collect(),
         }
     };
-    replicas.filter(|group| *group != GroupId::SYSTEM).map(of).collect()
+    replicas.filter(|group| *group != GroupId::SYSTEM).map(usage_of).collect()
 }
 
 /// Requests from a node the usage in the groups that it leads; `None` when it does not answer.
@@ -93,7 +96,7 @@ pub async fn ask(groups: &Groups, node: NodeId, wanted: &[NamespaceId]) -> Optio
 /// Answers a node that has no replica of these groups.
 pub fn answer(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
     let mut usages = here(groups, wanted);
-    usages.retain(|f| groups.group(f.group).is_some_and(|group| group.is_leader()));
+    usages.retain(|usage| groups.group(usage.group).is_some_and(|group| group.is_leader()));
     usages
 }
 
@@ -110,6 +113,7 @@ fn encode_reports(reports: &[GroupUsage]) -> Bytes {
 fn decode_reports(bytes: &Bytes) -> Result<Vec<GroupUsage>, CodecError> {
     type Lists = Vec<NamespaceBytes>;
     let what = "usage of namespaces";
+    // Older releases send no overheads, or neither histories nor overheads.
     let (mut reports, histories, overheads): (Vec<GroupUsage>, Lists, Lists) =
         if let Ok((all, _)) = codec::decode(what, bytes) {
             all

@@ -1,5 +1,8 @@
 //! The code by which a node recognizes a refusal that is stored in the file `identity`.
 //!
+//! A node stores a *refusal* when another node rejects its data directory, for example as an old copy, so that a
+//! restart does not undo the rejection.
+//!
 //! The file has one text for a refusal, and all releases show it to the operator. The code is appended to that text.
 //!
 //! Promises: a code never changes, so the messages may be reworded.

@@ -1,8 +1,10 @@
-//! Gives a new replica its first state, if the log of its group does not begin at index 0: that of a child of a
-//! resharding, and that of a home.
+//! Gives a new replica its first state (its *seed*), if the log of its group does not begin at index 0.
 //!
-//! Promises: all first voters get the same state, without rows, as founders begin a log with the same entry. A replica
-//! that has ever voted or stored anything is left as it is.
+//! There are two such kinds of group: a *child*, which a split or merge creates, and that of a *home*, a namespace with
+//! a Raft group of its own in one zone.
+//!
+//! Promises: all first voters get the same state, with a log index and the voters but no rows. A replica that has ever
+//! voted or stored anything is left as it is.
 
 use std::io;
 

@@ -1,5 +1,9 @@
 //! Applies the command of one committed entry, to the rows of its group or to the catalog, and stores its effects.
 //!
+//! The *catalog* describes the cluster's nodes, namespaces and groups, and only the system group applies changes to it.
+//! An *effect* is one change to a stored row. A *planted bug* is a deliberate one, which tests turn on to show that
+//! they find it.
+//!
 //! Promises: a command that cannot be decoded stops the group, so that this replica does not diverge from the others.
 //! Relies on the state machine to call it once for each index, in order.
 
@@ -32,7 +36,7 @@ pub(super) struct EntryPosition<'a> {
 }
 
 impl EntryPosition<'_> {
-    /// Applies a command and stores its effects.
+    /// Applies a command and stores its effects. `system` is the catalog in the system group, and `None` in all others.
     pub(super) fn apply(
         &self,
         cache: &mut MetadataCache,
@@ -63,7 +67,8 @@ impl EntryPosition<'_> {
         Ok(outcome)
     }
 
-    /// Applies a command of this length to the rows, and measures its work if that depends on them.
+    /// Applies a command of this length to the rows, and measures its work for admission control if that depends on the
+    /// stored data.
     fn change_rows(
         &self,
         cache: &mut MetadataCache,

@@ -160,7 +160,8 @@ struct Child {
 struct Copier {
     /// A random number, by which a child tells the imports of this copier from those after a restart.
     id: u64,
-    /// When the copy has begun, if the children can add its time to the ages of leases.
+    /// When the copy began. The children add its duration to the ages of the copied leases; `None` if the catalog
+    /// format is too old for that.
     began: Option<Instant>,
     groups: Arc<Groups>,
     operation: u64,
@@ -244,8 +245,8 @@ impl Copier {
         self.children.iter().map(|child| child.sequence).sum()
     }
 
-    /// Sends the changed rows in rounds until the parent is sealed, and returns the index of the seal. Requests will
-    /// wait for as long as one round takes.
+    /// Sends the changed rows in rounds until the parent is sealed, and returns the index of the seal. After the seal,
+    /// requests wait for one last round, so the copier has caught up only when its rounds are short.
     async fn follow(&mut self, sealed: &mut watch::Receiver<Option<u64>>) -> Result<u64, String> {
         let mut rounds = 0_u64;
         let mut long_rounds = 0;

@@ -1,8 +1,8 @@
 //! Decides whether a group needs an election at once, and which replica campaigns in it. Pure.
 //!
-//! A replica that doubts its leader *polls* the other voters. Each answers with its vote, the end of its log, and
-//! whether it has lost its leader too. If a quorum has, the replica with the longest log *takes over*: it campaigns
-//! without waiting for Raft's election timeout.
+//! A replica that doubts its leader *polls* the other voters. Each answers with its *vote* (its term, and the node that
+//! it follows or has voted for), the end of its log, and whether it has lost its leader too. If a quorum has, the
+//! replica with the longest log *takes over*: it campaigns without waiting for Raft's election timeout.
 //!
 //! Promises: a replica is chosen only if a quorum, in both halves of a joint membership, has lost its
 //! leader and would vote for that replica, and no replica that has answered campaigns or follows a newer
@@ -129,8 +129,9 @@ fn has_lost(replica: &ReplicaState, answers: &Answers) -> bool {
     leader.vote >= replica.vote && matches!(leader.activity, Activity::Follows | Activity::Overdue)
 }
 
-/// Returns the replica with the longest log. Among equals, the highest term needs the fewest elections,
-/// and the preferred leader no transfer afterwards. The groups of a lost node spread over the rest.
+/// Returns the replica with the longest log. Among equals, the highest term needs the fewest elections, and the
+/// preferred leader no transfer afterwards. The group id breaks a tie, so that the groups of a lost node spread over
+/// the other nodes.
 fn best(
     group: GroupId,
     mut eligible: Vec<(NodeId, ReplicaState)>,

@@ -1,5 +1,9 @@
 //! Checks that a section of an import does only what its client could do by single writes.
 //!
+//! An import reads the export of an eventual namespace. Each *section* of that has either operations, or a page of rows
+//! to merge. A row holds a *cell*: the concurrent *versions* of one value, set element or map field. A *dot* is the id
+//! of a write, and the replica's version vector *covers* the dots of the writes that it has.
+//!
 //! Promises: writes that this replica has already are never refused, so an import can be repeated. A section with only
 //! deletions passes the limits and the quota. Only registers and counters need the permission to delete: the permission to write is enough to
 //! empty a set or a map.
@@ -19,12 +23,12 @@ use tetrarch_model::eventual::{Cell, Content, DataType, Op, OpKind, merge_cell, 
 pub struct ImportRules {
     /// Whether it may delete keys.
     pub may_delete: bool,
-    /// The usage from which on nothing may be added.
+    /// The quota in bytes. Once the usage has reached it, nothing may be added.
     pub quota: Option<u64>,
 }
 
 impl ImportRules {
-    /// Checks operations, which have the dots that they get here.
+    /// Checks operations. Their dots must already be those under which this replica would store them.
     pub(super) fn check_ops(self, shard: &Shard, ops: &[Op]) -> Result<(), ImportErrorKind> {
         let vector = shard.vector();
         for op in ops.iter().filter(|op| !vector.covers(op.dot)) {
@@ -40,7 +44,7 @@ impl ImportRules {
         Ok(())
     }
 
-    /// Checks a page of rows, which have the dots that they get here.
+    /// Checks a page of rows. Their dots must already be those under which this replica would store them.
     pub(super) async fn check_page(
         self,
         shard: &Shard,

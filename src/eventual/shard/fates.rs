@@ -1,6 +1,11 @@
 //! The fates of writes to a shard, the list and the totals of its lost writes, and their restoration.
 //!
-//! Promises: every replica answers by itself, also when it is cut off. A fate is of one moment.
+//! A *shard* is one node's copy of an eventual namespace. The *fate* of a write is what has become of it, such as
+//! current, superseded or lost. It is *lost* if a write that had not seen it replaces or outranks it. A loss is *open*
+//! until every node has confirmed it, and is then recorded. A *dot* is the id of a write, and a *cell* holds the
+//! concurrent versions of one value, set element or map field.
+//!
+//! Promises: every replica answers by itself, also when it is cut off. A fate is computed from one consistent state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,13 +64,14 @@ impl Shard {
             },
         )?;
         drop(live);
+        // If no cell shows the write as lost (rank 2), a recorded loss still decides: its cell may be gone.
         if best.as_ref().is_none_or(|best| rank(best.fate) < 2)
             && let Some(lost) = recorded.into_iter().next()
         {
             let (fate, field) = (Fate::Lost { by: lost.by }, Some(lost.field.clone()));
             return Ok(WriteFate { fate, is_final: true, field, lost: Some(lost) });
         }
-        // Every cell of a set or a map outranks the deletion of the key.
+        // The deletion of a set or a map has lost if any element or field has survived it.
         let survivor = latest.filter(|_| deletes_key).map(|(_, by)| by);
         let hidden_by = hidden.finish().into_iter().find(|one| one.dot == dot).map(|one| one.by);
         if let (Some(best), Some(by)) = (&mut best, survivor.or(hidden_by))
@@ -158,7 +164,8 @@ impl Shard {
         let shard_rows = &self.inner.shard_rows;
         let mut totals = LossTotals::default();
         let mut range = rows::prefix_cells(prefix);
-        // A set or a map, and its deletions that are not recorded as lost. Their cell comes first.
+        // The key of the last deleted set or map, and the number of its deletions that are not recorded as lost. They
+        // count as open losses if a live cell of that key follows: the cell with the deletions sorts first.
         let mut deleted = (Bytes::new(), 0);
         let (mut hidden, mut map) = (HiddenFinder::default(), Bytes::new());
         loop {

@@ -15,7 +15,8 @@ use tetrarch_model::usage::overhead_limit;
 pub struct ShardUsage {
     /// The rows of its keys, with their metadata.
     pub bytes: u64,
-    /// The markers of its removals, and the records of its lost writes with the values that are kept.
+    /// The markers (tombstones) that its removals leave until their outcome is final, and the records of its lost
+    /// writes with the values that are kept.
     pub overhead: u64,
 }
 

@@ -1,4 +1,8 @@
-//! Decides whether a shard tracks a removal, and removes the markers of those that have held (rule R9).
+//! Limits and cleans up the markers that removals leave in a shard, one node's copy of an eventual namespace.
+//!
+//! A removal loses if a concurrent write survives it, and otherwise it has *held*. So that a loss can be reported, a
+//! *tracked* removal leaves a *marker*, a kind of tombstone, until its outcome is final. That needs all members, so
+//! markers pile up while one is away. This is rule R9 in `docs/internals/replication.md`.
 //!
 //! Promises: the markers that a node makes are limited, however long a member is away, and each removal that
 //! is not tracked for that reason is counted. A replica that takes no writes removes no markers.
@@ -31,7 +35,8 @@ impl ShardWorker {
             && disk < DiskPressure::Full
     }
 
-    /// Returns the time from which on the records of resets are kept for additions in other clusters.
+    /// Returns the time of the oldest counter reset whose record is kept, because a cluster that exchanges writes with
+    /// this one may still send a concurrent addition. `Hlc(u64::MAX)` keeps none for that reason.
     pub(super) fn resets_kept_from(&self, head: &Head) -> Hlc {
         let marker_bytes = self.inner.live.read().digests.stats.marker_bytes;
         let disk = self.inner.shard_rows.state.disk_pressure(&self.inner.log);
@@ -49,6 +54,7 @@ impl ShardWorker {
             return;
         }
         for change in changes.iter_mut().filter(|change| change.is_tracked()) {
+            // The last entry is `Removed::TRACKED`, which asks for the marker.
             change.removes.pop();
         }
         changes.retain(|change| change.put.is_some() || !change.removes.is_empty());

@@ -1,9 +1,11 @@
 //! Compares this node's clock with those of the others, so that a node whose clock is wrong can know.
 //!
-//! The results give the cluster time, and the timestamps of eventual writes: one from the future would win against
-//! every concurrent write. The comparison is one small call to each node every few seconds, and more often while the
-//! cluster time is unknown. Promises: network delay makes no node seem ahead, since the answer is compared with the
-//! time of the request. It may hide a lead that is shorter than the delay.
+//! The results give the *cluster time*, on which the clocks of a majority agree. They also guard the timestamps of
+//! eventual writes: one from the future would win against every concurrent write. The comparison is one small call to
+//! each node every few seconds, and more often while the cluster time is unknown.
+//!
+//! Promises: network delay makes no node seem ahead, since the answer is compared with the time of the request. But a
+//! clock that is ahead by less than the delay may go unnoticed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

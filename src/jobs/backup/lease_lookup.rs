@@ -1,7 +1,9 @@
 //! Adds leases to a page of changes by looking them up, in a cluster whose upgrade to catalog format 6 is not finalized.
 //!
-//! Such a cluster has no lease log, so the leases are those of the moment of the read. A granted lease that has ended
-//! meanwhile is missing, and renewals of the leases of unchanged keys are not seen.
+//! A continuous backup reads the changes of each group in pages, and a changed row only names its lease. From format 6
+//! on, the *lease log* records the leases beside these changes. Without it, the backup gets the leases as they are at
+//! the moment of the read. A lease that a client was granted and that has ended meanwhile is missing, and renewals of
+//! the leases of unchanged keys are not seen.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +18,8 @@ use tetrarch_service::local_groups::LocalGroups;
 use tetrarch_service::replica_read::ttl_states::{TtlReader, TtlState, TtlVersion};
 use tetrarch_storage::checkpoint::{ChangePage, KeyChange};
 
-/// Adds the leases of changed keys that the group owns. A TTL that has ended is given with the time that it would have
-/// left; `ended` has those that the page has replaced.
+/// Adds the leases of the changed keys, as far as this group stores them. A TTL that has ended is given with the time
+/// that it would have left. `ended` has the TTLs that writes in this page have replaced.
 pub(super) fn add_leases(
     groups: &dyn LocalGroups,
     page: &mut ChangePage,
@@ -68,7 +70,8 @@ fn row_of_ttl(
             Some(with_time(deadline_ms.saturating_sub(now_ms)))
         }
         TtlState::Expired(_) => Some(with_time(0)),
-        // Before catalog format 4 there are no control records. The next lease has the same TTL as a rule.
+        // Before catalog format 4, a write does not record the deadline that it replaces. Use the key's present lease,
+        // which usually has the same TTL.
         TtlState::Unrecorded | TtlState::NotFound(_) | TtlState::EndedAtUnknownTime => {
             let present = super::row_of(groups, group, &version.key)?;
             match present.as_ref().and_then(ttl_lease_of) {

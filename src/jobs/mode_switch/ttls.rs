@@ -1,8 +1,12 @@
 //! Carries TTLs through a mode switch: a linearizable key has a remaining time, an eventual one a deadline.
 //!
-//! Keys expire during the copy, and each reading of a remaining time gives another deadline. So two runs would
-//! make different seed operations under the same dots. A run that meets a key with a TTL therefore replaces
-//! the hidden namespace by one that only it fills.
+//! A *mode switch* turns a linearizable namespace into an eventual one, or back. It copies the keys into a *hidden*
+//! namespace, the target, which then takes over the name. A *run* is one attempt at that copy. In an eventual target,
+//! it writes *seed operations*, whose ids (*dots*) are the same in every run.
+//!
+//! Keys expire during the copy, and each reading of a remaining time gives another deadline. So two runs would write
+//! different contents under the same ids. A run that meets a key with a TTL therefore replaces the hidden namespace by
+//! a new one, which no other run writes to.
 //!
 //! Promises: times are converted only while the clocks of a majority agree, and rounded towards a later expiry.
 

@@ -1,7 +1,11 @@
 //! Adds the changes of leases that a log entry has made to the [lease log](crate::lease_log), and begins that log.
 //!
-//! The first request of catalog format 6 that changes a lease begins the log, or else a command of the leader. From then
-//! on the stored start decides and not the command, so that the requests of a node with an older catalog count too.
+//! The lease log is the part of a group's change history that records grants, renewals and ends of leases, so that a
+//! backup can replay them. It needs version 6 of the cluster's data format, the *catalog format*.
+//!
+//! The first request of catalog format 6 that changes a lease begins the log, or else a command of the leader. That
+//! stores a row with its start. From then on every entry is recorded, whatever the format of its command, since a node
+//! with an older catalog still sends the older one.
 
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, Outcome};
@@ -98,7 +102,8 @@ pub(super) fn take_records(batch: &mut EntryWriteBatch<'_>) -> Result<Vec<Effect
     Ok(ends.chain(changes.effect()).collect())
 }
 
-/// Puts records before the other control records of an entry: that of a transaction must stay the last one.
+/// Puts records before the other control records of an entry, the effects that go only to the history. That of a
+/// transaction must stay the last one.
 pub(super) fn insert(effects: &mut Vec<Effect>, records: Vec<Effect>) {
     if !records.is_empty() {
         let position = effects.iter().position(Effect::is_control_record).unwrap_or(effects.len());

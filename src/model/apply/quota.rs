@@ -1,7 +1,11 @@
 //! Counts the overhead of namespaces, and checks a change of their usage against the quota.
 //!
+//! The *overhead* is what a namespace stores beside its keys and values: the metadata of keys, and locks. It has a
+//! limit of its own, which follows from the quota.
+//!
 //! Promises: a change that adds nothing is never refused. Overhead is added only by entries of catalog format 6, so
-//! replicas of release 0.5.0 store the same rows. It is subtracted by all entries, and never falls below zero.
+//! during an upgrade, old (0.5.0) and new replicas store the same rows. It is subtracted by all entries, and never
+//! falls below zero.
 
 use super::ApplyError;
 use super::write_batch::EntryWriteBatch;
@@ -15,6 +19,7 @@ impl EntryWriteBatch<'_> {
         if new <= old {
             overhead.saturating_sub(old - new)
         } else if self.rules.has_lease_log {
+            // The flag stands for catalog format 6, which brought both features.
             overhead.saturating_add(new - old)
         } else {
             overhead

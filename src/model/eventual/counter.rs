@@ -1,12 +1,17 @@
-//! Counters, and resets that remove exactly the additions that they have seen (rule R11).
+//! Counters of eventual namespaces (a CRDT), and resets that remove exactly the additions that they have seen.
+//!
+//! An *actor* is a node as the origin of writes. A *dot* is the id of a write: its actor and a sequence number. A
+//! *cell* stores one counter, as the *versions* that writes have left in it. See rule R11 in
+//! `docs/internals/replication.md`.
 //!
 //! A counter has one live version for each actor, with the *subtotal* of all that this actor has added in an unbroken
 //! *series*. A reset removes the versions that it knows. But an actor that has not received the reset continues its series,
 //! and that version includes the removed additions again. So a reset leaves a record of the subtotals that it has seen,
 //! and a read subtracts them from the versions that continue them. This is an observed-reset counter.
 //!
-//! The record is among the cell's removed-unseen versions, so it makes no key exist. It stays until the next reset takes
-//! it over, or until every member has acknowledged it and no version needs it.
+//! The record is stored in `Cell::removed_unseen`, not among the live versions, so a key with only a record does not
+//! exist. It stays until the next reset takes it over, or until every member has acknowledged it and no version needs
+//! it.
 //!
 //! Promises: the value depends on the cell alone. A version that does not say where its series began is never reduced, so
 //! the operations of releases up to 0.5.0 keep their meaning. Those releases can store every addition, but no record.
@@ -19,8 +24,8 @@ use super::cell::{Cell, Content, Version};
 use super::dot::{Actor, Dot, Vector};
 use super::op::CellChange;
 
-/// From this number on, the `ancestor_writes` of a subtotal is this number plus the counter of the first dot of its series.
-/// Every release stores that field unchanged, and none reads it for a counter.
+/// Marks an `ancestor_writes` that says where a series began: it is then this offset plus the sequence number of the
+/// series' first dot. Every release stores that field unchanged, and none reads it for a counter.
 const SERIES_OFFSET: u64 = 1 << 48;
 
 /// The record of a reset. Needs catalog format 6.
@@ -43,7 +48,7 @@ impl Content {
 }
 
 impl CellChange {
-    /// Returns whether the change adds a live version. The record of a reset is none.
+    /// Returns whether the change adds a live version. The record of a reset is not one.
     pub fn adds_version(&self) -> bool {
         self.put.as_ref().is_some_and(|put| put.content.reset().is_none())
     }
@@ -57,7 +62,7 @@ impl Version {
         }
     }
 
-    /// Returns the counter of the first dot whose addition this version includes, if it has that dot itself.
+    /// Returns the sequence number of the first addition that this version includes. `own` is the dot of the version.
     fn series_start(&self, own: Dot) -> u64 {
         self.ancestor_writes.checked_sub(SERIES_OFFSET).unwrap_or(own.counter)
     }
@@ -86,7 +91,7 @@ impl Cell {
         self.resets().filter(|(_, reset)| !self.live.iter().any(|live| reset.changes(live)))
     }
 
-    /// Returns the number of records without which the value could be another one.
+    /// Returns the number of records that affect the value now.
     pub fn used_resets(&self) -> usize {
         self.resets().count() - self.unused_resets().count()
     }
@@ -136,7 +141,7 @@ impl Cell {
         CounterReset { subtotals: last.into_values().collect(), base: None }
     }
 
-    /// Returns the cell of an imported page with the records that this one has, if it has none itself. A file in the
+    /// Copies this cell's records of resets into an imported cell that has none, and returns that cell. A file in the
     /// format of release 0.5.0 lacks them, and its merge would take that for their removal.
     pub fn lend_resets(&self, imported: Option<Self>) -> Option<Self> {
         let mut imported = imported.unwrap_or_default();

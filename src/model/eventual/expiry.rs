@@ -1,8 +1,13 @@
-//! Values with a TTL: which versions have expired at a time, and the operation that removes them (rule R10).
+//! Values with a TTL: which versions have expired at a time, and the operation that removes them.
 //!
-//! A version carries its deadline, which merges and digests treat like the value. Promises: an expired
-//! winner uncovers no version that it outranks. An expiry removes known versions only and leaves no marker, so a
-//! concurrent refresh stays, and neither is recorded as lost. Relies on its callers for the time.
+//! In an eventual namespace, a key's *cell* has a *version* for each concurrent write. Under last-writer-wins, reads
+//! show only the *winner*, which *outranks* the others. See rule R10 in `docs/internals/replication.md`.
+//!
+//! A version carries its deadline, which merges and digests treat like the value.
+//!
+//! Promises: when a winner expires, the versions that it outranks do not reappear. An expiry removes only the versions
+//! that its node knows, so a concurrent refresh stays. Unlike a deletion it leaves no marker (tombstone), so neither
+//! the expiry nor the refresh is recorded as a lost write. Relies on its callers for the time.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +29,8 @@ pub struct Ttl {
     pub left_ms: Option<u64>,
     /// The length of the TTL in milliseconds, if it is known. A copied key has less than this left.
     pub full_ms: Option<u64>,
-    /// Whether a deadline and a TTL that the key has stay instead.
+    /// Whether the key keeps its present deadline and TTL, if it has them. The other fields then apply only if it has
+    /// none.
     pub keeps: bool,
 }
 
@@ -184,7 +190,8 @@ impl Op {
 ///
 /// # Errors
 ///
-/// When one of them cannot be removed yet (rule R3), or the cell cannot be read.
+/// When one of them cannot be removed yet because the node's version vector does not cover it (rule R3), or the cell
+/// cannot be read.
 pub fn expiry<V: CellReader>(
     ty: DataType,
     view: &V,

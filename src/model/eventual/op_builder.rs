@@ -1,5 +1,13 @@
 //! Collects the changes of cells that make up one operation of an eventual namespace.
 //!
+//! An *operation* is one write, in the form in which it is replicated. It removes and puts *versions* in *cells*, each
+//! of which is one value, set element or map field. A *dot* is the id of an operation, and a node's version vector
+//! *covers* a dot if the node has that operation and all earlier ones of its origin.
+//!
+//! A version is removed as *seen* if the client knew it, and otherwise counts as a lost write. A *tracked* removal
+//! leaves a *marker* (a tombstone), which is *open* until it is known whether a concurrent write has survived the
+//! removal. The numbered rules are in `docs/internals/replication.md`.
+//!
 //! Promises: the operation removes only versions that its node's vector covers, or it is refused. It removes the open
 //! markers of the cells that it changes, and leaves a marker for each removal, or for a counter the record of a reset.
 
@@ -19,14 +27,15 @@ use tetrarch_runtime::planted::{self, Bug};
 pub(super) struct OpBuilder<'a> {
     pub(super) origin: OpOrigin<'a>,
     pub(super) write: &'a KeyWrite,
-    /// At most one more than [`OP_CELLS_MAX`]. The fields of the values are set at the end, since a
-    /// long path would take its memory twice.
+    /// At most one more than [`OP_CELLS_MAX`]. `CellChange::field` is filled in only by `finish`, or each path would be
+    /// in memory twice.
     pub(super) changes: BTreeMap<Field, CellChange>,
-    /// Fields with versions that should be removed, but may not be yet.
+    /// Fields with versions that should be removed, but that the vector does not cover yet.
     pub(super) incomplete: BTreeSet<Field>,
     /// The open markers of cells, which the operation removes if it changes the cell.
     markers: BTreeMap<Field, Vec<Removed>>,
-    /// The cells whose hidden versions it removes. The client has not asked for that, so it cannot lose there.
+    /// The cells in which it removes versions that content of another kind hides from reads. The client has not asked
+    /// for these removals, so they are not tracked.
     pub(super) untracked: BTreeSet<Field>,
     /// The records for the counters that it removes.
     resets: BTreeMap<Field, CounterReset>,
@@ -86,20 +95,21 @@ impl<'a> OpBuilder<'a> {
             let removals = self.changes.iter().filter(|(_, change)| change.put.is_none());
             tracked.extend(removals.map(|(field, _)| field.clone()));
         }
-        let is_spread = whole == Field::whole_key();
-        if (is_spread || is_delete)
+        let has_many_cells = whole == Field::whole_key();
+        if (has_many_cells || is_delete)
             && let Some(cell) = view.cell(key, &whole)?
             && cell.open_removals().any(|dot| self.origin.vector.covers(dot))
         {
-            // A state sync may have removed the survivor, and not yet have brought its remover.
-            let is_unsure = is_spread && self.origin.is_syncing;
+            // While the node catches up by copying rows, a version that has survived the removal may be gone already,
+            // although the operation that removed it has not arrived.
+            let is_unsure = has_many_cells && self.origin.is_syncing;
             let seen = !is_unsure && survivor(view, (key, &whole), &cell)?.is_none();
             self.note_markers(&whole, &cell, seen);
             self.changes.entry(whole).or_default();
         }
         for (field, mut markers) in std::mem::take(&mut self.markers) {
             if let Some(change) = self.changes.get_mut(&field) {
-                markers.retain(|it| change.removes.iter().all(|named| named.dot != it.dot));
+                markers.retain(|marker| change.removes.iter().all(|named| named.dot != marker.dot));
                 change.removes.extend(markers);
             }
         }
@@ -262,8 +272,9 @@ impl<'a> OpBuilder<'a> {
         Ok(())
     }
 
-    /// Makes a new series wait at other replicas for the operation that has removed the last one unseen, by naming it. If
-    /// it came first, it would replace that version before its loss is noted.
+    /// Orders an addition after the operation that has removed this node's last subtotal unseen. Other replicas wait
+    /// for an operation that `removes` names. If the addition arrived first, it would replace that subtotal before its
+    /// loss is noted.
     fn follow_unseen_removals(&mut self, field: &Field, cell: &Cell) {
         for (dot, mark) in &cell.removed_unseen {
             let is_own_subtotal = dot.actor == self.origin.actor

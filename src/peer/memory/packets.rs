@@ -1,4 +1,6 @@
-//! Links that lose packets in the simulated network, as TCP shows that to the nodes.
+//! Simulates packet loss between nodes, with the effects that it has on a TCP connection.
+//!
+//! A *direction* is one way of a link, as a pair of sender and receiver. An *MTU black hole* drops only large packets.
 //!
 //! Promises: packet loss loses no message. It stalls its direction until a retransmission arrives. Behind an MTU black
 //! hole the first large message cuts its direction until the connections break; new ones then work again.

@@ -1,5 +1,9 @@
 //! Reads when versions of keys expire or would have expired, for scans, histories, rollbacks and mode switches.
 //!
+//! A key's TTL is stored as a lease of that key alone. A *granted* lease is one that a client has asked for, and may
+//! have many keys. The *cluster time* is the wall time on which a majority of the nodes agree. A *view* fixes one log
+//! index for each group, and a *parent* is a group that a split or merge has replaced.
+//!
 //! The row of a version has no deadline: it only names a lease, which may have ended since. This module asks a replica
 //! what has become of that lease, and turns the answer into a cluster time:
 //!
@@ -164,11 +168,12 @@ impl Deadlines<'_> {
                 matches!(lease.state, TtlState::EndedEarly { .. } | TtlState::Expired(_))
             })
         };
-        let of_keys = self.find(&catalog, versions.iter().filter(needs_key), self.view).await?;
-        let mut of_keys = of_keys.into_iter();
+        let states_by_key =
+            self.find(&catalog, versions.iter().filter(needs_key), self.view).await?;
+        let mut states_by_key = states_by_key.into_iter();
         let mut expiries = Vec::with_capacity(versions.len());
         for version in versions {
-            let of_key = if needs_key(&version) { of_keys.next() } else { None };
+            let of_key = if needs_key(&version) { states_by_key.next() } else { None };
             let found = match (granted.get(&version.lease), of_key) {
                 // The key has left the lease before that expired, and may live on with a later deadline.
                 (Some(Found { state: TtlState::Expired(_), .. }), of_key) => {
@@ -270,7 +275,7 @@ impl Deadlines<'_> {
         let now_ms = self.query_context.env.cluster_time().ms;
         for (lookup, state) in lookups.iter_mut().zip(states) {
             let is_running = matches!(state, TtlState::Running(_) | TtlState::RunningOf { .. });
-            // The lease clock of a parent stands still.
+            // A parent's leases stopped ageing when it was replaced, so the time that one has left there means nothing.
             if !(is_parent && is_running) {
                 lookup.found = Found { state, now_ms };
             }

@@ -1,9 +1,10 @@
 //! Checks a client's permissions for the keys that are attached to leases of etcd's API.
 //!
-//! Why it exists: etcd refuses to revoke a lease, also for its owner, if the client may not change one of its keys. Such a
-//! lease has a native id too, so the native API makes the same check.
+//! Why it exists: etcd refuses to revoke a lease, also for its owner, if the client may not change one of its keys.
+//! Such a lease also has an id in Tetrarch's own (*native*) API, so that API makes the same check.
 //!
-//! Promises: a refusal names no key. A native lease costs no read, unless its id is in the slot of an etcd namespace.
+//! Promises: a refusal names no key. The check of a native lease costs no read, unless its id has the same slot (hash
+//! bucket) as an etcd namespace.
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::{Context, Service, across_resharding};
@@ -79,15 +80,16 @@ pub(super) async fn check_revocation(
         if !entry.layout.is_etcd() || slot_of(entry.id, entry.layout, b"") != lease.slot() {
             continue;
         }
-        // The row with its id in etcd's API is attached to such a lease, in its owner group.
-        let is_its_name =
+        // A lease is from etcd's API if the row that holds its etcd id is attached to it, in the group that owns the
+        // lease.
+        let is_etcd_id_row =
             |row_key: &[u8]| partition_of_row(row_key).is_some_and(|row| row.namespace == entry.id);
-        let is_named = || async move {
+        let has_etcd_id = || async move {
             let routes = service.coordinator.wait_for_catalog(context).await?;
             let owner = routes.group(lease.slot()).into_iter().collect();
-            service.has_dependent((lease, lease), owner, is_its_name, context).await
+            service.has_dependent((lease, lease), owner, is_etcd_id_row, context).await
         };
-        if across_resharding!(service.coordinator, context, is_named().await)? {
+        if across_resharding!(service.coordinator, context, has_etcd_id().await)? {
             let keys = KeysOfLeases { service, name, id: entry.id };
             keys.check((lease, lease), REVOKE_RIGHTS, &format!("end lease {lease}"), context)
                 .await?;

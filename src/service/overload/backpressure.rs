@@ -1,4 +1,5 @@
-//! Slows down the clients of a node whose CPU is short while a queue stands.
+//! Slows down the clients of a node that is short of CPU and has a *standing queue*: one that does not drain, as shown
+//! by long waits for admission, refusals for overload, or many tasks that are ready to run.
 //!
 //! Why it exists: refusing a small request costs a quarter of serving it, and a new connection more. At three times its
 //! capacity, a node that answers all clients at once has no CPU left for the requests that it has admitted, or for Raft.
@@ -63,12 +64,12 @@ impl Backpressure {
         }
     }
 
-    /// Returns whether it applied when a request last ended, or a connection began.
+    /// Returns whether backpressure applied when a request last ended, or a connection began.
     pub(super) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Returns whether it applies now.
+    /// Returns whether backpressure applies now.
     pub fn applies(&self, now: Instant) -> bool {
         if now.0 >= self.decide_at.load(Ordering::Relaxed) {
             self.decide_at.store((now + BACKPRESSURE_INTERVAL).0, Ordering::Relaxed);

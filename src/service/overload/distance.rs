@@ -1,7 +1,8 @@
-//! Learns the round trip to the most distant node, which admission control must not take for a queue. Pure.
+//! Learns the round trip to the most distant node, which admission control must not mistake for queueing delay. Pure.
 //!
 //! Pings measure it. While requests wait, a longer round trip may be a new route, or the queue that those requests
-//! cause in the network. So it is then accepted on trial. The windows grow, which lengthens a queue but not a route:
+//! cause in the network. So it is then accepted only *on trial*. That raises the *windows*, the limits on the bytes in
+//! flight, which lengthens a queue but not a route:
 //!
 //! ```text
 //!   known    measured   after the windows have grown
@@ -18,7 +19,7 @@ use tetrarch_runtime::planted::{self, Bug};
 
 use super::limits::{DISTANCE_INTERVAL, DISTANCE_QUIET, DISTANCE_TRIAL_MIN, DISTANCE_TRIAL_PAUSE};
 
-/// A round trip, and whether it is certain that no queue has lengthened it.
+/// A round trip. While it is on trial, a queue may have lengthened it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Distance {
     pub(super) round_trip: Duration,

@@ -2,7 +2,8 @@
 //!
 //! The row of the version has no deadline: it names a lease of that key alone. If the lease lives, it has the time
 //! left. Otherwise the key's change history has the change that has ended it: an expiry, or a write whose log entry has
-//! the deadline in a control record. That need not be the next change, since a write can keep the TTL:
+//! the deadline in a *control record*, an item of the history that changes no key. That need not be the next change,
+//! since a write can keep the TTL:
 //!
 //! ```text
 //! entry 10   put k=1 with a TTL   lease 7    the version in question
@@ -11,8 +12,9 @@
 //! entry 25   put k=4, no TTL
 //! ```
 //!
-//! A granted lease may belong to another group than its key. The owner group has the lease, or its end in the lease log.
-//! The group of the key tells only whether the version was replaced, or has expired with the lease.
+//! A *granted* lease, one that a client has asked for, may belong to another group than its key. That *owner group* has
+//! the lease, or its end in the *lease log*, the part of the history that records leases. The group of the key tells
+//! only whether the version was replaced, or has expired with the lease.
 //!
 //! Invariants: the result is never that of another version. The search is a binary search over log indexes, so it takes
 //! a logarithmic number of lookups, however often the key was written since.
@@ -94,7 +96,7 @@ impl TtlVersion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum TtlState {
-    /// The lease lives, and has so many milliseconds left.
+    /// The lease lives, with this many milliseconds left.
     Running(u64),
     /// The lease has run out or was revoked, at this time if that is known.
     Expired(Option<u64>),

@@ -1,7 +1,9 @@
 //! Commits a batch of transactions that contend for the same keys, with one round of two-phase commit (group commit).
 //!
 //! A transaction across groups holds its locks for several Raft round trips, so transactions on a hot key would commit
-//! one after the other, each at that cost. The *members* of a batch share one round of locks and one decision:
+//! one after the other, each at that cost. The transactions of a batch, its *members*, share one round of locks and one
+//! decision. The *primary* is the Raft group that decides, and the *participants* are the other groups. Each stores its
+//! prepared changes and their locks as *intents*. Groups are ordered by the *slots* (hash buckets) of the batch's keys:
 //!
 //! ```text
 //! coordinator       participant groups                    primary (the group of the lowest slot)
@@ -88,8 +90,8 @@ pub(super) enum Stage {
     Committed(bool),
 }
 
-/// The groups in which the batches of a queue have met locks, each with the number of further batches that lock it
-/// first, and wait for it.
+/// The groups in which recent batches of a queue have met locks. Later batches prepare in these first, and wait for
+/// their locks instead of only trying. The number says for how many more batches that holds.
 pub(super) type Contended = Mutex<BTreeMap<GroupId, u8>>;
 
 /// A member, and what the groups have said of it.
@@ -238,7 +240,8 @@ impl Run<'_> {
             *batches -= 1;
             *batches > 0
         });
-        // With two participants, a try could save one round and cost two.
+        // Up to two participants are always awaited: trying them at once would save one round trip at best, and cost
+        // two on a conflict.
         let (awaited, tried): (Vec<Group>, Vec<Group>) = others
             .iter()
             .rev()
@@ -273,7 +276,8 @@ impl Run<'_> {
         }
     }
 
-    /// Gives each member the ballots of its participants, or the verdict of one that has declined it.
+    /// Gives each member the *ballots* of its participants, their results for the primary, or the verdict of one that
+    /// has declined it.
     fn record_ballots(
         &mut self,
         groups: &[Group],

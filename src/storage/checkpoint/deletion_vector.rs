@@ -2,10 +2,10 @@
 //!
 //! Why they exist: a tombstone is as large as its key, so a full disk may have no space for the tombstones of the
 //! deletion that is meant to free it. A vector takes a bit for each row of an affected block, and is stored in the
-//! manifest.
+//! *manifest*, the file that lists the files of a checkpoint.
 //!
-//! Promises: a deletion sets the bit of its key in every file that has it. So a deleted row hides nothing, and a merge can
-//! leave it out.
+//! Promises: a deletion sets the bit of its key in every file that has it. So no older row of that key can reappear,
+//! and a merge of files can leave the deleted row out without a tombstone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) struct RowPosition {
 /// The deleted rows of one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DeletionVector {
-    /// From this applied index on, the files are no checkpoint without the vectors of the manifest.
+    /// From this applied index on, the files alone do not give the state: they need the vectors of the manifest.
     pub(super) since: u64,
     /// The applied index of the last checkpoint that has deleted a row.
     until: u64,

@@ -1,8 +1,13 @@
 //! Writes the files of a group's next checkpoint from its frozen layers, in the form that was planned for it.
 //!
-//! Promises: the checkpoint has exactly the rows and the history of the frozen layers, and is durable and current when a
-//! write returns. A write that finds no space leaves the last checkpoint as it was. Relies on: the caller, who holds
-//! `Group::moving`.
+//! A *checkpoint* is a group's state on disk at one log index. Newer changes are in *layers* above it, as in an LSM
+//! tree: the *working index* on disk, and memtables, which are *frozen* when they take no more writes. A checkpoint is
+//! either one *whole* file, or a *base* with all rows and *increments* with later changes. A *deletion vector* is a
+//! bitmap of the deleted rows of an older file, and takes less space than tombstones.
+//!
+//! Promises: the checkpoint has exactly the rows and the history of the frozen layers, and is durable and current when
+//! a write returns. A write that finds no space leaves the last checkpoint as it was. Relies on: the caller, who holds
+//! `Group::moving`, the lock under which rows move between layers.
 
 use std::sync::Arc;
 
@@ -23,7 +28,9 @@ use crate::{GroupId, StorageError};
 pub(super) struct FrozenView {
     pub(super) applied: Applied,
     pub(super) frozen: Vec<Arc<Memtable>>,
+    /// The totals of the rows in the working index.
     pub(super) delta: RowTotals,
+    /// The last checkpoint.
     pub(super) base: Option<Checkpoint>,
     pub(super) history: FrozenHistory,
 }

@@ -1,13 +1,15 @@
 //! Decides which files the next checkpoint of a group writes, and how much disk space that takes.
 //!
-//! A checkpoint is usually an *increment*: a file with the rows that have changed. It has a tombstone for each removed
-//! row, which is as large as the row's key. On a full disk, the tombstones of a large deletion would use up the reserve
-//! before any group is compacted. So a checkpoint that would take the reserve for its tombstones is a compaction itself:
-//! it merges the changes in memory with all files into a new *base*, which has neither the tombstones nor their rows.
-//! Until the remaining rows fit into the reserve, it sets bits in the *deletion vectors* of the older files instead.
+//! A *checkpoint* is the group's state on disk at one log index. It usually adds an *increment*: a file with the rows
+//! that have changed. It has a tombstone for each removed row, which is as large as the row's key. On a full disk, the
+//! tombstones of a large deletion would use up the *reserve*, the space that is kept free for a compaction, before any
+//! group is compacted. So a checkpoint that would take the reserve for its tombstones is a compaction itself: it merges
+//! the changes in memory with all files into a new *base*, which has neither the tombstones nor their rows. Until the
+//! remaining rows fit into the reserve, it sets bits in the *deletion vectors* of the older files instead: bitmaps of
+//! their deleted rows.
 //!
-//! Promises: once deletion vectors are allowed, tombstones of stored rows take the reserve only while they are negligible
-//! and their group's base is being written.
+//! Promises: once deletion vectors are allowed, tombstones of stored rows use the reserve only if both hold: they are
+//! few, and their group's base is being written.
 
 use super::Inner;
 use super::group::Group;

@@ -1,5 +1,9 @@
 //! Decides when the first founding member creates a cluster.
 //!
+//! The *founders* are the nodes that the settings name for a new cluster. The first one, which has the lowest id,
+//! creates it by storing the *bootstrap record*: the cluster id, the founders, the number of groups and the replication
+//! factor.
+//!
 //! Founders with empty data directories cannot tell a first start from the loss of their disks. If other members of
 //! their cluster are left, a new cluster would answer clients without the keys. So the first founder needs all of this:
 //!

@@ -1,8 +1,11 @@
 //! What a node knows of the log of one peer, and whether a process that connects can be that peer.
 //!
-//! The *LSN* is the number of the last batch that a log has flushed, and a *claim* is what a process says about its log
-//! in a handshake. A new process is refused if its directory lacks a batch that the peer is known to have flushed, or
-//! if the peer's accepted process is still connected.
+//! This detects a peer that was started from an old copy of its data directory, and so has forgotten its votes and
+//! entries. An *incarnation* is the random id of a data directory, and a *run* the id of one process on it.
+//!
+//! The *LSN* (log sequence number) is the number of the last batch that a log has flushed, and a *claim* is what a
+//! process says about its log in a handshake. A new process is refused if its directory lacks a batch that the peer is
+//! known to have flushed, or if the peer's accepted process is still connected.
 //!
 //! Promises: the LSN of a directory never decreases.
 
@@ -22,17 +25,17 @@ pub(super) struct PeerLogState {
     pub(super) run: Option<u64>,
     /// The highest LSN that it has reported.
     pub(super) lsn: u64,
-    /// The process that wrote this batch, or an earlier one if the directory has forgotten that.
+    /// The process that wrote the batch `lsn`, or an earlier one if the directory has forgotten that.
     pub(super) writer: u64,
     /// A process that was resumed from a snapshot of its memory.
     pub(super) resumed: Option<u64>,
-    /// Held by the connections with the accepted process.
+    /// Each connection with the accepted process holds a strong reference, so this tells whether one is open.
     pub(super) admission: Weak<()>,
     /// Whether another process has claimed to be this node meanwhile.
     pub(super) is_contested: bool,
     /// The LSN at which its process began; 0 if that was before this node's start.
     pub(super) recovered: u64,
-    /// The LSN that is stored in this node's log.
+    /// The peer's LSN as this node has last stored (*noted*) it in its own log.
     pub(super) noted: u64,
     /// The LSN at the last poll.
     pub(super) polled: u64,

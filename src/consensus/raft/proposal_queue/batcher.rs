@@ -1,9 +1,9 @@
 //! The task that takes the queued proposals of one group, and submits them to Raft in batches.
 //!
-//! A batch needs a *slot*, which it holds until its replies are sent, so the slots limit the batches in flight. With
-//! near followers, a batch first waits a moment for all slots to be free, and gathers more proposals meanwhile. With
-//! distant followers that would cost a round trip, so batches take other slots, and follow each other after a short
-//! gap.
+//! A batch holds a *slot*, a semaphore permit, until its replies are sent, so the slots limit the batches in flight.
+//! With followers nearby, a batch first waits a moment for all slots to be free, and gathers more proposals meanwhile.
+//! With distant followers that would cost a round trip, so batches take slots from a second pool, and follow each other
+//! after a short gap.
 //!
 //! Promises: a proposal that was withdrawn, or whose deadline has passed, is never submitted. Each submitted proposal
 //! gets its own result, or an error that says whether it may have been applied.
@@ -101,8 +101,8 @@ impl ProposalBatcher {
                 redirect(&mut batch, leader);
                 continue;
             }
-            // A quiesced leader first confirms that it still leads; openraft would reject the
-            // batch.
+            // The leader of a quiesced group, which was idle and sent no heartbeats, first confirms that it still
+            // leads. Otherwise openraft would reject the batch.
             self.quiesce_state.ensure_awake().await;
             self.submit(&mut batch, permit).await;
             submitted_at = self.env.clock.now();

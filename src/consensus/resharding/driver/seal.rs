@@ -2,11 +2,11 @@
 //! (the children).
 //!
 //! A parent is first *drained*: its open transactions across groups end. Then it is *sealed*: it accepts no writes
-//! after that log entry, and its copier sends the last changed rows. Requests wait meanwhile, so each step has a time
-//! limit.
+//! after that log entry, and its *copier*, the task that copies its rows to the children, sends the last changed rows.
+//! Requests wait meanwhile, so each step has a time limit.
 //!
-//! Promises: an operation gets the indexes for its commit only if the children have, for each namespace, as many keys
-//! and bytes as the parents had at their seals, and the same highest revision.
+//! Promises: a split or merge (an *operation*) gets the log indexes that it needs to commit only if the children have,
+//! for each namespace, as many keys and bytes as the parents had at their seals, and the same highest revision.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ struct SealedParent {
     report: CopyReport,
 }
 
-/// What a child has after an import.
+/// The log index and the usage of a child after an import, the command that carries copied rows.
 struct ChildState<'a> {
     index: u64,
     usage: &'a GroupUsage,
@@ -65,8 +65,8 @@ impl Driver {
         }
     }
 
-    /// Commits an entry in each child. This finds one without a leader before requests wait for it, and wakes the
-    /// quiesced ones.
+    /// Commits an entry in each child. This finds one without a leader before requests wait for it, and wakes those
+    /// that have stopped their heartbeats while idle.
     async fn probe_children(&self, operation: &Operation) -> Result<(), String> {
         let deadline = self.now() + IMPORT_MAX;
         let children = operation.children.keys();

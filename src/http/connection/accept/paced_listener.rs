@@ -1,13 +1,15 @@
 //! A listener that leaves new connections unread while the node's backpressure does not admit them.
 //!
-//! Why it exists: clients that open another connection for each waiting request bring work faster than a node can refuse
-//! it. They cannot be left in the kernel's backlog, which probes and other nodes share with them. So the listener accepts
-//! all connections, but does not register them with the runtime. One whose client gives up costs four system calls.
+//! Why it exists: clients that open another connection for each waiting request bring work faster than a node can
+//! refuse it. They cannot be left in the kernel's backlog, which probes and other nodes share with them. So the
+//! listener accepts all connections, but does not register them with the runtime. One whose client gives up costs four
+//! system calls. In short *rounds*, the listener accepts the backlog and decides which connections may now be read.
 //!
-//! Promises: until the node stops, it closes only connections whose clients have closed them. A connection waits at most
-//! [`HTTP_CONNECTION_WAIT_MAX`], and only [`HTTP_CONNECTION_SHORT_WAIT`] if few of its address wait. One that begins,
-//! without TLS, with a request other than for data waits for one round. Waiting connections use at most half of the
-//! descriptors that the limit of connections has left, since a node can have two listeners.
+//! Promises: until the node stops, it closes only connections whose clients have closed them. A connection waits at
+//! most [`HTTP_CONNECTION_WAIT_MAX`], and only [`HTTP_CONNECTION_SHORT_WAIT`] if few others from its IP address wait.
+//! Without TLS the first request is visible: if that is not for keys, such as a health probe, the connection waits only
+//! one round. Waiting connections use at most half of the descriptors that the limit of connections has left, since a
+//! node can have two listeners.
 
 use std::collections::VecDeque;
 use std::io;
@@ -38,7 +40,7 @@ pub(super) struct PacedListener {
     listener: TcpListener,
     /// Returns whether one more connection may be read now.
     admits: Box<dyn Fn() -> bool + Send + Sync>,
-    /// The free places for connections.
+    /// One permit for each further connection that the node may have open.
     permits: Arc<Semaphore>,
     clock: Arc<dyn Clock>,
     /// The connections whose first bytes have not arrived yet.

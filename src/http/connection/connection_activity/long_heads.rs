@@ -1,5 +1,9 @@
 //! Limits the number of long request heads that are unfinished at the same time.
 //!
+//! A *head* is the request line with the headers. It is identified by the *phase word* of its connection: one integer
+//! with the connection's phase, such as reading a head, and the time at which that began. So the word changes when the
+//! head ends.
+//!
 //! Why it exists: a head is buffered before the node knows its client, so the memory budget does not cover it. All
 //! connections together could hold gigabytes.
 //!
@@ -13,7 +17,8 @@ use super::tracker::TrackerState;
 use super::{ConnectionActivity, ConnectionTracker, Phase, TrackedConnection};
 use crate::limits::{HTTP_LONG_HEAD_BYTES, HTTP_LONG_HEADS_MAX};
 
-/// The connections that had a long unfinished head, the oldest first, each with the phase word of that head.
+/// The connections that had a long unfinished head, the oldest first, as pairs of the connection's id and the phase
+/// word of that head.
 pub(super) type LongHeads = VecDeque<(u64, u64)>;
 
 /// The length of the head that a connection is receiving.
@@ -42,7 +47,8 @@ impl HeadLength {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    /// Notes a long head. That more is read shows that it is unfinished.
+    /// Registers the head if it is long. Called before a read, since the need for more bytes shows that it is
+    /// unfinished.
     pub(super) fn before_read(&mut self, activity: &ConnectionActivity) {
         if self.bytes > HTTP_LONG_HEAD_BYTES
             && !self.is_noted

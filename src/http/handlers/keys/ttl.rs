@@ -1,7 +1,7 @@
 //! Changes the TTL of a key without its value: a PATCH with `?ttl=` and no body.
 //!
-//! Promises: it is one write, which never creates the key, nor keeps one whose lease had ended before. It is proposed as an empty append, which every replica of a
-//! release with TTLs on patches can apply.
+//! Promises: it is one write, which never creates the key, nor keeps one whose lease had ended before. It is proposed
+//! as a patch that appends nothing and sets the TTL, so replicas need no new command for it.
 
 use axum::body::Body;
 use axum::http::header;
@@ -31,7 +31,7 @@ pub(super) struct TtlChange<'a> {
     pub(super) precondition: Condition,
 }
 
-/// Answers a PATCH with `?ttl=` whose content type is none of a patch. Some clients give even an empty body a type.
+/// Answers a PATCH with `?ttl=` whose content type is not that of a patch. Some clients give even an empty body a type.
 pub(super) async fn change_ttl(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -41,6 +41,7 @@ pub(super) async fn change_ttl(
 ) -> Result<Response, HttpError> {
     let limits = state.service.check_key_and_limits(namespace, &key)?;
     if !read_body(parts, body, limits.value_bytes_max, request_ctx, state).await?.is_empty() {
+        // A body needs the content type of a patch, so this returns the error for a wrong type.
         Kind::of(&parts.headers)?;
     }
     if parts.headers.contains_key(KV_LEASE) {
@@ -59,7 +60,8 @@ pub(super) async fn change_ttl(
         }
     };
     if has_ended_lease(state, request_ctx, namespace, &key).await? {
-        // It never holds. The write is still proposed, since it may be the retry of one that has a result.
+        // This condition always fails. The write is still proposed, since it may be the retry of one whose result is
+        // stored under its idempotency key.
         precondition = Condition::Any(Vec::new());
     }
     let op = WriteOp::of_patch(Patch::Append(Bytes::new()), expiry);

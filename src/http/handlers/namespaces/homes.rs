@@ -1,4 +1,7 @@
-//! The home of a namespace, in requests and in descriptions.
+//! Parses the home of a namespace in requests, and describes it in responses.
+//!
+//! A namespace with a *home* has a Raft group of its own, whose voters are all in that zone. Its *read zones* are the
+//! other zones whose read replicas hold a copy.
 
 use std::collections::BTreeSet;
 
