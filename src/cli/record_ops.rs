@@ -2,7 +2,11 @@
 //!
 //! A *record* is one key and its value in the input. Most records are one put. Counters, sets and maps are the CRDT
 //! types of eventually consistent namespaces. A counter cannot be put, and neither can the counters and sets of a map,
-//! or a set that is too large for one operation. They are written by patches.
+//! or a set that is too large for one operation. They are written by patches. One operation can change only a limited
+//! number of *cells*: the elements of a set, or the fields of a map.
+//!
+//! A record's *deadline* is the wall time at which it expires. It is written as a TTL, counted from the cluster's
+//! present time, a [`DeadlineTime`].
 //!
 //! Promises: the first operation of a record replaces all that its key holds, so writing a record again adds nothing
 //! twice. Relies on its caller to send each operation only after the one before it was acknowledged.
@@ -30,9 +34,9 @@ pub(super) const USE_NS_EXPORT: &str =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Write,
-    /// It has expired, and so replaces the key's earlier records by nothing.
+    /// The record has expired, so the value that an earlier record of this input has written must go.
     Delete,
-    /// It has expired, and what the key holds is not from this input.
+    /// The record has expired. What the key holds is not from this input, and stays.
     Skip,
 }
 
@@ -59,7 +63,7 @@ fn patch_of(record: &Record, change: Op) -> BatchOp {
     line(Op { patch, patch64, ..change })
 }
 
-/// Returns the put of a record that has not expired.
+/// Returns the put of a record that has not expired. `time` is needed only if the record has a deadline.
 pub(super) fn put_of(record: &Record, time: Option<DeadlineTime>) -> BatchOp {
     let mut op = ops::put(&record.key, &record.value);
     op.content_type.clone_from(&record.content_type);
@@ -67,7 +71,8 @@ pub(super) fn put_of(record: &Record, time: Option<DeadlineTime>) -> BatchOp {
     line(op)
 }
 
-/// Returns the `ttl` of a record with a deadline: the time left, and the full TTL if that is known.
+/// Returns the `ttl` of a record with a deadline: the time left, such as `20000ms`. If the record has its full TTL,
+/// which a renewal restores, and the cluster accepts that, it follows: `20000ms/60000ms`.
 fn ttl_text(record: &Record, time: DeadlineTime) -> Option<String> {
     let left_ms = within_ttl_limits(record.expires_at_ms?.saturating_sub(time.now_ms));
     Some(match record.ttl_ms.map(within_ttl_limits) {
@@ -84,7 +89,8 @@ fn integer(record: &Record) -> Option<i128> {
     std::str::from_utf8(&record.value).ok()?.parse().ok()
 }
 
-/// Whether a set or a map may have more elements and fields than one put can write or replace.
+/// Whether a set or a map may have more cells than one put can write or replace. Its put is still tried, unless it is a
+/// set above [`VALUE_BYTES_MAX`]. If the put is refused, [`fallback_ops_of`] gives the operations to send instead.
 pub(super) fn is_large(record: &Record) -> bool {
     record.value.len() > IMPORT_PUT_CELLS_BYTES_MAX
 }
@@ -185,6 +191,7 @@ struct FieldPatches {
 }
 
 impl FieldPatches {
+    /// Adds an operation that changes this many cells to the last patch, or to a new one if they do not fit.
     fn push(&mut self, path: &[&str], op: FieldOp, cells: usize) {
         let path = json!(path).to_string();
         match self.patches.last_mut() {

@@ -2,7 +2,9 @@
 //!
 //! A *home* is a namespace with a Raft group of its own, whose voters are in one zone. A backup goes on without a home
 //! that is down. A *source* is the backup or restore point from which a namespace is restored. The *lead* is the newest
-//! source, which says which namespaces exist.
+//! source, which says which namespaces exist. A [`Choice`] has the sources of all namespaces of a restore, and a
+//! [`Part`] the namespaces that come from one source. A *state* is a backup as it was made, or as of one of its restore
+//! points. The [`Selection`] has the namespaces that the user has named; an empty one stands for all.
 //!
 //! Promises: a missing home comes from the newest backup or restore point that has it, and the user is told from when.
 //! If there is none, the user is told which home is left out. A deleted home comes back only if the user names it, and
@@ -27,7 +29,7 @@ type ReadCopies<'a> = BTreeMap<&'a str, BTreeMap<u64, HomeCopy>>;
 /// A home that the lead lacks.
 struct Lacked {
     name: String,
-    /// The id of its namespace; `None` if the lead has no namespace of this name.
+    /// The id of its namespace; `None` if the lead has no namespace of this name, so it may be a deleted home.
     id: Option<u64>,
 }
 
@@ -45,6 +47,7 @@ impl Lacked {
 struct Found<'a> {
     backup: &'a Stored,
     namespace: u64,
+    /// The time of the copy; `None` if the backup has read its groups at different times.
     moment_ms: Option<u64>,
 }
 
@@ -84,9 +87,12 @@ impl Choice {
         for home in self.lead().homes.iter().filter(|home| home.is_missing) {
             lacked.push(Lacked { name: home.name.clone(), id: Some(home.namespace) });
         }
-        for name in selection.keys().filter(|_| wanted.until_ms.is_none()) {
-            if lacked.iter().all(|home| home.name != *name) {
-                lacked.push(Lacked { name: name.clone(), id: None });
+        // A name that the lead does not know may be a deleted home. A restore to a given time does not bring that back.
+        if wanted.until_ms.is_none() {
+            for name in selection.keys() {
+                if lacked.iter().all(|home| home.name != *name) {
+                    lacked.push(Lacked { name: name.clone(), id: None });
+                }
             }
         }
         lacked.retain(|home| target(selection, &home.name).is_some() && !self.has(&home.name));
@@ -106,7 +112,8 @@ impl Choice {
 }
 
 impl Repository {
-    /// Adds the homes that the lead lacks to a choice.
+    /// Adds the homes that the lead lacks to a choice. `all` are the backups of the location, and `candidates` those
+    /// that this restore may use.
     pub(super) async fn add_earlier_homes(
         &self,
         choice: &mut Choice,
@@ -122,15 +129,16 @@ impl Repository {
                 }
                 continue;
             };
+            // A later backup that is damaged may have a newer copy, so this one must not pass for the newest.
             let copied_ms = found.time_ms().max(found.backup.complete_ms);
             candidates.check_no_damage_after(copied_ms, found.backup)?;
-            let manifest = self.load(choice, found.backup, found.moment_ms).await?;
+            let manifest_index = self.load(choice, found.backup, found.moment_ms).await?;
             let mut saved =
-                choice.manifests.get(manifest).into_iter().flat_map(|one| &one.namespaces);
+                choice.manifests.get(manifest_index).into_iter().flat_map(|one| &one.namespaces);
             let namespace = saved.find(|one| one.id == found.namespace).cloned();
             let namespace = namespace.ok_or_else(|| BackupError::NoNamespace(home.name.clone()))?;
             let target = target(selection, &home.name).unwrap_or_default();
-            choice.add(&namespace, target, manifest, found.backup);
+            choice.add(&namespace, target, manifest_index, found.backup);
             let why = if home.id.is_some() { "could not be read later" } else { "was deleted" };
             choice.warnings.push(format!(
                 "the home {} {why}: it is taken as of {}, from the backup {}",
@@ -139,6 +147,7 @@ impl Repository {
                 found.backup.id
             ));
         }
+        // A home that the user has named must have a source. In a restore of everything, the caller decides.
         if selection.is_empty() { Ok(()) } else { choice.check_homes() }
     }
 

@@ -24,7 +24,7 @@ use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::state::Applying;
 use tetrarch_storage::{Effect, StorageError};
 
-/// The position of a command in the log.
+/// The position of a command in the log, and the counters and meters of its group that applying it updates.
 pub(super) struct EntryPosition<'a> {
     pub(super) group: GroupId,
     pub(super) index: u64,
@@ -36,33 +36,38 @@ pub(super) struct EntryPosition<'a> {
 }
 
 impl EntryPosition<'_> {
-    /// Applies a command and stores its effects. `system` is the catalog in the system group, and `None` in all others.
+    /// Applies a command and stores its effects.
+    ///
+    /// `system_catalog` is `None` outside the system group. The inner `Option` is `None` until a catalog exists.
     pub(super) fn apply(
         &self,
         cache: &mut MetadataCache,
         applying: &mut Applying<'_>,
         bytes: &Bytes,
-        system: Option<&mut Option<Arc<Catalog>>>,
+        system_catalog: Option<&mut Option<Arc<Catalog>>>,
     ) -> Result<Outcome, StorageError> {
         let mut command = Command::decode(bytes).map_err(|error| self.stop(&error))?;
         self.requests.count_applied(writes_of(&command, bytes.len()));
         if planted::active(Bug::OnceLostOnFailover) {
             self.strip_idempotency_key(cache, &BatchRows(applying), &mut command);
         }
-        let mut outcome = match (&command, system) {
-            (Command::Catalog(bytes), Some(system)) => self.change_catalog(system, bytes, None)?,
+        let mut outcome = match (&command, system_catalog) {
+            (Command::Catalog(change), Some(catalog)) => {
+                self.change_catalog(catalog, change, None)?
+            }
             (
-                Command::Request(Request { action: Action::Catalog(bytes), .. })
+                Command::Request(Request { action: Action::Catalog(change), .. })
                 | Command::RequestV2(RequestV2 {
-                    request: Request { action: Action::Catalog(bytes), .. },
+                    request: Request { action: Action::Catalog(change), .. },
                     ..
                 }),
                 Some(catalog),
-            ) => self.change_catalog_once(cache, applying, &command, bytes, catalog)?,
+            ) => self.change_catalog_once(cache, applying, &command, change, catalog)?,
             _ => self.change_rows(cache, &BatchRows(applying), &command, bytes.len())?,
         };
         self.changed_rows.note(&outcome.effects);
         applying.put_effects(self.index, outcome.effects.drain(..));
+        // The next entry reuses the memory of the emptied list.
         cache.spare_effects = std::mem::take(&mut outcome.effects);
         Ok(outcome)
     }
@@ -111,6 +116,8 @@ impl EntryPosition<'_> {
         Ok(outcome)
     }
 
+    /// Applies an encoded [`CatalogCommand`], and stores the catalog if it has changed. `at_ms` is the time of the
+    /// request, which becomes the creation time of the namespaces that the command adds.
     fn change_catalog(
         &self,
         catalog: &mut Option<Arc<Catalog>>,
@@ -119,13 +126,13 @@ impl EntryPosition<'_> {
     ) -> Result<Outcome, StorageError> {
         let command = CatalogCommand::decode(bytes).map_err(|error| self.stop(&error))?;
         let mut next = catalog.as_deref().cloned().unwrap_or_default();
-        let first_new = next.next_namespace;
+        let first_new_namespace = next.next_namespace;
         let reply = Reply::Catalog(next.apply(&command).encode());
         if let Some(at_ms) = at_ms {
-            next.date_new_namespaces(first_new, at_ms);
+            next.date_new_namespaces(first_new_namespace, at_ms);
         }
         let mut effects = Vec::new();
-        if catalog.as_ref().map(|c| c.epoch) != Some(next.epoch) {
+        if catalog.as_ref().map(|current| current.epoch) != Some(next.epoch) {
             let key = Bytes::from_static(model::CATALOG_KEY);
             effects.push(Effect::plain(key, Some(next.encode())));
             *catalog = Some(Arc::new(next));

@@ -4,6 +4,9 @@
 //! on, the *lease log* records the leases beside these changes. Without it, the backup gets the leases as they are at
 //! the moment of the read. A lease that a client was granted and that has ended meanwhile is missing, and renewals of
 //! the leases of unchanged keys are not seen.
+//!
+//! A key with a TTL has a lease of its own. If that has ended, its row is gone, so one is made up from what the change
+//! history says of its deadline.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +30,7 @@ pub(super) fn add_leases(
     now_ms: u64,
 ) -> Result<(), ServiceError> {
     let group = GroupId(page.group);
+    // The lease of a TTL maps to the version of its key, and a lease that a client was granted to `None`.
     let mut leases = BTreeMap::new();
     for change in &page.changes {
         let Some(value) = &change.value else { continue };
@@ -34,8 +38,8 @@ pub(super) fn add_leases(
         leases.extend(row.lease.map(|id| (id, TtlVersion::of(|| change.key.clone(), &row))));
     }
     let mut reader = TtlReader::new(groups, group);
-    for (id, version) in leases {
-        let row = match version {
+    for (id, ttl_version) in leases {
+        let row = match ttl_version {
             None => super::row_of(groups, group, &lease_key(id))?,
             Some(version) => {
                 let state = match ended.get(&id) {
@@ -64,24 +68,25 @@ fn row_of_ttl(
 ) -> Result<Option<Bytes>, ServiceError> {
     Ok(match state {
         TtlState::Running(left_ms) | TtlState::RunningOf { left_ms, .. } => {
-            super::row_of(groups, group, &lease_key(id))?.or_else(|| Some(with_time(left_ms)))
+            super::row_of(groups, group, &lease_key(id))?.or_else(|| Some(made_up_row(left_ms)))
         }
         TtlState::Replaced(deadline_ms) | TtlState::EndedEarly { deadline_ms, .. } => {
-            Some(with_time(deadline_ms.saturating_sub(now_ms)))
+            Some(made_up_row(deadline_ms.saturating_sub(now_ms)))
         }
-        TtlState::Expired(_) => Some(with_time(0)),
+        TtlState::Expired(_) => Some(made_up_row(0)),
         // Before catalog format 4, a write does not record the deadline that it replaces. Use the key's present lease,
         // which usually has the same TTL.
         TtlState::Unrecorded | TtlState::NotFound(_) | TtlState::EndedAtUnknownTime => {
             let present = super::row_of(groups, group, &version.key)?;
             match present.as_ref().and_then(ttl_lease_of) {
-                Some(next) => super::row_of(groups, group, &lease_key(next))?,
+                Some(present_lease) => super::row_of(groups, group, &lease_key(present_lease))?,
                 None => None,
             }
         }
     })
 }
 
-fn with_time(left_ms: u64) -> Bytes {
+/// Returns the row of a lease of one key that has this time left, and at least 1 ms.
+fn made_up_row(left_ms: u64) -> Bytes {
     LeaseRow { ttl_ms: left_ms.max(1), granted: 0, renewed: 0, remote: false, keys: 1 }.encode()
 }

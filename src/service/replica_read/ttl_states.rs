@@ -177,11 +177,17 @@ impl<'a> TtlReader<'a> {
         Self { groups, group, records: BTreeMap::new() }
     }
 
-    /// Returns what has become of the TTL of a version.
+    /// Returns what has become of the TTL of a version. That stands for one of three things:
+    ///
+    /// * A key with a lease of its own. The lease's row has the answer, or else the key's history.
+    /// * A granted lease, in its owner group. The lease's row has the answer, or else the lease log.
+    /// * A key with a granted lease. Only the key's row and history count, and the lease is assumed to have ended.
     pub fn state(&mut self, version: &TtlVersion) -> Result<TtlState, ReadError> {
-        let is_key_of_granted = !version.lease.is_own() && !version.is_lease();
+        let is_granted = !version.lease.is_own();
+        let is_key_of_granted = is_granted && !version.is_lease();
         let stored = self.groups.get(self.group, &lease_key(version.lease))?;
         let lease = stored.value.and_then(|row| LeaseRow::decode(&row).ok());
+        // The row of a `remote` lease only stands for one that another group owns.
         if let Some(lease) = lease.filter(|lease| !lease.remote && !is_key_of_granted) {
             let left_ms = self.left_ms(version.lease, &lease)?;
             return Ok(TtlState::RunningOf { left_ms, ttl_ms: lease.full_ttl_ms() });
@@ -191,7 +197,7 @@ impl<'a> TtlReader<'a> {
         }
         let mut applied = stored.index;
         if is_key_of_granted {
-            // The lease has ended, and a key in another group stays for a moment after that.
+            // A key outside the owner group is deleted a moment after its lease has ended, so it may still be here.
             let present = self.groups.get(self.group, &version.key)?;
             let row = present.value.and_then(|row| Row::decode(&row).ok());
             if row.is_some_and(|row| row.lease == Some(version.lease)) {
@@ -306,7 +312,8 @@ impl<'a> TtlReader<'a> {
         let ttls = match self.records.entry(index) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unread) => {
-                // A read of only the key of control records may leave out those of TTLs.
+                // A read of only the key of control records may leave out those of TTLs. So the range is a little
+                // wider: it has their key, which is the empty one, and the next possible key, `[0]`.
                 let from = control_key(namespace);
                 let to = data_key(namespace, &[0, 0]);
                 let found = self.groups.changes(self.group, index - 1, (&from, Some(&to)), 1)?;

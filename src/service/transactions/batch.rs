@@ -86,7 +86,7 @@ pub(super) enum Stage {
     Withdrawn,
     /// It may be committed.
     Deciding,
-    /// It is committed with this branch.
+    /// It is committed. The value says whether its conditions held, and so which of its two branches has run.
     Committed(bool),
 }
 
@@ -137,6 +137,7 @@ struct Group {
     id: GroupId,
     /// The lowest slot of the batch in it.
     slot: Slot,
+    /// A log index that the group had committed before the batch began.
     known_index: u64,
 }
 
@@ -160,6 +161,7 @@ struct Run<'a> {
     seats: Vec<Seat>,
     primary: Group,
     attempt: Attempt,
+    /// Whether the deciding entry leaves a mark in the change history, which the finishing entries must then name.
     marking: Marking,
     contended: &'a Contended,
 }
@@ -330,7 +332,11 @@ impl Run<'_> {
         let node = self.node;
         let router = |routes: &RoutingTable| self.route(routes, group, waits, forget);
         let result = match execute_with_retry(node, context, &router).await {
-            Ok(result) => node.settle(result, false)?.ok_or_else(aborted)?.proposal_result()?,
+            Ok(result) => {
+                // `None` means that the group has refused the command, because its `known_index` is too old.
+                let accepted = node.settle(result, false)?;
+                accepted.ok_or_else(aborted)?.proposal_result()?
+            }
             Err(error) if error.outcome() == Outcome::NotApplied => return Err(error.into()),
             Err(error) => return Err(Failure::Uncertain(error.to_string())),
         };
@@ -356,7 +362,7 @@ impl Run<'_> {
         waits: bool,
         forget: Option<&[TxnId]>,
     ) -> Result<RoutedRequest, ServiceError> {
-        // The primary may have no member that checks this.
+        // Checked here and not only for each member, since all members with a part in the primary may be declined.
         if routes.group(group.slot) != Some(group.id) {
             return Err(ErrorKind::Resharded.into());
         }
@@ -419,6 +425,9 @@ impl Run<'_> {
     }
 
     /// Answers the members of a batch without a known decision, and ends its intents.
+    ///
+    /// A member that may have committed must not run again, so it learns of the uncertainty. One without a part in the
+    /// failed group just queues again. A final error may be due to another member, so each then tries by itself.
     async fn give_up(mut self, stopped: Stopped) {
         let Stopped { group, failure } = stopped;
         let has_leader = !self.node.lacks_leader(group);

@@ -1,4 +1,8 @@
 // Finds the leader of a key, which saves forwarding. Routes are only hints: no call waits or fails for them.
+//
+// A key hashes to a *slot*, and each Raft group serves ranges of slots. A *home* is a namespace with a group of its
+// own, whose voters are in one zone; other regions may have a *copy* of it, a replica that does not vote. *Endpoints*
+// are the addresses that the user has configured. An address *rests* after it was silent, or has asked for a pause.
 
 import type { Addresses } from "./addresses.js";
 import { Cache } from "./cache.js";
@@ -18,6 +22,7 @@ export function slotOf(hash: Hash, { id, mode, layout }: wire.Namespace, key: Ui
   return Number(hash(layout === "spread" ? Buffer.concat([idBytes, tagOrKey(key)]) : idBytes) % SLOTS);
 }
 
+/** Returns the part of a key that is hashed: `42` of `user/{42}/name`, or the whole key if it has no such tag. */
 function tagOrKey(key: Uint8Array): Uint8Array {
   const open = key.indexOf("{".charCodeAt(0));
   const close = key.indexOf("}".charCodeAt(0), open + 1);
@@ -66,7 +71,10 @@ export class Routes {
     return rested.includes(usual) ? usual : (rested[0] ?? voters[0] ?? usual);
   }
 
-  /** Only a home's own calls count: in a region that is cut off, other namespaces fail at every voter. */
+  /**
+   * Avoids a voter of a home for a while, after a call to that home has failed there. Failures of other namespaces do
+   * not count: in a region that is cut off, those fail at every voter.
+   */
   skipVoter(namespace: string, address: string): void {
     const voters = this.#votersOf(namespace);
     if (voters?.has(address)) voters.set(address, this.http.clock.now() + VOTER_SKIP_MS);
@@ -113,6 +121,7 @@ export class Routes {
     return voters.filter(([, skipUntil]) => skipUntil <= this.http.clock.now()).map(([address]) => address);
   }
 
+  /** Returns whether routes are missing, or contradict the `group` that a response has named. */
   #isOutdated(namespace: string, keys: readonly Uint8Array[], group: number | null): boolean {
     const known = this.#namespaces.get(namespace);
     if (!known || this.#ranges.length === 0) return true;
@@ -124,9 +133,15 @@ export class Routes {
     }
     if (keys.length !== 1) return false;
     const expected = this.#group(namespace, keys);
-    return expected === null ? (known.mode === "eventual") !== (group === null) : expected !== group;
+    if (expected !== null) return expected !== group;
+    // Only the responses of eventual namespaces name no group, so a mismatch means that the mode was switched.
+    return (known.mode === "eventual") !== (group === null);
   }
 
+  /**
+   * Returns the group of a home, or else that of the highest slot of the keys; null if it is unknown. Of the three log
+   * entries of a transaction across two groups, that group has two.
+   */
   #group(namespace: string, keys: readonly Uint8Array[]): number | null {
     const known = this.#namespaces.get(namespace);
     const home = this.#home(namespace);
@@ -159,7 +174,7 @@ export class Routes {
       this.#pausedUntil.set(namespace, clock.now() + ROUTES_REFUSED_MS);
     }
     this.#refreshAt = clock.now() + ROUTES_REFRESH_MS;
-    // Starts their checks, which would come too late after a failure of the leader.
+    // `mayUse` starts the check that a voter belongs to this cluster. After the leader has failed, that would be late.
     for (const voter of this.#workingVoters(namespace)) this.addresses.mayUse(voter);
   }
 
@@ -171,7 +186,9 @@ export class Routes {
     for (const group of groups) {
       const leader = nodes.find((node) => node.id === group.leader);
       if (leader) this.#setLeader(group.id, leader.address);
-      if (group.slots.some(([first]) => first >= SLOTS)) {
+      // Homes have slots above those to which keys hash.
+      const isHome = group.slots.some(([first]) => first >= SLOTS);
+      if (isHome) {
         const voters = nodes.filter((node) => group.voters.includes(node.id));
         const urls = voters.flatMap((voter) => this.addresses.advertised(voter.address) ?? []);
         this.#voters.set(group.id, new Map(urls.map((url) => [url, -Infinity])));

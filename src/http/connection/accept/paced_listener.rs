@@ -8,8 +8,8 @@
 //! Promises: until the node stops, it closes only connections whose clients have closed them. A connection waits at
 //! most [`HTTP_CONNECTION_WAIT_MAX`], and only [`HTTP_CONNECTION_SHORT_WAIT`] if few others from its IP address wait.
 //! Without TLS the first request is visible: if that is not for keys, such as a health probe, the connection waits only
-//! one round. Waiting connections use at most half of the descriptors that the limit of connections has left, since a
-//! node can have two listeners.
+//! one round. Waiting connections hold file descriptors, and a node can have two listeners. So if the node may open
+//! 1,000 more connections, at most 500 wait here.
 
 use std::collections::VecDeque;
 use std::io;
@@ -134,6 +134,7 @@ impl PacedListener {
         Ok(())
     }
 
+    /// Admits a connection at once or lets it wait, depending on its first request.
     fn add(&mut self, connection: UnreadConnection, now: Instant) {
         let may_stay_silent =
             connection.is_new(now) && self.silent.len() < HTTP_SILENT_CONNECTIONS_MAX;
@@ -198,11 +199,13 @@ impl UnreadConnection {
         now.since(self.accepted_at) < HTTP_CONNECTION_SHORT_WAIT
     }
 
-    /// Returns false if the client has given up. One that closes a new connection has probably closed only its sending side.
+    /// Returns false if the client has given up. On a new connection only a reset counts as that: a client that closes
+    /// it so soon has probably closed only its sending side, and still waits for the response.
     fn has_client(&self, now: Instant) -> bool {
         let closed = if self.is_new(now) { PollFlags::empty() } else { CLOSED_BY_CLIENT };
         let mut sockets = [PollFd::new(&self.socket, closed)];
-        poll(&mut sockets, Some(&Timespec::default())) != Ok(1)
+        let sockets_with_event = poll(&mut sockets, Some(&Timespec::default()));
+        sockets_with_event != Ok(1)
     }
 }
 
@@ -232,6 +235,7 @@ impl FirstRequest {
                 let after_namespace = rest.split(|byte| *byte == b'/').nth(1);
                 !after_namespace.is_some_and(|segment| segment.starts_with(b"lock"))
             }
+            // `/v3/kv/` has the keys of etcd's API. A target that is a whole URL (`http://…`) is not parsed here.
             None => target.starts_with(b"/v3/kv/") || target.starts_with(b"http"),
         };
         if is_for_data { Self::MaybeForData } else { Self::NotForData }

@@ -1,10 +1,11 @@
-//! The times from which the history of a namespace may lack changes: while it was off, and while a disk was full.
+//! Finds the *gaps*: the periods whose changes a namespace's history may lack, because it was off or a disk was full.
 //!
 //! The *history* of a namespace is the record of its recent changes, from which restore points and the lists of a key's
 //! versions are made. The workload switches it off and on in one of its two namespaces, that with the layout `ordered`.
 //! (The type [`History`] is something else: the operations of the test.)
 //!
-//! A node with a full disk drops its oldest changes, so a gap also excuses the versions from before it.
+//! A node with a full disk drops its oldest changes, so the versions from before a gap may be lost too. The list of a
+//! key's versions therefore has to contain only those that were written after the last gap.
 
 use super::span::{SECOND, Span, acknowledged};
 use crate::history::faults::{Outcome, Window, windows};
