@@ -331,6 +331,11 @@ async fn run_kv(command: KvCommand, env: &Env) -> Result<(), CommandError> {
 }
 
 fn report(error: &CommandError, as_json: bool) -> ExitCode {
+    print_failure(error, as_json);
+    ExitCode::from(error.code)
+}
+
+fn print_failure(error: &CommandError, as_json: bool) {
     match (error.text.is_empty(), as_json) {
         (true, _) => {}
         (false, false) => print::error(&error.text),
@@ -338,7 +343,6 @@ fn report(error: &CommandError, as_json: bool) -> ExitCode {
             print::note(serde_json::json!({"error": error.text, "exit": error.code}));
         }
     }
-    ExitCode::from(error.code)
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ pub(super) fn end_process_1_on_signals(tasks: &Tasks, as_json: bool) {
                 return;
             }
             let text = "the command was interrupted, and may have taken effect: check that before you run it again".to_owned();
-            super::report(&CommandError { code: CommandError::UNKNOWN, text }, as_json);
+            super::print_failure(&CommandError { code: CommandError::UNKNOWN, text }, as_json);
             std::process::exit(CommandError::UNKNOWN.into());
         });
     }

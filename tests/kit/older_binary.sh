@@ -25,7 +25,8 @@ if [ ! -x "$binary" ]; then
   trap 'rm -rf "$source"' EXIT
   git -C "$root" archive "$commit" | tar -x -m -C "$source"
   { sections 0 "$source/Cargo.toml" && sections 1 "$root/Cargo.toml"; } >"$source/Cargo.new"
-  mv "$source/Cargo.new" "$source/Cargo.toml"
+  # A compiler that is newer than the commit has more lints, which must not fail the build.
+  sed 's/= "deny"$/= "allow"/' "$source/Cargo.new" >"$source/Cargo.toml"
   # Cargo keeps the present version of each dependency that the commit's manifests allow.
   raft=$(awk -F'"' 'is_next { print $2 } { is_next = $0 == "name = \"openraft\"" }' "$source/Cargo.lock")
   cp "$root/Cargo.lock" "$source"
