@@ -60,7 +60,7 @@ class Routes:
         return self._namespaces[name]
 
     def group(self, namespace: Namespace, keys: Sequence[bytes]) -> int | None:
-        """Returns the group of the highest slot, which is the one that decides a transaction."""
+        """Returns the group of the highest slot, which writes most of the log entries of a transaction."""
         if namespace.home is not None:
             return namespace.home
         layout = namespace.layout
