@@ -2,7 +2,7 @@
 # Generates a Python and a TypeScript client from /openapi.json of a running node, checks their types, and uses
 # each with a token. It installs the generators, in the versions of requirements.txt and package-lock.json.
 #
-#   tests/clients/run.sh TETRARCH    needs curl, Python 3.11 and Node.js 20 or newer; the node listens at $PORT (7351)
+#   tests/clients/run.sh TETRARCH    needs curl, Python 3.11 and Node.js 26 or newer; the node listens at $PORT (7351)
 set -euo pipefail
 [ $# = 1 ] || { sed -n '2,5s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 binary=$(realpath "$1")
@@ -61,6 +61,6 @@ mypy --strict --follow-imports silent use_client.py hello.py
 echo "TypeScript"
 ln -s "$tools/node_modules" .
 openapi-typescript "$TETRARCH_URL/openapi.json" --output tetrarch-api.ts
-tsc --strict --module nodenext --target es2022 --skipLibCheck --outDir built use_client.ts hello.ts
-node built/use_client.js
-prints hi node built/hello.js
+tsc --strict --module nodenext --target esnext --skipLibCheck --noEmit use_client.ts hello.ts
+node use_client.ts
+prints hi node hello.ts

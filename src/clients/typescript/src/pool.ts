@@ -6,9 +6,10 @@
 import dns from "node:dns";
 import { connect, isIP, type LookupFunction, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
-import { Client } from "undici";
+import { Client, type buildConnector } from "undici";
 import { onAbort } from "./abort.js";
 import { systemClock } from "./clock.js";
+import { defineRequire } from "./global-require.js";
 import {
   CONNECT_MS,
   CONNECT_TLS_MS,
@@ -142,8 +143,8 @@ export class Pool {
     const http = new Client(this.#url.origin, {
       connect(_, done) {
         clearTimeout(expiry);
-        if (socket.destroyed) done(new Error("the connection was closed"), null);
-        else done(null, socket.ref());
+        // undici never sends the waiting request if it gets the socket before this function returns.
+        queueMicrotask(() => handOver(socket, done));
       },
       keepAliveTimeout: KEEP_ALIVE_MS,
       maxHeaderSize: HEADER_BYTES_MAX,
@@ -169,4 +170,15 @@ export class Pool {
     if (this.#lookups.push(done) > 1) return;
     dns.lookup(host, options, (...answer) => this.#lookups.splice(0).forEach((waiting) => waiting(...answer)));
   };
+}
+
+/** Gives a socket to undici, which loads its parser when it gets the first. */
+function handOver(socket: Socket, done: buildConnector.Callback): void {
+  if (socket.destroyed) return done(new Error("the connection was closed"), null);
+  const removeRequire = defineRequire();
+  try {
+    done(null, socket.ref());
+  } finally {
+    removeRequire();
+  }
 }

@@ -39,6 +39,9 @@ export class CertificateRefusal extends Error {
 
 export type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 
+/** The headers as undici parses them: names in lower case, and an array for a name that is repeated. */
+type HeaderFields = Record<string, string | string[] | undefined>;
+
 /** Sends requests, without retries or redirects. */
 export interface Transport {
   send(address: string, request: RawRequest): Promise<RawResponse>;
@@ -83,11 +86,9 @@ export function createTransport({ scheme, tls }: Settings): Transport {
 }
 
 /** One request on one connection. It frees the connection at the end of the response, and closes it on any error. */
-class Exchange implements Dispatcher.DispatchHandlers {
-  #respond: (response: RawResponse) => void = () => {};
-  #reject: (error: unknown) => void = () => {};
+class Exchange implements Dispatcher.DispatchHandler {
+  readonly #response = Promise.withResolvers<RawResponse>();
   #unsubscribe = () => {};
-  #resume = () => {};
   #wakeReader = () => {};
   readonly #unread: Buffer[] = [];
   #unreadBytes = 0;
@@ -101,57 +102,54 @@ class Exchange implements Dispatcher.DispatchHandlers {
 
   run(): Promise<RawResponse> {
     const { method, path, headers, body, signal } = this.request;
-    return new Promise((resolve, reject) => {
-      this.#respond = resolve;
-      this.#reject = reject;
-      this.#unsubscribe = onAbort(signal, () => this.onError(signal.reason));
-      try {
-        this.connection.http.dispatch({ method, path: this.pool.basePath + path, headers, body }, this);
-      } catch (error) {
-        this.onError(error);
-      }
-    });
+    this.#unsubscribe = onAbort(signal, () => this.#fail(signal.reason));
+    try {
+      this.connection.http.dispatch({ method, path: this.pool.basePath + path, headers, body }, this);
+    } catch (error) {
+      this.#fail(error);
+    }
+    return this.#response.promise;
   }
 
   /** undici calls this just before it writes the request. */
-  onConnect(abort: () => void): void {
-    if (this.#end) return abort();
+  onRequestStart(controller: Dispatcher.DispatchController): void {
+    if (this.#end) return controller.abort(new Error("the request has ended"));
     this.connection.requestsSent++;
     this.request.onSend();
   }
 
-  onHeaders(status: number, fields: Buffer[], resume: () => void): boolean {
-    if (status < 200) return true;
+  onResponseStart(controller: Dispatcher.DispatchController, status: number, fields: HeaderFields): void {
+    if (status < 200) return;
     const headers = new Map<string, string>();
-    for (let at = 0; at < fields.length; at += 2) {
-      const name = fields[at]!.toString("latin1").toLowerCase();
-      const value = fields[at + 1]!.toString("latin1").trimEnd();
-      headers.set(name, headers.has(name) ? `${headers.get(name)}, ${value}` : value);
+    for (const [name, value = ""] of Object.entries(fields)) {
+      headers.set(name, Array.isArray(value) ? value.map((one) => one.trimEnd()).join(", ") : value.trimEnd());
     }
-    this.#resume = resume;
     const encoding = status === 204 ? undefined : headers.get("content-encoding");
-    this.#respond({ status, headers, chunks: decompress(this.#read(), encoding) });
-    return true;
+    this.#response.resolve({ status, headers, chunks: decompress(this.#read(controller), encoding) });
   }
 
-  onData(chunk: Buffer): boolean {
+  onResponseData(controller: Dispatcher.DispatchController, chunk: Buffer): void {
     // undici cannot pause at the empty chunk with which it resumes.
-    if (chunk.length === 0) return true;
+    if (chunk.length === 0) return;
     this.#unread.push(chunk);
     this.#unreadBytes += chunk.length;
     this.#wakeReader();
-    return this.#unreadBytes < UNREAD_BYTES_MAX;
+    if (this.#unreadBytes >= UNREAD_BYTES_MAX) controller.pause();
   }
 
-  onComplete(): void {
+  onResponseEnd(): void {
     // Only after this call does undici close a connection that cannot be used again.
     if (this.#finish("complete")) void Promise.resolve().then(() => this.pool.release(this.connection));
   }
 
-  onError(error: unknown): void {
+  onResponseError(_: Dispatcher.DispatchController, error: Error): void {
+    this.#fail(error);
+  }
+
+  #fail(error: unknown): void {
     if (!this.#finish({ error })) return;
     this.connection.socket.destroy();
-    this.#reject(error);
+    this.#response.reject(error);
   }
 
   #finish(end: "complete" | { error: unknown }): boolean {
@@ -162,7 +160,7 @@ class Exchange implements Dispatcher.DispatchHandlers {
     return true;
   }
 
-  async *#read(): AsyncGenerator<Uint8Array> {
+  async *#read(controller: Dispatcher.DispatchController): AsyncGenerator<Uint8Array> {
     try {
       for (;;) {
         const chunk = this.#unread.shift();
@@ -175,12 +173,12 @@ class Exchange implements Dispatcher.DispatchHandlers {
         } else {
           await new Promise<void>((resolve) => {
             this.#wakeReader = resolve;
-            this.#resume();
+            controller.resume();
           });
         }
       }
     } finally {
-      if (!this.#end) this.onError(new Error("the rest of the body is not wanted"));
+      if (!this.#end) this.#fail(new Error("the rest of the body is not wanted"));
     }
   }
 }

@@ -129,6 +129,21 @@ test("an error page that is too long to read does not keep its connection", asyn
   await until(() => sockets[0]?.closed === true);
 });
 
+test("a write succeeds once if its connection has expired while the event loop was blocked", async (t) => {
+  let requests = 0;
+  const { sockets, open } = await serve(t, (_, response) => {
+    requests++;
+    // undici keeps the connection two seconds less.
+    response.setHeader("connection", "keep-alive").setHeader("keep-alive", "timeout=3").end();
+  });
+  const kv = await open();
+  await kv.put("k", "1");
+  await sleep(20);
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1100);
+  await kv.put("k", "2");
+  assert.deepEqual([requests, sockets.length], [2, 2]);
+});
+
 test("new connections use changed TLS files, unless those are broken", async (t) => {
   const { caFile, certFile, keyFile } = await tlsFiles(t);
   const old = issue("old", { caFile, certFile, keyFile });

@@ -91,6 +91,14 @@ test("a cut body is no response, and a redirect is not followed", async (t) => {
   assert.deepEqual([status, etag], [307, '"1"']);
 });
 
+test("repeated headers are joined, and those of an interim response are left out", async (t) => {
+  const { put } = await listen(t, (_, response) => {
+    response.writeEarlyHints({ link: "</a>; rel=preload", "x-list": "early" });
+    response.setHeader("X-List", ["a ", "b"]).end();
+  });
+  assert.equal((await put("/")).header("x-list"), "a, b");
+});
+
 // undici 6.21 returns the part that has arrived, as if it were the whole value.
 test("a cut chunked body on a closing connection is no response", async (t) => {
   const { put } = await listen(t, ({ socket }, response) => {

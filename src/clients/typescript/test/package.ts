@@ -33,8 +33,7 @@ async function node(...args: string[]): Promise<string> {
 }
 
 test("require needs no support for ES modules, which Jest lacks", async () => {
-  const flags = ["--no-experimental-require-module"].filter((flag) => process.allowedNodeEnvironmentFlags.has(flag));
-  assert.equal(await node(...flags, await save("plain.cjs", REQUIRES + PROGRAM)), PRINTED);
+  assert.equal(await node("--no-require-module", await save("plain.cjs", REQUIRES + PROGRAM)), PRINTED);
 });
 
 test("import and require give the same classes", async () => {

@@ -1,7 +1,5 @@
-// In an ES module bundle of esbuild, CommonJS code such as undici finds Node's modules only through a global `require`.
-// This defines one while the package loads.
+// Defines a global `require` while the package loads.
 
-import { createRequire } from "node:module";
+import { defineRequire } from "../global-require.js";
 
-export const isDefinedHere = !("require" in globalThis);
-if (isDefinedHere) Object.assign(globalThis, { require: createRequire(process.execPath) });
+export const removeRequire = defineRequire();

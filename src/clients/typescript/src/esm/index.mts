@@ -1,8 +1,9 @@
 // The entry for `import`. The code is CommonJS and exists once, so `instanceof` also works across `require`.
 
-import "./define-require.mjs";
+import { removeRequire } from "./define-require.mjs";
 import "../index.js";
-import "./remove-require.mjs";
+
+removeRequire();
 
 export {
   AppliedError,
