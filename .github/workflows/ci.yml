@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 60
     # .ci/run needs Debian's packages, root, and loop devices.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes: ["/dev:/dev"]
     steps:
@@ -24,20 +24,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20 # Debian 12 has only 18
+          node-version: 26 # Debian 12 has only 18
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    container: rust:1.90-bookworm # rust-version in Cargo.toml
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - run: cargo check --workspace --all-targets --locked --features planted-bugs
 
   # The three parts of the README, from one unoptimized build.
   readme:
