@@ -23,8 +23,8 @@ pub(super) fn next_merge(
     let frees_space = |file: &RowsFile| {
         let bytes = file.table.bytes();
         let is_half_deleted = file.has_vector() && file.remaining_bytes() <= bytes / 2;
-        let has_room_for_output = file.remaining_bytes() <= free_space / 2;
-        is_half_deleted && has_room_for_output && bytes <= bytes_max
+        let has_space_for_output = file.remaining_bytes() <= free_space / 2;
+        is_half_deleted && has_space_for_output && bytes <= bytes_max
     };
     if let Some(at) = files.iter().rposition(frees_space) {
         return Some(at..at + 1);
