@@ -40,16 +40,127 @@ COMMANDS = {
     "security": "security --rounds 3 --duration 2s",
 }
 
-# The tables beside etcd. Each row goes to the first whose pattern matches its name, so none is left out.
+# The tables beside etcd: the name of each row in the report, and its label on the page.
 ETCD_TABLES = {
-    "failover": r"gap ",
-    "sick": r"node ",
-    "overload": r"3 x capacity",
-    "transfers": r".*(transfer|hot keys)",
-    "cpu": r".*(CPU|RSS)",
-    "latency": r".*p(50|99)",
-    "throughput": r"",
+    "throughput": {
+        "PUT/s, 256 connections": "PUTs, 256 routing clients",
+        "plain clients: PUT/s": "PUTs, 256 plain clients",
+        "rate: PUT, 16 plain clients": "PUTs, 16 plain clients",
+        "rate: PUT, 1 plain client": "PUTs, 1 plain client",
+        "rate: PUT, 1 plain client after a burst": "PUTs, 1 plain client after a burst",
+        "linearizable GET/s, 256": "GETs, 256 routing clients",
+        "plain clients: GET/s": "GETs, 256 plain clients",
+        "rate: GET, 16 plain clients": "GETs, 16 plain clients",
+        "rate: GET, 1 plain client": "GETs, 1 plain client",
+        "rate: GET, 1 plain client after a burst": "GETs, 1 plain client after a burst",
+        "batched writes/s": "writes in batches of 128",
+        "rate: scan of 10 keys": "scans of 10 keys",
+        "rate: page of 500 keys": "pages of 500 keys",
+        "rate: renewal, 64 clients": "lease renewals, 64 clients",
+        "rate: lock and unlock": "acquisitions of a contended lock",
+        "rate: watch event, 10 writes per second": "events to 1,000 watchers, 10 writes per second",
+        "rate: watch event, 16 writers": "events to 1,000 watchers, 16 writers",
+    },
+    "latency": {
+        "p99 PUT at 3000/s": "p99 of a PUT, 3,000 per second",
+        "PUT p50, 1 client": "PUT, 1 routing client",
+        "p50: PUT, 16 plain clients": "PUT, 16 plain clients",
+        "p50: PUT, 1 plain client": "PUT, 1 plain client",
+        "p50: PUT, 1 plain client after a burst": "PUT, 1 plain client after a burst",
+        "p50: GET, 16 plain clients": "GET, 16 plain clients",
+        "p50: GET, 1 plain client": "GET, 1 plain client",
+        "p50: GET, 1 plain client after a burst": "GET, 1 plain client after a burst",
+        "p50: scan of 10 keys": "scan of 10 keys",
+        "p50: page of 500 keys": "page of 500 keys",
+        "p50: renewal, 64 clients": "lease renewal, 64 clients",
+        "p50: renewal, 250 per second": "lease renewal, 250 per second",
+        "p50: lock and unlock": "acquiring and releasing a contended lock",
+    },
+    "cpu": {
+        "CPU: PUT": "PUT, 256 routing clients",
+        "CPU: PUT, 1 client": "PUT, 1 routing client",
+        "CPU: PUT at a fixed rate": "PUT, 3,000 per second",
+        "CPU: PUT of a new key": "PUT of a new key",
+        "CPU: PUT, plain clients": "PUT, 256 plain clients",
+        "CPU: PUT, 16 plain clients": "PUT, 16 plain clients",
+        "CPU: PUT, 1 plain client": "PUT, 1 plain client",
+        "CPU: PUT, 1 plain client after a burst": "PUT, 1 plain client after a burst",
+        "CPU: GET": "GET, 256 routing clients",
+        "CPU: GET, plain clients": "GET, 256 plain clients",
+        "CPU: GET, 16 plain clients": "GET, 16 plain clients",
+        "CPU: GET, 1 plain client": "GET, 1 plain client",
+        "CPU: GET, 1 plain client after a burst": "GET, 1 plain client after a burst",
+        "CPU: batched write": "write in a batch of 128",
+        "CPU: scan of 10 keys": "scan of 10 keys",
+        "CPU: page of 500 keys": "page of 500 keys",
+        "CPU: renewal, 64 clients": "lease renewal, 64 clients",
+        "CPU: renewal, 250 per second": "lease renewal, 250 per second",
+        "CPU: lock and unlock": "acquiring and releasing a contended lock",
+        "CPU: watch event, 10 writes per second": "event to one of 1,000 watchers, 10 writes per second",
+        "CPU: watch event, 16 writers": "event to one of 1,000 watchers, 16 writers",
+        "CPU: 1,000 idle watchers": "cluster with 1,000 idle watchers",
+        "idle CPU, few groups": "idle cluster",
+        "idle CPU, 1,000 groups": "idle cluster, Tetrarch with 1,000 groups",
+        "RSS per node, filled": "resident memory of the largest node after these loads",
+    },
+    "transfers": {
+        "real transfers, 256 callers": "transfers, 256 clients",
+        "real transfers, 256 callers: tries": "attempts per transfer, 256 clients",
+        "CPU: real transfer": "CPU per transfer, 256 clients",
+        "real transfers, 1 client: p50 to PUT p50": "latency of a transfer relative to a PUT, 1 client",
+        "real transfers, hot keys": "transfers, hot keys",
+        "real transfers, hot keys: tries": "attempts per transfer, hot keys",
+        "CPU: real transfer, hot keys": "CPU per transfer, hot keys",
+        "real transfers, hot keys: longest": "longest transfer, hot keys",
+        "real transfers, hot keys: failed": "failures, hot keys",
+        "transfers/s, 256 callers": "transfers, 256 clients (etcd: two puts)",
+        "transfer p50 to PUT p50, 1 client": "latency of a transfer relative to a PUT, 1 client (etcd: two puts)",
+        "hot keys: transfers/s": "transfers, hot keys (etcd: two puts)",
+        "hot keys: longest transfer": "longest transfer, hot keys (etcd: two puts)",
+        "hot keys: failed": "failures, hot keys (etcd: two puts)",
+    },
+    "failover": {
+        "gap after kill -9: its keys": "node killed, keys that it led",
+        "gap after kill -9: others": "node killed, other keys",
+        "gap of waiting clients: kill -9": "node killed, waiting clients",
+        "gap of waiting clients: kill -9, no replica": "node killed, waiting clients at a node without a replica",
+        "gap of waiting clients: kill -9, quiesced": "node killed, waiting clients of idle groups",
+        "gap after SIGSTOP: its keys": "node frozen, keys that it led",
+        "gap of waiting clients: SIGSTOP": "node frozen, waiting clients",
+        "gap of waiting clients: SIGSTOP, no replica": "node frozen, waiting clients at a node without a replica",
+        "gap of waiting clients: SIGSTOP, quiesced": "node frozen, waiting clients of idle groups",
+    },
+    "sick": {
+        "node accepts no peers: PUTs within 1 s": "timely PUTs, node accepts no peers",
+        "node accepts no peers: last late PUT": "time until the last late PUT, node accepts no peers",
+        "node accepts no peers: p99 in the second half": "p99 in the second half, node accepts no peers",
+        "node starved of CPU: PUTs within 1 s": "timely PUTs, node starved of CPU",
+        "node starved of CPU: last late PUT": "time until the last late PUT, node starved of CPU",
+        "node starved of CPU: p99 in the second half": "p99 in the second half, node starved of CPU",
+    },
+    "overload": {
+        "3 x capacity: capacity": "capacity in PUTs, before the overload",
+        "3 x capacity: goodput within 5 s": "goodput (PUTs that succeed within 5 s)",
+        "3 x capacity: unknown outcomes": "PUTs with an unknown outcome",
+        "3 x capacity: last late PUT after the peak": "time from the end of the overload to the last late PUT",
+    },
 }
+
+# The rows that the page leaves out. They repeat "CPU: PUT", or describe the load instead of the store.
+OMITTED_ROWS = {
+    "CPU of three nodes per PUT", "generator CPU per PUT", "generator CPU per GET", "rate: renewal, 250 per second",
+}
+
+# The labels of those rows of `bench sites` whose names are no plain phrase.
+SITES_LABELS = {
+    "orders on one hot key: committed": "committed orders on one hot key",
+    "orders on one hot key: p50": "latency of these orders",
+    "orders on one hot key: not applied": "orders that were not applied",
+    "orders on one hot key: unknown outcome": "orders with an unknown outcome",
+}
+
+# The units that the page writes differently than the report.
+UNITS = {"us": "µs", "x": "×", "each": "attempts"}
 
 # The label and the row of each bar of the chart.
 BARS = {
@@ -111,21 +222,39 @@ def is_higher_better(row: Json) -> bool:
     return row["unit"] in ("/s", "% of capacity") or "within" in row["what"]
 
 
+def better_store(row: Json) -> str | None:
+    """Returns the store that is better by more than 5 %, if the medians and the printed ratio both say so."""
+    ours = row["ours"]["median"]
+    peer = row["peer"]["median"]
+    if ours is None or peer is None or math.isclose(ours, peer, rel_tol=0.05):
+        return None
+    is_ours_higher = ours > peer
+    ratio = (row["ratio"] or {}).get("median")
+    if ratio is not None:
+        ratio_agrees = round(ratio, 2) > 1.05 if is_ours_higher else round(ratio, 2) < 0.95
+        if not ratio_agrees:
+            return None
+    return "ours" if is_ours_higher == is_higher_better(row) else "peer"
+
+
+def etcd_row(label: str, row: Json) -> list[str]:
+    """Returns the cells of a row beside etcd, with the better median in bold."""
+    cells = {store: spread(row[store]) for store in ("ours", "peer")}
+    if better := better_store(row):
+        cells[better] = re.sub(r"^\S+", r"**\g<0>**", cells[better])
+    return [label, UNITS.get(row["unit"], row["unit"]), *cells.values(), number((row["ratio"] or {}).get("median"))]
+
+
 def etcd_tables(report: Json) -> dict[str, str]:
-    """Returns the tables beside etcd, with the better median of each row in bold."""
-    rows: dict[str, list[list[str]]] = {name: [] for name in ETCD_TABLES}
-    for row in report["rows"]:
-        medians = [row[store]["median"] for store in ("ours", "peer")]
-        if medians == [None, None] or row["what"].startswith("generator"):
-            continue
-        cells = [spread(row["ours"]), spread(row["peer"])]
-        if None not in medians and not math.isclose(medians[0], medians[1], rel_tol=0.05):
-            better = medians.index(max(medians) if is_higher_better(row) else min(medians))
-            cells[better] = re.sub(r"^\S+", r"**\g<0>**", cells[better])
-        name = next(name for name, pattern in ETCD_TABLES.items() if re.match(pattern, row["what"]))
-        unit = {"us": "µs"}.get(row["unit"], row["unit"])
-        rows[name].append([row["what"], unit, *cells, number((row["ratio"] or {}).get("median"))])
-    return {name: table(["", "unit", "Tetrarch", "etcd", "Tetrarch / etcd"], some) for name, some in rows.items()}
+    """Returns the tables beside etcd. Exits if a measured row has no label, so that none is left out by mistake."""
+    rows = {row["what"]: row for row in report["rows"] if spread(row["ours"]) or spread(row["peer"])}
+    if unlabelled := set(rows).difference(OMITTED_ROWS, *ETCD_TABLES.values()):
+        sys.exit(f"error: these rows have no label in ETCD_TABLES: {sorted(unlabelled)}")
+    columns = ["", "unit", "Tetrarch", "etcd", "Tetrarch / etcd"]
+    return {
+        name: table(columns, (etcd_row(label, rows[what]) for what, label in labels.items() if what in rows))
+        for name, labels in ETCD_TABLES.items()
+    }
 
 
 def chart(report: Json) -> str:
@@ -160,15 +289,16 @@ def write_p50(run: Json) -> str:
 
 
 def anomalies(run: Json) -> str:
-    counts = {
-        "items lost": (run["cart"] or {}).get("lost"),
-        "items reappeared": (run["cart"] or {}).get("resurrected"),
-        "fields lost": run["profile_fields_lost"],
-        "items oversold": run["invariant_breaks"],
-        "units created": (run["money"] or {}).get("created"),
-        "units destroyed": (run["money"] or {}).get("destroyed"),
-    }
-    return ", ".join(f"{count} {what}" for what, count in counts.items() if count) or "nothing"
+    counts = [
+        ((run["cart"] or {}).get("lost"), "item", "lost"),
+        ((run["cart"] or {}).get("resurrected"), "item", "reappeared"),
+        (run["profile_fields_lost"], "field", "lost"),
+        (run["invariant_breaks"], "item", "oversold"),
+        ((run["money"] or {}).get("created"), "unit", "created"),
+        ((run["money"] or {}).get("destroyed"), "unit", "destroyed"),
+    ]
+    texts = (f"{count} {noun}{'' if count == 1 else 's'} {verb}" for count, noun, verb in counts if count)
+    return ", ".join(texts) or "nothing"
 
 
 def overview(report: Json) -> str:
@@ -195,7 +325,8 @@ def workloads(report: Json) -> str:
 
 
 def sites(report: Json) -> str:
-    return table(["", "unit", "result"], ([row["what"], row["unit"], spread(row["ours"])] for row in report["rows"]))
+    rows = ([SITES_LABELS.get(row["what"], row["what"]), row["unit"], spread(row["ours"])] for row in report["rows"])
+    return table(["", "unit", "result"], rows)
 
 
 def etcd_api(report: Json) -> str:
@@ -210,15 +341,16 @@ def scale(report: Json) -> str:
 
 
 def growth(report: Json) -> str:
-    figures = {"per_second": "{}/s", "p50": "p50, ms", "p99": "p99, ms", "cpu_us": "CPU, µs"}
+    figures = {"per_second": "{}/s", "p50": "{} p50, ms", "p99": "{} p99, ms", "cpu_us": "CPU per {}, µs"}
     sizes = {"groups": "groups", "value_bytes": "value, bytes", "connections": "clients", "keys": "keys"}
+    axes = {"groups": "groups", "values": "value", "connections": "clients"}
     columns = [title.format(load.upper()) for load in ("put", "get") for title in figures.values()]
     rows = (
-        [*(f"{row['size'][size]:,}" for size in sizes),
+        [axes[row["axis"]], *(f"{row['size'][size]:,}" for size in sizes),
          *(number(row[load][figure]) for load in ("put", "get") for figure in figures), number(row["rss_mib"])]
         for row in report["rows"]
     )
-    return table([*sizes.values(), *columns, "node's memory, MiB"], rows)
+    return table(["varied", *sizes.values(), *columns, "node's memory, MiB"], rows)
 
 
 def security(report: Json) -> str:
