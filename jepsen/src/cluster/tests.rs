@@ -183,7 +183,7 @@ fn print(history: &History) {
 async fn load(urls: Vec<String>) {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let writing = urls.iter().zip(0..).map(async |(url, writer)| {
-        for write in 0.. {
+        for write in 0..=u64::MAX {
             let url = format!("{url}/v1/ns/default/keys/k{}-{}", writer, write % 50);
             let put = http.put(url).body(vec![b'v'; 500]).timeout(Duration::from_secs(1));
             if put.send().await.is_err() {

@@ -127,7 +127,7 @@ impl<'a> Trial<'a> {
             sleep(self.heartbeat * RESTORED_BEATS).await;
         };
         let writing = async {
-            for turn in 0_u64.. {
+            for turn in 0..=u64::MAX {
                 // An election fails a write, and shows in the terms.
                 drop(self.put(self.leader, &turn.to_string()).await);
                 sleep(PAUSE).await;
