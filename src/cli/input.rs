@@ -87,7 +87,7 @@ fn is_wide(start: &[u8]) -> bool {
     let plain = |pair: &[u8], text: usize| {
         pair.get(text).is_some_and(is_text) && pair.get(1 - text) == Some(&0)
     };
-    let pairs = || start.chunks_exact(2).take(PAIRS_SEEN);
+    let pairs = || start.as_chunks::<2>().0.iter().take(PAIRS_SEEN);
     [0, 1].iter().any(|text| pairs().all(|pair| plain(pair, *text)))
 }
 

@@ -14,7 +14,7 @@ async fn node() -> (Arc<Http2Node>, UnboundedReceiver<String>) {
     let node = Http2Node::new(NodeAddress::new(&url, None, "h2").unwrap(), &env);
     let tasks = env.tasks.clone();
     env.tasks.spawn("node", async move {
-        for number in 1_u64.. {
+        for number in 1..=u64::MAX {
             let (stream, _) = listener.accept().await.unwrap();
             tasks.spawn("connection", serve(stream, number, paths.clone()));
         }

@@ -41,9 +41,9 @@ type Positions = Vec<(u64, u64)>;
 /// its key instead.
 fn write_numbers(client: Client, written: Arc<AtomicU64>) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
-        for n in 1.. {
+        for n in 1..=u64::MAX {
             let key = format!("n/{}", n % KEYS);
-            if u64::is_multiple_of(n, 10) {
+            if n.is_multiple_of(10) {
                 let options = WriteOptions::default();
                 client.delete_with("default", key.as_bytes(), &options).await.unwrap();
             } else {
@@ -97,7 +97,7 @@ async fn consistent_backup_has_exactly_the_earlier_writes() {
         client(&cluster).put("busy", b"first", "v".into()).await.unwrap();
         let busy = client(&cluster);
         let other_writer = tokio::spawn(async move {
-            for n in 0.. {
+            for n in 0..=u64::MAX {
                 busy.put("busy", format!("k{n}").as_bytes(), "v".into()).await.unwrap();
             }
         });
@@ -129,7 +129,7 @@ async fn cut_respects_the_order_of_acknowledgements() {
     for (writer, notes) in notes.iter().cloned().enumerate() {
         let client = client(&cluster);
         writers.spawn(async move {
-            for n in 0.. {
+            for n in 0..=u64::MAX {
                 let key = format!("cut/{writer}/{}", n % KEYS);
                 let written = client.put("default", key.as_bytes(), "x".into()).await.unwrap();
                 let LogPosition { group, index, .. } = written.place;

@@ -48,7 +48,7 @@ fn chunks(dir: &Path) -> Vec<PathBuf> {
 /// Writes one key after the other until it is stopped, and counts those that were acknowledged.
 fn write_on(client: Client, written: Arc<AtomicU64>) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
-        for n in 0.. {
+        for n in 0..=u64::MAX {
             client.put("default", format!("live/{n}").as_bytes(), value(n).into()).await.unwrap();
             written.store(n + 1, Ordering::SeqCst);
             tokio::time::sleep(WRITE_PAUSE).await;

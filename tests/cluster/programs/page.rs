@@ -9,7 +9,7 @@ fn the_page_shows_the_code_of_the_files() {
     let page = ["recipes.md", "clients.md"].map(read).concat();
     let parts: Vec<&str> = page.split("```").collect();
     let mut shown = Vec::new();
-    for pair in parts.chunks_exact(2) {
+    for pair in parts.as_chunks::<2>().0 {
         let (language, code) = pair[1].split_once('\n').unwrap();
         if ["sh", "console", "nginx", "yaml", "hcl"].contains(&language) {
             continue;

@@ -112,7 +112,7 @@ fn replicas_are_compared_beside_writes() {
             cluster.expect(201, &Call::put(&key_path(&format!("%7Ba%7D{key}")), &value)).await;
         }
         let writer = async |number: u64| {
-            for round in 0_u64.. {
+            for round in 0..=u64::MAX {
                 let path = key_path(&format!("%7Ba%7D{number}/{}", round % 7));
                 let call = if round % 3 == 0 { Call::delete(&path) } else { Call::put(&path, "v") };
                 cluster.decide(&call).await;
