@@ -30,6 +30,8 @@ pub enum Mode {
     Map,
     /// Linearizable, with a compare-and-swap loop where one atomic request would do.
     LinearizableCas,
+    /// Linearizable, with a home: all voters of the namespace are at one site.
+    LinearizableHome,
 }
 
 /// There is no mode with this name.
@@ -41,8 +43,9 @@ pub struct UnknownMode {
 
 impl Mode {
     /// All modes, the strongest first.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Linearizable,
+        Self::LinearizableHome,
         Self::LinearizableSession,
         Self::LinearizableCas,
         Self::Lww,
@@ -59,6 +62,7 @@ impl Mode {
             Self::Linearizable => "linearizable",
             Self::LinearizableSession => "linearizable-session",
             Self::LinearizableCas => "linearizable-cas",
+            Self::LinearizableHome => "linearizable-home",
             Self::Lww => "lww",
             Self::LwwAck2 => "lww-ack2",
             Self::Mv => "mv",
@@ -70,12 +74,12 @@ impl Mode {
 
     /// Returns whether it is linearizable.
     pub const fn is_strong(self) -> bool {
-        matches!(self, Self::Linearizable | Self::LinearizableSession | Self::LinearizableCas)
+        self.has_fresh_reads() || matches!(self, Self::LinearizableSession)
     }
 
     /// Returns whether every read must return the newest acknowledged write.
     pub const fn has_fresh_reads(self) -> bool {
-        matches!(self, Self::Linearizable | Self::LinearizableCas)
+        matches!(self, Self::Linearizable | Self::LinearizableHome | Self::LinearizableCas)
     }
 
     /// Returns whether it is a counter, set or map.
@@ -85,7 +89,11 @@ impl Mode {
 
     /// Returns whether the server computes updates, so that clients need not read and write the value.
     pub const fn has_atomic_updates(self) -> bool {
-        self.is_crdt() || matches!(self, Self::Linearizable | Self::LinearizableSession)
+        self.is_crdt()
+            || matches!(
+                self,
+                Self::Linearizable | Self::LinearizableHome | Self::LinearizableSession
+            )
     }
 
     /// Returns whether reads return one of several concurrent writes, and the others are lost.
@@ -104,7 +112,10 @@ impl Mode {
     /// Returns the settings of a namespace for this mode.
     pub fn namespace(self, name: &str) -> NamespaceCreate {
         let data_type = match self {
-            Self::Linearizable | Self::LinearizableSession | Self::LinearizableCas => None,
+            Self::Linearizable
+            | Self::LinearizableHome
+            | Self::LinearizableSession
+            | Self::LinearizableCas => None,
             Self::Lww | Self::LwwAck2 => Some("lww"),
             Self::Mv | Self::Counter | Self::Set | Self::Map => Some(self.name()),
         };

@@ -103,7 +103,11 @@ impl Workload {
     /// Returns whether it is possible in a mode: a counter cannot contain documents.
     pub const fn fits(self, mode: Mode) -> bool {
         match mode {
-            Mode::Linearizable | Mode::LinearizableSession | Mode::Lww | Mode::LwwAck2 => true,
+            Mode::Linearizable
+            | Mode::LinearizableHome
+            | Mode::LinearizableSession
+            | Mode::Lww
+            | Mode::LwwAck2 => true,
             Mode::LinearizableCas => !self.is_ycsb() && !matches!(self, Self::Transfer),
             Mode::Mv => {
                 !matches!(self, Self::Counter | Self::Profile | Self::Inventory | Self::Transfer)

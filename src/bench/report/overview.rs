@@ -146,6 +146,9 @@ fn served_when_cut_off(run: &Run) -> Option<String> {
 const fn purpose(mode: Mode) -> &'static str {
     match mode {
         Mode::Linearizable => "in doubt; and for locks, transactions and limits such as a stock",
+        Mode::LinearizableHome => {
+            "one region mostly uses the data, which may be down while that region is"
+        }
         Mode::LinearizableSession => {
             "clients must see their own writes, but not at once those of others"
         }
