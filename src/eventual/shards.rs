@@ -334,15 +334,17 @@ impl Shards {
         Ok(())
     }
 
-    /// Deletes the data of namespaces that are no longer in the catalog.
+    /// Closes the shards of namespaces that are no longer in the catalog, and deletes their data.
     async fn drop_deleted(
         &self,
         catalog: &Catalog,
         wanted: &BTreeMap<NamespaceId, (DataType, ShardSettings)>,
     ) -> Result<(), ReadError> {
         let ShardsConfig { log, state, .. } = &self.config;
-        let groups: BTreeSet<GroupId> =
+        let mut groups: BTreeSet<GroupId> =
             log.groups().into_iter().chain(state.groups()).collect_btree();
+        // A shard is in neither of the two until its first write.
+        groups.extend(self.open.read().keys().copied().map(storage_group_id));
         // Group 0 belongs to no namespace: `first_sync` uses it.
         let known = storage_group_id(NamespaceId(1))..storage_group_id(catalog.next_namespace);
         for group in groups.into_iter().filter(|group| known.contains(group)) {

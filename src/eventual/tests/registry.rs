@@ -3,6 +3,7 @@
 use tokio::sync::watch;
 
 use super::*;
+use crate::metrics::ShardCollector;
 use crate::{Shards, ShardsConfig, storage_group_id};
 use tetrarch_model::Incarnation;
 use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, NodeEntry, NodeState};
@@ -101,6 +102,23 @@ async fn shard_survives_restarts_until_dropped() {
     assert_eq!(shown.content, KeyContent::Text("2".to_owned()));
     run.shards.reconcile(&catalog(false)).await;
     assert!(run.shards.get(ID).is_none() && run.holds_nothing());
+    run.driver.cancel();
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespace_deleted_before_its_first_write_leaves_no_series() {
+    let host = TestNode::new(1, DataType::Counter, 2);
+    let run = start(&host);
+    let metrics = Metrics::default();
+    ShardCollector::register(&metrics, &run.shards);
+    let has_series = || metrics.text(true).contains(&format!("namespace=\"{ID}\""));
+    run.shards.reconcile(&catalog(true)).await;
+    let shard = run.shards.get(ID).unwrap();
+    assert!(has_series() && run.holds_nothing());
+
+    run.shards.reconcile(&catalog(false)).await;
+    assert!(!has_series() && run.holds_nothing());
+    assert!(shard.inner.ended.is_cancelled(), "the worker still runs");
     run.driver.cancel();
 }
 
