@@ -18,6 +18,7 @@ pub struct LogMetrics {
     pub(super) spares: Gauge,
     pub(super) poisoned: Gauge,
     pub(super) queue_bytes: Gauge,
+    pub(super) cache_bytes: Gauge,
 }
 
 impl LogMetrics {
@@ -57,6 +58,12 @@ impl LogMetrics {
             queue_bytes: r.add_with_unit(
                 "log_queue",
                 "Bytes that wait for the writer",
+                Unit::Bytes,
+                Gauge::default(),
+            ),
+            cache_bytes: r.add_with_unit(
+                "log_cache",
+                "Bytes of recent log entries in memory",
                 Unit::Bytes,
                 Gauge::default(),
             ),
