@@ -16,8 +16,14 @@ pub const LOG_RELEASED_ENTRY_PART: u64 = 8;
 /// adds.
 pub const LOG_BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of recent entries cached in memory per node, for followers that are nearly up to date.
+/// Most bytes of recent entries cached in memory per node, for followers that are nearly up to date.
 pub const LOG_CACHE_BYTES: usize = 64 * 1024 * 1024;
+
+/// Entries up to which the cache may take all these bytes: two for each of 256 concurrent writers.
+pub const LOG_CACHE_FEW_ENTRIES: usize = 512;
+
+/// A cache with more entries takes only this part of them.
+pub const LOG_CACHE_MANY_ENTRIES_PART: usize = 4;
 
 /// One eviction takes this part of a group's cached entries. The allocator would return the memory of a larger
 /// part to the system before new entries use it.

@@ -20,6 +20,7 @@
 //!
 //! Relies on: `Disk`, and on callers that purge only entries covered by a checkpoint.
 
+mod cache_size;
 mod durable_entries;
 mod end_check;
 mod end_mark;
@@ -309,7 +310,7 @@ impl Log {
 
     /// Returns sizes and counters of the log.
     pub fn stats(&self) -> LogStats {
-        let cached_bytes = self.shared.queue.lock().cached_bytes;
+        let cached_bytes = self.shared.queue.lock().cache_size.bytes();
         let log_index = self.shared.log_index.lock();
         let groups = log_index.groups.iter();
         LogStats {

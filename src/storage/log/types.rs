@@ -19,7 +19,7 @@ pub struct LogOptions {
     pub segment_bytes: u64,
     /// Most bytes of one batch, unless a single entry is larger.
     pub batch_bytes_max: usize,
-    /// Bytes of recent durable entries that are cached in memory, over all groups.
+    /// Most bytes of recent durable entries that are cached in memory, over all groups.
     pub cache_bytes: usize,
     /// Bytes in the queue above which `is_overloaded` returns true.
     pub queue_bytes_max: usize,

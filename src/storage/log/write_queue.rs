@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use super::cache_size::CacheSize;
 use super::format::Record;
 use super::index::LogIndex;
 use super::types::{EncodedLogId, Entry, FlushCallback, GroupState};
@@ -93,7 +94,7 @@ pub(super) struct WriteQueue {
     deferred_commits: BTreeMap<GroupId, u64>,
     deferred_notes: BTreeSet<u64>,
     pub(super) deferred_since: Option<Instant>,
-    pub(super) cached_bytes: usize,
+    pub(super) cache_size: CacheSize,
     evict_after: GroupId,
     pub(super) closing: bool,
     pub(super) closed: bool,
@@ -183,7 +184,7 @@ impl WriteQueue {
                 (chunk_bytes, chunk_first) = (0, entry.index);
             }
             chunk_bytes += bytes;
-            self.cached_bytes += entry.bytes.len();
+            self.cache_size.add(&entry.bytes);
             group.cached_entries.push_back(entry.bytes.clone());
             group.next += 1;
             chunk.push(entry.bytes);
@@ -227,7 +228,7 @@ impl WriteQueue {
         for _ in next.max(group.first_cached())..group.next {
             let bytes =
                 group.cached_entries.pop_back().expect("the cached entries reach up to next");
-            self.cached_bytes -= bytes.len();
+            self.cache_size.remove(&bytes);
         }
         group.next = next;
         group.flushed = group.flushed.min(next);
@@ -254,7 +255,7 @@ impl WriteQueue {
         while group.first_cached() < next
             && let Some(bytes) = group.cached_entries.pop_front()
         {
-            self.cached_bytes -= bytes.len();
+            self.cache_size.remove(&bytes);
         }
         if !group.has_position {
             // A group whose entries were all truncated starts after the purged log id, whatever
@@ -271,7 +272,7 @@ impl WriteQueue {
 
     pub(super) fn drop_group(&mut self, id: GroupId, done: FlushCallback) {
         if let Some(group) = self.groups.remove(&id) {
-            self.cached_bytes -= group.cached_entries.iter().map(Bytes::len).sum::<usize>();
+            group.cached_entries.iter().for_each(|entry| self.cache_size.remove(entry));
             if group.vote.is_some() {
                 let rest = QueuedGroup { vote: group.vote, ..QueuedGroup::new(self.queued + 1) };
                 self.groups.insert(id, rest);
@@ -418,7 +419,7 @@ impl WriteQueue {
             }
         }
         let mut idle = 0;
-        while self.cached_bytes > cache_bytes && idle <= self.groups.len() {
+        while self.cache_size.exceeds(cache_bytes) && idle <= self.groups.len() {
             if self.evict_cached() { idle = 0 } else { idle += 1 }
         }
     }
@@ -433,7 +434,7 @@ impl WriteQueue {
         let evictable = group.flushed.saturating_sub(group.first_cached());
         for _ in 0..evictable.div_ceil(LOG_EVICTED_PART) {
             if let Some(bytes) = group.cached_entries.pop_front() {
-                self.cached_bytes -= bytes.len();
+                self.cache_size.remove(&bytes);
             }
         }
         evictable > 0

@@ -135,7 +135,8 @@ impl Writer {
                 queue.longest_write.max(queue.waits_since.map(|it| now.since(it)));
             queue.waits_since = queue.has_work().then_some(now);
             self.shared.metrics.queue_bytes.set(i64::try_from(queue.queue_bytes).unwrap_or(0));
-            self.shared.metrics.cache_bytes.set(i64::try_from(queue.cached_bytes).unwrap_or(0));
+            let cached_bytes = queue.cache_size.bytes();
+            self.shared.metrics.cache_bytes.set(i64::try_from(cached_bytes).unwrap_or(0));
         }
         for request in requests {
             if let Some(done) = request.done {

@@ -20,7 +20,7 @@ use super::index::{GroupIndex, LogIndex};
 use super::write_queue::WriteQueue;
 use super::{EncodedLogId, Entry, FlushCallback, GroupState, Log, LogMetrics, LogOptions};
 use crate::disk::SimDisk;
-use crate::limits::LOG_SPACE_RETRY;
+use crate::limits::{LOG_CACHE_FEW_ENTRIES, LOG_CACHE_MANY_ENTRIES_PART, LOG_SPACE_RETRY};
 use crate::{Disk, StorageError};
 use tetrarch_runtime::clock::ManualClock;
 use tetrarch_runtime::metrics::Metrics;
@@ -101,6 +101,24 @@ fn all(log: &Log, group: u64) -> Vec<Entry> {
         out.extend(got);
     }
     out
+}
+
+#[test]
+fn only_long_entries_take_the_whole_cache() {
+    let cache_bytes = 128 * 1024;
+    let cached_after = |count: usize, entry_bytes: usize| {
+        let log = try_open_with(&SimDisk::new(), LogOptions { cache_bytes, ..options() }).unwrap();
+        let written = entries(1, count as u64, entry_bytes);
+        log.append(1, written.clone(), no_callback());
+        log.drive();
+        assert_eq!(all(&log, 1), written);
+        log.stats().cached_bytes
+    };
+    let nearly = |limit: usize| limit * 9 / 10..=limit;
+    let short = cached_after(4 * LOG_CACHE_FEW_ENTRIES, 32);
+    assert!(nearly(cache_bytes / LOG_CACHE_MANY_ENTRIES_PART).contains(&short), "{short}");
+    let long = cached_after(LOG_CACHE_FEW_ENTRIES / 2, 1_000);
+    assert!(nearly(cache_bytes).contains(&long), "{long}");
 }
 
 #[test]
