@@ -50,8 +50,8 @@ pub struct TraceRecord {
     /// The operation: `get`, `head`, `put`, `delete`, `patch`, `list`, `batch`, `txn`, `watch`,
     /// `lock`.
     pub op: String,
-    /// The kind of a patch: `add`, `max`, `min`, `append`, `set-add`, `set-remove`, `fields`,
-    /// `merge`, `json-patch`.
+    /// The kind of a patch: `add`, `add-fraction`, `max`, `min`, `append`, `set-add`, `set-remove`,
+    /// `fields`, `merge`, `json-patch`.
     pub kind: Option<String>,
     /// When the head of the request had arrived, in microseconds since the trace began.
     pub at_us: u64,

@@ -4,7 +4,7 @@
 //!   {"trace":1,"namespace":"carts","nodes":[1,2,3],"mode":"lww","began_ms":…,"hashed":false}
 //!   {"op":"put","at_us":1234,"took_us":800,"node":1,"client":"10.0.0.7:50312","key":"a","bytes":128,…}
 //!   {"missed":12}
-//!   {"end":"time","records":1,"missed":12}
+//!   {"end":"time","records":1,"missed":12,"zones":{"1":"eu/a",…},"at_leader_percent":35}
 //! ```
 //!
 //! Promises: the file has one JSON object in each line for a request, in the order in which they
@@ -14,11 +14,16 @@
 //! Relies on: the nodes' wall clocks, which determine how exactly the records of several nodes are
 //! ordered.
 
+mod topology;
+
 use std::io::{self, BufRead, Write};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 
+pub use self::topology::Topology;
+use self::topology::TopologyProbe;
+pub(crate) use self::topology::is_weak_read;
 use crate::limits::{BENCH_TRACE_FLUSH, BENCH_TRACE_LINE_BYTES_MAX};
 use tetrarch_client::{Client, ClientError, TraceRequest};
 use tetrarch_wire::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
@@ -114,6 +119,8 @@ pub async fn record(
     out: &mut (impl Write + Send),
     stop: impl Future<Output = ()>,
 ) -> Result<Recorded, TraceError> {
+    let first = nodes.first().ok_or_else(|| TraceError::Empty("no node is given".to_owned()))?;
+    let mut probe = TopologyProbe::begin(first).await;
     let mut streams = Vec::new();
     let mut heads = Vec::new();
     for node in nodes {
@@ -161,7 +168,9 @@ pub async fn record(
             Ok(TraceLine::Record(record)) => {
                 let later = head.began_ms.saturating_sub(began_ms).saturating_mul(1_000);
                 let at_us = record.at_us.saturating_add(later);
-                file.line(&TraceRecord { node: head.node, at_us, ..record })?;
+                let record = TraceRecord { node: head.node, at_us, ..record };
+                probe.observe(&record);
+                file.line(&record)?;
                 recorded.records += 1;
             }
             Ok(TraceLine::Missed(TraceMissed { missed })) => {
@@ -177,11 +186,18 @@ pub async fn record(
             break;
         }
     }
-    let end =
-        TraceEnd { end: recorded.end.clone(), records: recorded.records, missed: recorded.missed };
-    file.line(&end)?;
-    file.out.flush()?;
+    drop(all);
+    file.end(&recorded, probe.finish(namespace).await)?;
     Ok(recorded)
+}
+
+/// The last line of a file.
+#[derive(serde::Serialize)]
+struct LastLine {
+    #[serde(flatten)]
+    end: TraceEnd,
+    #[serde(flatten)]
+    topology: Topology,
 }
 
 struct File<'a, W> {
@@ -190,6 +206,12 @@ struct File<'a, W> {
 }
 
 impl<W: Write> File<'_, W> {
+    fn end(&mut self, recorded: &Recorded, topology: Topology) -> Result<(), TraceError> {
+        let Recorded { records, missed, end } = recorded.clone();
+        self.line(&LastLine { end: TraceEnd { end, records, missed }, topology })?;
+        Ok(self.out.flush()?)
+    }
+
     fn line(&mut self, line: &impl serde::Serialize) -> Result<(), TraceError> {
         let mut text = serde_json::to_vec(line).map_err(io::Error::from)?;
         text.push(b'\n');
@@ -208,6 +230,8 @@ pub struct TraceSummary {
     pub missed: u64,
     /// The last line; `None` if the trace is incomplete.
     pub end: Option<TraceEnd>,
+    /// What the last line says about the cluster.
+    pub topology: Topology,
 }
 
 /// Reads a line that ends with LF, CR LF or CR, up to the limit of its length. It is empty at the end of the file.
@@ -242,6 +266,7 @@ pub fn read(
     // Counted here, because an incomplete file has no total.
     let mut missing: u64 = 0;
     let mut end = None;
+    let mut topology = Topology::default();
     for line in 1.. {
         let wrong = |reason: &str| TraceError::Line { line, reason: reason.to_owned() };
         let text = read_line(from)?;
@@ -263,14 +288,18 @@ pub fn read(
             Ok(TraceLine::Head(_)) => return Err(wrong("a second head")),
             Ok(TraceLine::Record(record)) => take(record)?,
             Ok(TraceLine::Missed(gap)) => missing = missing.saturating_add(gap.missed),
-            Ok(TraceLine::End(last)) => end = Some(last),
+            Ok(TraceLine::End(last)) => {
+                end = Some(last);
+                topology =
+                    serde_json::from_slice(&text).map_err(|error| wrong(&error.to_string()))?;
+            }
             // The program that wrote it was killed during this line.
             Err(_) if is_cut && head.is_some() => break,
             Err(error) => return Err(wrong(&error.to_string())),
         }
     }
     let head = head.ok_or_else(|| TraceError::Empty("the trace is empty".to_owned()))?;
-    Ok(TraceSummary { head, missed: missing, end })
+    Ok(TraceSummary { head, missed: missing, end, topology })
 }
 
 #[cfg(test)]
@@ -282,11 +311,12 @@ mod tests {
 
     fn read_all(text: &str) -> Result<(usize, u64, Option<TraceEnd>), TraceError> {
         let mut count = 0;
-        let TraceSummary { head, missed: missing, end } = read(&mut text.as_bytes(), |record| {
-            assert_eq!((record.op.as_str(), record.bytes), ("put", 3));
-            count += 1;
-            Ok(())
-        })?;
+        let TraceSummary { head, missed: missing, end, .. } =
+            read(&mut text.as_bytes(), |record| {
+                assert_eq!((record.op.as_str(), record.bytes), ("put", 3));
+                count += 1;
+                Ok(())
+            })?;
         assert_eq!(head.namespace, "n");
         Ok((count, missing, end))
     }
@@ -299,6 +329,17 @@ mod tests {
         assert_eq!((count, missing, recorded.map(|end| end.missed)), (2, 4, Some(4)));
         let cut = format!("{HEAD}\n{PUT}\n{{\"missed\":7}}\n{}", &PUT[..20]);
         assert_eq!(read_all(&cut).unwrap(), (1, 7, None));
+    }
+
+    #[test]
+    fn last_line_keeps_the_topology() {
+        let zones = [(1, "eu/a".to_owned()), (2, String::new())].into();
+        let topology = Topology { zones, at_leader_percent: Some(35) };
+        let mut text = format!("{HEAD}\n").into_bytes();
+        let recorded = Recorded { records: 0, missed: 0, end: "time".to_owned() };
+        File { out: &mut text, bytes: 0 }.end(&recorded, topology.clone()).unwrap();
+        let summary = read(&mut text.as_slice(), |_| Ok(())).unwrap();
+        assert_eq!((summary.end.unwrap().end, summary.topology), (recorded.end, topology));
     }
 
     #[test]

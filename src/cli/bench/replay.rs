@@ -35,8 +35,8 @@ pub(crate) struct ReplayArgs {
     /// The speed relative to the recording.
     #[arg(long, default_value_t = 1.0)]
     speed: f64,
-    /// The definition of a site: the node that received the request, or the client; auto uses the
-    /// node if clients used some key at several nodes, else the client.
+    /// The definition of a site: the region of the node that received the request, or the client;
+    /// auto uses the client if requests may have been routed to leaders, else the node.
     #[arg(long, default_value = "auto", value_name = "auto|node|client")]
     sites: Sites,
     #[command(flatten)]

@@ -83,6 +83,7 @@ async fn recorded_requests_are_replayed_in_each_mode() {
     let all = EACH * u64::try_from(urls.len()).unwrap();
     assert_eq!((end.end.as_str(), end.records, end.missed), ("records", all, 0));
     assert!(!text.contains("never"), "no value is in a trace");
+    assert!(text.contains(r#""zones":{"1":"#), "the last line names the nodes: {text}");
     let count = |of: &dyn Fn(&TraceRecord) -> bool| records.iter().filter(|r| of(r)).count() as u64;
     assert_eq!(count(&|r| r.op == "get"), all / 2);
     assert_eq!(count(&|r| r.op == "put" && r.if_match.is_some()), all / 4);
@@ -156,7 +157,8 @@ fn replayed(trace: &Path, all: u64) {
     }
     assert!(report.remarks[0].contains("namespace \"default\""), "{:?}", report.remarks);
     assert!(
-        report.advice[0].contains("too short") && report.advice[1].contains("conditional writes"),
+        report.advice[0].starts_with("Take linearizable")
+            && report.advice[1].contains("conditional writes"),
         "{report:?}"
     );
     let page = std::fs::read_to_string(dir.path().join("report.html")).unwrap();

@@ -1,5 +1,8 @@
 //! Tests how the requests of a trace become operations at sites.
 
+pub(crate) mod traffic;
+
+use self::traffic::{ADD, GET, PUT, Traffic};
 use super::*;
 
 const HEAD: &str =
@@ -33,11 +36,11 @@ fn requests_keep_their_order_site_and_key() {
     ];
     let replay = load(&lines, Sites::Auto).unwrap();
     let expected = [
-        (0, 1, Op::Read(1)),
-        (1_000, 2, Op::Write(0)),
-        (2_000, 2, Op::Rewrite(1)),
-        (3_000, 2, Op::Rewrite(0)),
-        (4_000, 2, Op::Rewrite(0)),
+        (0, 2, Op::Read(1)),
+        (1_000, 1, Op::Write(0)),
+        (2_000, 1, Op::Rewrite(1)),
+        (3_000, 1, Op::Rewrite(0)),
+        (4_000, 1, Op::Rewrite(0)),
     ];
     assert_eq!(ops(&replay), expected);
     assert_eq!((replay.keys, replay.workload), (2, Workload::YcsbF));
@@ -47,36 +50,106 @@ fn requests_keep_their_order_site_and_key() {
     assert!(message.contains("1 batch") && message.contains("cut off"), "{message}");
 }
 
-#[test]
-fn single_node_trace_is_spread_by_client() {
-    let from = |client| format!(r#","node":1,"client":"{client}""#);
-    let lines: Vec<_> = (0..5).map(|n| line("get", n, "a", &from(n % 4))).collect();
-    let sites = |by| {
-        let replay = load(&lines, by).unwrap();
-        replay.steps.iter().map(|step| step.site).collect::<Vec<_>>()
-    };
-    assert_eq!(sites(Sites::Auto), [1, 2, 3, 1, 1]);
-    assert_eq!(sites(Sites::Node), [1, 1, 1, 1, 1]);
+/// Returns the sites at which the first key is used.
+fn sites_of_first_key(replay: &Replay) -> Vec<u64> {
+    let steps = replay.steps.iter().filter(|step| step.operation.op.key() == 0);
+    Vec::from_iter(BTreeSet::from_iter(steps.map(|step| step.site)))
+}
+
+/// Three clients add to three keys, each at its leader.
+fn routed_additions() -> Traffic {
+    Traffic::rounds(|traffic, round| {
+        let key = round / 3 % 3;
+        traffic.send(ADD, key, 1 + key, round % 3);
+    })
 }
 
 #[test]
-fn requests_to_leaders_are_spread_by_client() {
-    let lines = [
-        line("put", 0, "a", r#","node":1,"client":"x""#),
-        line("put", 1, "b", r#","node":2,"client":"x""#),
-        line("put", 2, "b", r#","node":2,"client":"y""#),
-    ];
-    let sites = |lines: &[String], by| {
-        let replay = load(lines, by).unwrap();
-        let message = replay.to_string().contains("--sites node");
-        (replay.steps.iter().map(|step| step.site).collect::<Vec<_>>(), message)
-    };
-    assert_eq!(sites(&lines, Sites::Auto), (vec![1, 1, 2], true));
-    assert_eq!(sites(&lines, Sites::Node), (vec![1, 2, 2], false));
-    // A key at two nodes: clients ask the node of their site.
-    let key_at_several_nodes =
-        [&lines[..], &[line("get", 3, "a", r#","node":2,"client":"x""#)]].concat();
-    assert_eq!(sites(&key_at_several_nodes, Sites::Auto), (vec![1, 2, 2, 2], false));
+fn first_calls_at_endpoints_do_not_make_leaders_sites() {
+    let mut traffic = routed_additions();
+    traffic.send(ADD, 0, 2, 7);
+    traffic.send(ADD, 1, 3, 8);
+    let replay = traffic.load(Sites::Auto);
+    assert_eq!(replay.origins.source, SiteSource::Connections);
+    assert_eq!(sites_of_first_key(&replay), [1, 2, 3]);
+    assert!(replay.to_string().contains("The sites are assumed"));
+    assert_eq!(sites_of_first_key(&routed_additions().load(Sites::Node)), [1]);
+}
+
+#[test]
+fn weak_reads_at_endpoints_do_not_make_leaders_sites() {
+    let mut traffic = routed_additions();
+    (0..2_000).for_each(|number| traffic.send(r#""get","read":"stale""#, 0, 1 + number % 3, 9));
+    assert_eq!(traffic.load(Sites::Auto).origins.source, SiteSource::Connections);
+}
+
+#[test]
+fn nodes_are_sites_if_the_requests_cannot_be_routed() {
+    let at_all_nodes = Traffic::rounds(|traffic, round| {
+        traffic.send(GET, 0, 1 + round % 3, 0);
+        traffic.send(PUT, 0, 1 + round % 3, 0);
+    });
+    let not_at_leaders = Traffic { at_leader_percent: Some(33), ..routed_additions() };
+    let without_leaders = Traffic { mode: "counter", ..routed_additions() };
+    for traffic in [at_all_nodes, not_at_leaders, without_leaders] {
+        assert_eq!(traffic.load(Sites::Auto).origins.source, SiteSource::Nodes);
+    }
+}
+
+#[test]
+fn connections_of_a_host_share_a_site() {
+    let traffic = Traffic::rounds(|traffic, round| {
+        traffic.host = round % 2;
+        traffic.send(ADD, round % 2, 1, round % 7);
+    });
+    let replay = traffic.load(Sites::Auto);
+    assert_eq!((replay.origins.source, sites_of_first_key(&replay)), (SiteSource::Hosts, vec![1]));
+}
+
+#[test]
+fn nodes_of_a_region_share_a_site() {
+    let traffic = Traffic::rounds(|traffic, round| traffic.send(ADD, 0, 1 + round % 4, 0));
+    let replay = traffic.in_zones(&["eu/a", "eu/b", "eu/c", "us/a"]).load(Sites::Auto);
+    let sites: Vec<_> = replay.steps.iter().take(4).map(|step| step.site).collect();
+    assert_eq!((sites, replay.origins.main_region), (vec![1, 1, 1, 2], None));
+}
+
+#[test]
+fn reads_and_puts_are_matched_across_connections() {
+    let mut traffic = Traffic::rounds(|traffic, round| {
+        traffic.send(GET, 0, 1, round % 3);
+        traffic.send(PUT, 0, 1, (round + 1) % 3);
+    });
+    let replay = traffic.load(Sites::Auto);
+    let expected = PutsAfterReads { unknown_writers: 400, ..PutsAfterReads::default() };
+    assert_eq!((replay.puts_after_reads, replay.steps[1].operation.op), (expected, Op::Rewrite(0)));
+    for (op, connection) in [(GET, 0), (GET, 1), (PUT, 0), (PUT, 1)] {
+        traffic.send(op, 0, 1, connection);
+    }
+    let expected = PutsAfterReads { several_writers: 402, ..PutsAfterReads::default() };
+    assert_eq!(traffic.load(Sites::Auto).puts_after_reads, expected);
+}
+
+#[test]
+fn race_on_one_connection_shows_several_writers() {
+    let traffic = Traffic::rounds(|traffic, _| {
+        for op in [GET, GET, PUT, PUT] {
+            traffic.send(op, 0, 1, 0);
+        }
+    });
+    assert_eq!(traffic.load(Sites::Auto).puts_after_reads.several_writers, 800);
+}
+
+#[test]
+fn readers_are_not_counted_as_writers() {
+    let traffic = Traffic::rounds(|traffic, _| {
+        for (op, connection) in [(GET, 1), (GET, 2), (PUT, 0), (PUT, 0)] {
+            traffic.send(op, 0, 1, connection);
+        }
+    });
+    let replay = traffic.load(Sites::Auto);
+    let expected = PutsAfterReads { one_writer: 800, ..PutsAfterReads::default() };
+    assert_eq!((replay.puts_after_reads, replay.steps[2].operation.op), (expected, Op::Write(0)));
 }
 
 #[test]
@@ -119,7 +192,7 @@ fn fingerprint_differs_and_duration_saturates() {
 #[test]
 fn trace_without_reads_or_writes_is_refused() {
     let error = load(&[line("txn", 1, "", "")], Sites::Auto).unwrap_err().to_string();
-    assert!(error.contains("txn"), "{error}");
+    assert!(error.contains("txn; take linearizable"), "{error}");
 }
 
 #[test]

@@ -235,11 +235,13 @@ fn media_type(headers: &HeaderMap) -> String {
     content_type.trim().to_ascii_lowercase()
 }
 
-/// Returns the name of a kv-op's operation: the first known name in its JSON.
+/// Returns the name of a kv-op's operation: the first known name in its JSON. An amount that is not
+/// written as an integer has a name of its own, since a counter refuses it.
 fn kind_of(head: &[u8]) -> Option<&'static str> {
     let text = String::from_utf8_lossy(head);
     let name = text.split('"').nth(1)?;
     Some(match name {
+        "add" if text.contains(['.', 'e', 'E']) => "add-fraction",
         "add" => "add",
         "max" => "max",
         "min" => "min",
@@ -256,5 +258,23 @@ fn short(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if text.len() <= TRACE_TAG_BYTES_MAX => text.to_owned(),
         _ => format!("{:016x}", xxh3_64(bytes)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::kind_of;
+
+    #[test]
+    fn additions_of_fractions_have_their_own_kind() {
+        for (body, kind) in [
+            (r#"{"add":-25}"#, "add"),
+            (r#"{ "add": "25" }"#, "add"),
+            (r#"{"add":0.25}"#, "add-fraction"),
+            (r#"{"add":"0.25"}"#, "add-fraction"),
+            (r#"{"add":25e-2}"#, "add-fraction"),
+        ] {
+            assert_eq!(kind_of(body.as_bytes()), Some(kind), "{body}");
+        }
     }
 }
