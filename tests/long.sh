@@ -371,6 +371,7 @@ last_steps() {
   once "failover when packets are dropped" tests/measure/dropped_packets.sh
   once "simulated and real delay" tests/measure/outside_delay.py --binary "$TETRARCH_BINARY"
   once "homes in three regions: latency, a cut and a move" tests/measure/regions.py "$TETRARCH_BINARY"
+  once "advice of replays against real runs" tests/measure/advice.py "$TETRARCH_BINARY"
   once "goodput under overload" tests/measure/overload.py "$TETRARCH_BINARY"
   once "cost of eventual namespaces" tests/measure/eventual_figures.sh
 }
