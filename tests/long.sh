@@ -12,7 +12,7 @@
 #   harness     each workload of tetrarch-jepsen under each fault; the tests of the harness
 #   sites       workloads under each fault with a delay between the nodes, also beside the last release
 #   planted     the planted bugs, which simulation, unit tests and harness must find
-#   processes   the long tests with real processes; kills and power cuts; the page during outages; the clients
+#   processes   the long tests with real processes; churn; kills and power cuts; the page during outages; the clients
 #   upgrades    rolling upgrades from each release; the workloads under the nemesis `upgrade`
 #   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and other applications while nodes die
 #   scripts     anomalies, an import with a crash, and fuzzing of the API

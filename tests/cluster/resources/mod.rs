@@ -1,5 +1,6 @@
 //! The use of disk, memory and processors, and what happens at their limits.
 
+mod churn;
 mod full_disk;
 mod many_groups;
 mod memory;
