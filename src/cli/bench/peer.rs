@@ -18,7 +18,9 @@ use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
 use tetrarch_bench::results::FILE;
 use tetrarch_bench::suites::etcd::clusters::EtcdApi;
-use tetrarch_bench::suites::etcd::settings::{ComparisonPhase, ComparisonSettings};
+use tetrarch_bench::suites::etcd::settings::{
+    ComparisonPhase, ComparisonSettings, SHORT_SICK_DURATION, SICK_DURATION,
+};
 use tetrarch_bench::suites::etcd::table::{PeerReport, Row, Spread};
 use tetrarch_bench::suites::etcd::{Settings, begin, compare};
 use tetrarch_bench::suites::etcd_api;
@@ -203,6 +205,7 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
     let conditions = ComparisonSettings {
         api: if args.gateway { EtcdApi::Json } else { EtcdApi::Grpc },
         duration: args.duration.unwrap_or(Duration::from_secs(seconds)),
+        sick_duration: Some(if args.quick { SHORT_SICK_DURATION } else { SICK_DURATION }),
         rate: args.rate,
         keys,
         value_bytes: args.values.value_size,

@@ -187,7 +187,7 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
                 .to_owned(),
             "Scans, renewals, locks and watches use plain clients. CPU is that of all nodes together.".to_owned(),
             fault_phases::remark(),
-            stress_phases::remark(),
+            stress_phases::remark(load.sick_duration()),
             "No PUT carries an idempotency key: etcd has none.".to_owned(),
             "A transfer adds to two numbers, which etcd cannot do. In the rows of real transfers its clients read, compare \
              and retry, and all balances are checked; in the other rows they send two blind puts.".to_owned(),
@@ -398,6 +398,7 @@ mod tests {
         for (conditions, what) in [
             (ComparisonSettings { api: EtcdApi::Json, ..same.clone() }, "interface"),
             (ComparisonSettings { duration: same.duration * 2, ..same.clone() }, "duration"),
+            (ComparisonSettings { sick_duration: Some(same.duration), ..same.clone() }, "sickness"),
             (ComparisonSettings { rate: 3_333.0, ..same.clone() }, "rate"),
             (ComparisonSettings { keys: 9, ..same.clone() }, "keys"),
             (ComparisonSettings { value_bytes: 9, ..same.clone() }, "values"),

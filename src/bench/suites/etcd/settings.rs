@@ -10,6 +10,13 @@ use serde::{Deserialize, Serialize};
 use super::clusters::{EtcdApi, NODES};
 use crate::results_file::near;
 
+/// How long a node is degraded. A slow leader loses its groups after about ten seconds, so the second half of this
+/// time shows the steady state.
+pub const SICK_DURATION: Duration = Duration::from_secs(60);
+
+/// The same in a smoke test, and in results that do not state the duration.
+pub const SHORT_SICK_DURATION: Duration = Duration::from_secs(16);
+
 /// A phase of the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -115,6 +122,8 @@ pub struct ComparisonSettings {
     /// The duration of each phase.
     #[serde(rename = "lasts")]
     pub duration: Duration,
+    /// How long a node is degraded in the phase `sick`; [`SHORT_SICK_DURATION`] if absent.
+    pub sick_duration: Option<Duration>,
     /// Writes per second of the open load.
     pub rate: f64,
     /// The number of keys of each cluster at the end.
@@ -142,6 +151,11 @@ impl ComparisonSettings {
         self.nodes.unwrap_or(NODES)
     }
 
+    /// Returns how long a node is degraded.
+    pub(super) fn sick_duration(&self) -> Duration {
+        self.sick_duration.unwrap_or(SHORT_SICK_DURATION)
+    }
+
     /// Returns whether a phase is selected.
     pub(super) fn includes(&self, phase: ComparisonPhase) -> bool {
         self.phases.contains(&phase)
@@ -152,6 +166,7 @@ impl ComparisonSettings {
         let same = [
             (self.api == other.api, "interface"),
             (self.duration == other.duration, "duration"),
+            (self.sick_duration() == other.sick_duration(), "duration of a node's sickness"),
             (near(self.rate, other.rate), "rate"),
             (self.keys == other.keys, "number of keys"),
             (self.value_bytes == other.value_bytes, "size of values"),
@@ -176,5 +191,6 @@ mod tests {
         let settings: ComparisonSettings = serde_json::from_str(json).unwrap();
         assert_eq!((settings.api, settings.duration), (EtcdApi::Json, Duration::from_secs(3)));
         assert_eq!(settings.phases, [ComparisonPhase::Put]);
+        assert_eq!(settings.sick_duration(), Duration::from_secs(16));
     }
 }

@@ -4,6 +4,7 @@
 //! response and never retry. The sick node leads all written keys, and no client uses it. Afterwards every acknowledged
 //! write is read back.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,8 +28,8 @@ use crate::targets::{OperationError, Target};
 use crate::test_cluster::{TestCluster, TestClusterOptions};
 use tetrarch_local_cluster::resume_process;
 
-/// How long a fault or an overload lasts. Both stores need seconds to react, so the second half shows the steady state.
-const STRESS: Duration = Duration::from_secs(16);
+/// How long the overload lasts. Both stores need seconds to react, so the second half shows the steady state.
+const PEAK_END: Duration = Duration::from_secs(16);
 
 /// The writes per second beside a sick node, and the length of their values.
 const SICK_RATE: f64 = 50.0;
@@ -76,11 +77,11 @@ impl Stress {
 }
 
 /// Returns the remark that explains the rows.
-pub(super) fn remark() -> String {
+pub(super) fn remark(sick_duration: Duration) -> String {
     format!(
         "The node that leads the written keys is sick for {} s, while the others get {SICK_RATE} PUTs a second. For the overload, all traffic \
          between the nodes shares 3 Mbit/s per node, and clients offer three times the store's own capacity in values of 30 kB.",
-        STRESS.as_secs()
+        sick_duration.as_secs()
     )
 }
 
@@ -121,10 +122,11 @@ async fn offer(
     join_all(writes).await
 }
 
-/// Returns evenly spaced starts within [`STRESS`] after `from`.
-fn starts(from: Duration, rate: f64) -> impl Iterator<Item = Duration> {
+/// Returns evenly spaced starts within a period.
+fn starts(period: Range<Duration>, rate: f64) -> impl Iterator<Item = Duration> {
     let times = (0_u32..).map(move |number| Duration::from_secs_f64(f64::from(number) / rate));
-    times.take_while(|at| *at < STRESS).map(move |at| from + at)
+    let Range { start, end } = period;
+    times.map(move |at| start + at).take_while(move |at| *at < end)
 }
 
 fn percent(samples: &[Sample], counts: impl Fn(&Sample) -> bool) -> f64 {
@@ -140,9 +142,9 @@ fn last_late(samples: &[Sample], from: Duration) -> f64 {
 
 type Figures = Vec<(&'static str, &'static str, Option<f64>)>;
 
-fn sick_figures(samples: &[Sample]) -> Figures {
+fn sick_figures(samples: &[Sample], duration: Duration) -> Figures {
     let mut steady = LatencyHistogram::default();
-    for sample in samples.iter().filter(|sample| sample.at >= STRESS / 2) {
+    for sample in samples.iter().filter(|sample| sample.at >= duration / 2) {
         // A quick failure must not look like a quick write.
         steady.record(if sample.result.is_ok() { sample.took } else { BENCH_GAP_WAIT_MAX });
     }
@@ -158,18 +160,18 @@ fn sick_figures(samples: &[Sample]) -> Figures {
 }
 
 fn overload_figures(samples: &[Sample], capacity: f64) -> Figures {
-    let (peak, _) = samples.split_at(samples.partition_point(|sample| sample.at < STRESS));
+    let (peak, _) = samples.split_at(samples.partition_point(|sample| sample.at < PEAK_END));
     let is_goodput = |it: &&Sample| {
-        it.is_ok_within(BENCH_OP_MAX) && (STRESS / 2..STRESS).contains(&(it.at + it.took))
+        it.is_ok_within(BENCH_OP_MAX) && (PEAK_END / 2..PEAK_END).contains(&(it.at + it.took))
     };
     let goodput =
-        per_second(peak.iter().filter(is_goodput).count() as u64, STRESS.as_secs_f64() / 2.0);
+        per_second(peak.iter().filter(is_goodput).count() as u64, PEAK_END.as_secs_f64() / 2.0);
     let is_unknown = |sample: &Sample| matches!(sample.result, Err(OperationError::Unknown(_)));
     vec![
         ("capacity", "/s", Some(capacity)),
         ("goodput within 5 s", "% of capacity", Some(100.0 * goodput / capacity)),
         ("unknown outcomes", "%", Some(percent(peak, is_unknown))),
-        ("last late PUT after the peak", "s", Some(last_late(samples, STRESS))),
+        ("last late PUT after the peak", "s", Some(last_late(samples, PEAK_END))),
     ]
 }
 
@@ -190,10 +192,10 @@ async fn capacity(connections: &dyn LoadConnections, value: &[u8]) -> Result<f64
     }
 }
 
-/// Lets a process run for a twentieth of the time, until [`STRESS`] is over.
-async fn starve(pid: u32) -> Result<(), String> {
+/// Lets a process run for a twentieth of the time, for this long.
+async fn starve(pid: u32, duration: Duration) -> Result<(), String> {
     let ([runs, stands], began) = (STARVED, Instant::now());
-    while began.elapsed() < STRESS {
+    while began.elapsed() < duration {
         pause(Some(pid))?;
         sleep(stands).await;
         resume_process(pid).map_err(|error| format!("process {pid} cannot be resumed: {error}"))?;
@@ -212,46 +214,57 @@ async fn tag_led_by(cluster: &dyn StoreCluster, site: u64) -> Result<String, Str
     Err(format!("site {site} leads no keys"))
 }
 
-/// Applies a stress to a cluster; returns the writes and the figures.
-async fn apply(
-    stress: Stress,
+/// Overloads a cluster, and lets it recover; returns the writes and the figures.
+async fn overload(
     cluster: &dyn StoreCluster,
     proxies: &PeerProxies,
     value: &[u8],
 ) -> Result<(Vec<Sample>, Figures), String> {
-    let (victim, connections) = (cluster.victim().await?, cluster.site_connections().await?);
-    let mut sites: Vec<u64> = (1..=connections.sites()).collect();
-    if matches!(stress, Stress::Overload) {
-        let link = Link::Throttled(NODE_BYTES_PER_SECOND * connections.sites());
-        sites.iter().for_each(|site| proxies.set(*site, link));
-        let capacity = capacity(&*connections, value).await?;
-        let starts =
-            starts(Duration::ZERO, capacity * PEAK).chain(starts(STRESS, capacity * AFTER_PEAK));
-        let samples = offer(&*connections, &sites, "", starts.collect(), value).await;
-        sites.iter().for_each(|site| proxies.set(*site, Link::Open));
-        let figures = overload_figures(&samples, capacity);
-        return Ok((samples, figures));
-    }
+    // This waits until the leaders are in their places.
+    cluster.victim().await?;
+    let connections = cluster.site_connections().await?;
+    let sites: Vec<u64> = (1..=connections.sites()).collect();
+    let link = Link::Throttled(NODE_BYTES_PER_SECOND * connections.sites());
+    sites.iter().for_each(|site| proxies.set(*site, link));
+    let capacity = capacity(&*connections, value).await?;
+    let peak = starts(Duration::ZERO..PEAK_END, capacity * PEAK);
+    let recovery = starts(PEAK_END..PEAK_END * 2, capacity * AFTER_PEAK);
+    let samples = offer(&*connections, &sites, "", peak.chain(recovery).collect(), value).await;
+    sites.iter().for_each(|site| proxies.set(*site, Link::Open));
+    let figures = overload_figures(&samples, capacity);
+    Ok((samples, figures))
+}
+
+/// Degrades the node that leads the written keys for this long; returns the writes and the figures.
+async fn degrade(
+    stress: Stress,
+    duration: Duration,
+    cluster: &dyn StoreCluster,
+    proxies: &PeerProxies,
+    value: &[u8],
+) -> Result<(Vec<Sample>, Figures), String> {
+    let victim = cluster.victim().await?;
+    let connections = cluster.site_connections().await?;
     let pid = (1..)
         .zip(cluster.pids().await)
         .find(|(site, _)| *site == victim)
         .ok_or("the sick node has exited")?
         .1;
-    sites.retain(|site| *site != victim);
+    let sites: Vec<u64> = (1..=connections.sites()).filter(|site| *site != victim).collect();
     let tag = tag_led_by(cluster, victim).await?;
     let sickness = async {
         if matches!(stress, Stress::Starved) {
-            return starve(pid).await;
+            return starve(pid, duration).await;
         }
         proxies.set(victim, Link::Blocked);
-        sleep(STRESS).await;
+        sleep(duration).await;
         proxies.set(victim, Link::Open);
         Ok(())
     };
-    let load =
-        offer(&*connections, &sites, &tag, starts(Duration::ZERO, SICK_RATE).collect(), value);
+    let starts = starts(Duration::ZERO..duration, SICK_RATE).collect();
+    let load = offer(&*connections, &sites, &tag, starts, value);
     let (injected, samples) = tokio::join!(sickness, load);
-    let figures = sick_figures(&samples);
+    let figures = sick_figures(&samples, duration);
     injected.map(|()| (samples, figures))
 }
 
@@ -306,7 +319,13 @@ impl Bench<'_> {
             let cluster = self.start_behind(store, &proxies).await?;
             let value: Vec<u8> =
                 (0..value_bytes).map(|_| self.env.rng.next().to_be_bytes()[0]).collect();
-            let (samples, figures) = apply(stress, &*cluster, &proxies, &value).await?;
+            let (samples, figures) = match stress {
+                Stress::Overload => overload(&*cluster, &proxies, &value).await?,
+                Stress::NoInbound | Stress::Starved => {
+                    let duration = self.settings.conditions.sick_duration();
+                    degrade(stress, duration, &*cluster, &proxies, &value).await?
+                }
+            };
             let read = read_back(&*cluster.target(), &samples, &value).await;
             self.count_read_back(&name, read, report)?;
             cluster.stop().await;
@@ -359,6 +378,7 @@ impl Bench<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::settings::{SHORT_SICK_DURATION, SICK_DURATION};
     use super::*;
 
     #[test]
@@ -372,11 +392,25 @@ mod tests {
             };
             Sample { key: String::new(), at, took, result }
         };
-        let samples: Vec<_> =
-            starts(Duration::ZERO, 4.0).chain(starts(STRESS, 1.0)).map(sample).collect();
+        let peak = starts(Duration::ZERO..PEAK_END, 4.0);
+        let samples: Vec<_> = peak.chain(starts(PEAK_END..PEAK_END * 2, 1.0)).map(sample).collect();
         let values =
             |figures: Figures| figures.into_iter().filter_map(|it| it.2).collect::<Vec<_>>();
         assert_eq!(values(overload_figures(&samples, 4.0)), [4.0, 50.0, 12.5, 1.0]);
-        assert_eq!(values(sick_figures(&samples[..64]))[..2], [75.0, 15.75]);
+        assert_eq!(values(sick_figures(&samples[..64], PEAK_END))[..2], [75.0, 15.75]);
+    }
+
+    #[test]
+    fn second_half_of_a_minute_is_after_a_slow_leader_has_moved() {
+        let p99_ms = |duration| {
+            let sample = |at: Duration| {
+                let took = Duration::from_millis(if at.as_secs() < 10 { 475 } else { 2 });
+                Sample { key: String::new(), at, took, result: Ok(()) }
+            };
+            let samples: Vec<_> = starts(Duration::ZERO..duration, SICK_RATE).map(sample).collect();
+            sick_figures(&samples, duration)[2].2.unwrap()
+        };
+        assert!(p99_ms(SHORT_SICK_DURATION) > 400.0);
+        assert!(p99_ms(SICK_DURATION) < 3.0);
     }
 }
