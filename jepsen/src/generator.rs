@@ -8,7 +8,8 @@
 //! seed, in one task; a thread keeps its number, and its process gets a new one after `info`.
 //! Thread t sends to node t mod n + 1, and sometimes moves to another node after an error; each
 //! fourth thread chooses a random node for each operation. A client that panics ends the run.
-//! Operations that a process starts directly after another one count towards the rate. The
+//! Operations that a process starts directly after another one count towards the rate: they
+//! lengthen many of the following intervals, so that the load has no gap after them. The
 //! [`Pacing`] can pause all clients, or make half or all of the free threads start an operation at
 //! once; a third of all threads is reserved for that. It can also direct two thirds of the operations, in
 //! bursts, at one node.
@@ -37,6 +38,9 @@ const SWITCH_ONE_IN: u32 = 3;
 /// Operations that are late by more than this are skipped: a burst afterwards would exceed the
 /// rate.
 const LATE: Duration = Duration::from_secs(1);
+/// Each interval makes up for one in so many of the operations that have exceeded the rate. If one
+/// interval made up for all, the clients would stop for seconds after a long series of operations.
+const EXCESS_REPAID_ONE_IN: u32 = 32;
 /// One thread in so many is reserved for bursts: the other threads may all be waiting for a lost
 /// node then.
 const RESERVED_ONE_IN: usize = 3;
@@ -190,6 +194,8 @@ impl Clients {
     /// When a client panicked.
     pub async fn work(&mut self, until: Instant) -> Result<(), Crashed> {
         let mut arrival = Instant::now();
+        // The operations beyond the rate that no interval has made up for yet.
+        let mut excess: u32 = 0;
         let mut changes = self.shared.pacing.subscribe();
         let mut bursts = self.shared.pacing.now().bursts;
         let usual = u32::try_from(self.threads.len() - self.reserved).unwrap_or(u32::MAX);
@@ -203,7 +209,7 @@ impl Clients {
             let next = if is_full || state.is_paused { until } else { arrival.min(until) };
             tokio::select! {
                 Some(done) = self.busy.join_next(), if !self.busy.is_empty() => {
-                    arrival += self.mean() * self.ended(done)?;
+                    excess += self.ended(done)?;
                 }
                 Ok(()) = changes.changed() => {
                     let now = self.shared.pacing.now();
@@ -231,6 +237,9 @@ impl Clients {
                         None => self.start_operation(Turn::Usual),
                     }
                     is_burst_due = state.busy_node.is_some() && self.rng.u32(..=size / 2) == 0;
+                    let repaid = excess.div_ceil(EXCESS_REPAID_ONE_IN);
+                    excess -= repaid;
+                    arrival += self.mean() * repaid;
                     arrival = (arrival + self.gap()).max(now.checked_sub(LATE).unwrap_or(now));
                 }
             }

@@ -109,6 +109,8 @@ async fn same_seed_gives_the_same_operations() {
 struct Followed {
     /// The duration of an operation.
     takes: Duration,
+    /// The number of further reads that directly follow a read, over the whole run.
+    further_reads: Mutex<u32>,
 }
 
 #[async_trait]
@@ -130,7 +132,11 @@ impl Workload for Followed {
     }
 
     fn then(&self, _: ClientId, task: &Task, _: &OperationOutcome) -> Option<Task> {
-        (task.f != "read").then(|| Task { f: "read".into(), value: 1.into() })
+        if task.f == "read" {
+            let mut further_reads = self.further_reads.lock();
+            *further_reads = further_reads.checked_sub(1)?;
+        }
+        Some(Task { f: "read".into(), value: 1.into() })
     }
 
     async fn invoke(&self, _: &Api, node: u32, _: ClientId, _: &Task) -> Completion {
@@ -154,11 +160,16 @@ impl Workload for Followed {
 
 /// Creates forty clients whose operations take this long, with their recorder and their pacing.
 fn followed(takes: Duration) -> (Clients, Arc<Recorder>, Arc<Pacing>) {
+    clients_of(Followed { takes, further_reads: Mutex::new(0) })
+}
+
+/// Creates forty clients that start a hundred operations a second, with their recorder and their pacing.
+fn clients_of(workload: Followed) -> (Clients, Arc<Recorder>, Arc<Pacing>) {
     let nodes = (1..=3).map(|node| (node, format!("http://127.0.0.1:{node}"))).collect();
     let api = Arc::new(Api::new(nodes, Duration::from_secs(1)).unwrap());
     let (recorder, pacing) = (Arc::new(Recorder::new(Clock::default())), Arc::<Pacing>::default());
     let options = LoadOptions { rate: 100.0, concurrency: 40, seed: 5 };
-    let workload = Arc::new(Followed { takes });
+    let workload = Arc::new(workload);
     let clients = Clients::new(workload, api, Arc::clone(&recorder), Arc::default(), options)
         .with_pacing(Arc::clone(&pacing));
     (clients, recorder, pacing)
@@ -206,6 +217,23 @@ async fn clients_pause_on_request_and_resume_at_once() {
     let until = Instant::now() + Duration::from_secs(20);
     let (worked, ()) = tokio::join!(clients.work(until), saying);
     worked.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_series_counts_for_the_rate_and_leaves_no_gap() {
+    let workload = Followed { takes: Duration::from_millis(1), further_reads: Mutex::new(300) };
+    let (mut clients, recorder, _pacing) = clients_of(workload);
+    let counting = async {
+        let mut writes = 0;
+        for step in 0..39 {
+            sleep(Duration::from_millis(250)).await;
+            let before = std::mem::replace(&mut writes, begun(&recorder, "write"));
+            assert!(writes > before, "no write began in step {step}");
+        }
+    };
+    tokio::join!(clients.work(Instant::now() + Duration::from_secs(10)), counting).0.unwrap();
+    let operations = begun(&recorder, "write") + begun(&recorder, "read");
+    assert!((900..=1_150).contains(&operations), "{operations}");
 }
 
 #[tokio::test(start_paused = true)]

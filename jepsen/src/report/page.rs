@@ -40,7 +40,7 @@ pub(super) fn page(
         @if let Some(figures) = verdicts.iter().find_map(Figures::of) {
             (availability::section(&figures, &series, &windows)?)
         }
-        @if !series.is_empty() { (timeline(&series, &windows, notes)?) }
+        @if !series.is_empty() { (timeline(summary, &series, &windows, notes)?) }
         (sections::checkers(verdicts))
         (sections::operations(summary, &operations))
         (sections::faults(&windows, &meter))
@@ -67,7 +67,12 @@ pub(super) fn document(title: &str, body: &Html) -> String {
     markup.into_string()
 }
 
-fn timeline(series: &Series, windows: &[Window], notes: Vec<Window>) -> io::Result<Html> {
+fn timeline(
+    summary: &RunSummary,
+    series: &Series,
+    windows: &[Window],
+    notes: Vec<Window>,
+) -> io::Result<Html> {
     let has_effect = windows.iter().any(Window::has_effect);
     let per = format::duration(series.bucket());
     let pauses = notes.into_iter().filter(|note| note.name == faults::CLIENT_PAUSE);
@@ -102,6 +107,12 @@ fn timeline(series: &Series, windows: &[Window], notes: Vec<Window>) -> io::Resu
         div.card {
             p { b { "Operations per second" } span.soft { " · by how they ended, per " (per) } }
             p { @for ink in plots::OUTCOMES { span.key { i class={ "line " (ink.class) } {} (ink.name) } } }
+            @if summary.rate > 0.0 {
+                p.small.soft {
+                    "Peaks are bursts of the clients, which may then slow down to keep their average rate. "
+                    "At the end, the clients stop until the cluster has recovered, and then do any final reads."
+                }
+            }
             (plots::rates(series, windows)?)
         }
     })

@@ -48,6 +48,9 @@ pub(super) fn banner(summary: &RunSummary) -> Html {
                 (sum(|it| it.fail.count)) " certainly did not (" b { "fail" } "), and "
                 (sum(|it| it.info.count)) " may have (" b { "info" } "). A failed operation is no violation; a wrong answer or a lost write is."
             }
+            @if summary.has_background_faults() {
+                p.facts { "The harness adds " b { "slow" } " faults to those that the command names: stalled threads and delays make races more likely. " code { "--steady" } " turns them off." }
+            }
             @if summary.unoptimized {
                 p.facts { "The server was built without optimization. The verdict holds, but latencies and rates are not representative." }
             }

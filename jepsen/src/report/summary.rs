@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::checker::verdict::{Validity, Verdict};
 use crate::history::faults::{self, Outcome};
 use crate::history::{History, Kind};
+use crate::nemesis::SLOW;
 use crate::quantiles::Quantiles;
 
 /// The summary of one run.
@@ -205,6 +206,12 @@ impl RunSummary {
     pub fn installed_kinds(&self) -> String {
         let kinds = self.installed().map(|fault| format!("{} {}", fault.installed, fault.name));
         kinds.collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns whether `slow` faults were in force although the nemesis does not name them.
+    pub(super) fn has_background_faults(&self) -> bool {
+        let is_named = self.nemesis.split(',').any(|fault| fault.split(':').next() == Some(SLOW));
+        !is_named && self.installed().any(|fault| fault.name == SLOW)
     }
 
     fn installed(&self) -> impl Iterator<Item = &FaultSummary> {

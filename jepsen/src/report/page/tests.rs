@@ -162,3 +162,16 @@ fn pauses_of_the_clients_are_explained_and_count_as_no_fault() {
         assert!(page.contains(text), "{text} is missing");
     }
 }
+
+#[test]
+fn slow_faults_are_explained_unless_the_command_names_them() {
+    let is_explained = |nemesis: &str, fault: &str| {
+        let mut history = hostile();
+        history.events[2].f = format!("start-{fault}");
+        let summary = RunSummary { nemesis: nemesis.to_owned(), ..RunSummary::default() };
+        page(&summary.counted(&history), &history, &[]).unwrap().contains("The harness adds")
+    };
+    assert!(is_explained("partition,join:slow", "slow"));
+    assert!(!is_explained("kill,slow:all", "slow"));
+    assert!(!is_explained("kill", "kill"));
+}
