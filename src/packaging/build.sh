@@ -2,10 +2,11 @@
 # Builds the packages of Tetrarch: a tarball with a static binary, a Debian package, and the directory of a
 # container image, with the image itself if buildah, podman or docker can build it.
 #
-#   src/packaging/build.sh [--binary FILE | --profile FILE] [--out DIR] [--quick]
+#   src/packaging/build.sh [--binary FILE | --profile FILE] [--out DIR] [--quick | --require-profile]
 #
 # The server is built twice: the first build runs train.sh, whose profile guides the optimization of the second.
 # --profile takes the profile of an earlier run instead. --binary packages a program that is built already.
+# Without a matching llvm-profdata, the script warns and makes no profile; with --require-profile it fails.
 # --quick, for tests, makes no profile, compresses little and builds no image.
 # The same commit and program give the same packages.
 set -euo pipefail
@@ -13,14 +14,15 @@ umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 
-binary='' profile='' trains=1 out=$root/target/packages level=9 deb_level=9 builders=(buildah podman docker)
+binary='' profile='' trains=1 requires_profile=0 out=$root/target/packages level=9 deb_level=9 builders=(buildah podman docker)
 while [ $# -gt 0 ]; do
   case $1 in
   --binary) binary=$(realpath "$2") && shift 2 ;;
   --profile) profile=$(realpath "$2") && shift 2 ;;
   --out) out=$(realpath -m "$2") && shift 2 ;;
   --quick) trains=0 level=1 deb_level=0 builders=() && shift ;;
-  *) sed -n '2,10s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+  --require-profile) requires_profile=1 && shift ;;
+  *) sed -n '2,11s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
   esac
 done
 if [ -z "${SOURCE_DATE_EPOCH-}" ]; then
@@ -39,8 +41,12 @@ find_profdata() {
       return
     fi
   done
-  echo "warning: there is no llvm-profdata of LLVM $major, which rustc uses, so the server is built without a profile" \
-    "and will need more CPU: run rustup component add llvm-tools" >&2
+  local problem="there is no llvm-profdata of LLVM $major, which rustc uses" advice="run rustup component add llvm-tools"
+  if [ "$requires_profile" = 1 ]; then
+    echo "error: $problem: $advice" >&2
+    return 1
+  fi
+  echo "warning: $problem, so the server is built without a profile and will need more CPU: $advice" >&2
 }
 
 if [ -z "$binary" ]; then
@@ -65,7 +71,7 @@ if [ -z "$binary" ]; then
     build "-Cprofile-generate=$raw"
     rm -rf "$raw" && mkdir "$raw"
     "$here/train.sh" "$binary" "$raw"
-    "$profdata" merge --output "$profile" "$raw"/node-{1,2,3}.profraw
+    "$profdata" merge --output "$profile" "$raw"/{plain,secure}-{1,2,3}.profraw
   fi
   if [ -n "$profile" ]; then
     # Cargo sees only the name of a profile, so that must change with its content.
