@@ -2,8 +2,11 @@
 """Measures all published figures with one binary, and writes them into the README and docs/reference/benchmarks.md.
 
 It replaces the text between `<!-- measured: NAME -->` and `<!-- end -->`, and the chart docs/images/etcd.svg. It needs
-etcd 3.5 in PATH, and an otherwise idle machine for about 35 minutes. Finished measurements stay in --out, so an
+etcd 3.5 in PATH, and an otherwise idle machine for about 45 minutes. Finished measurements stay in --out, so an
 interrupted run continues; delete one's directory to repeat it.
+
+To publish the figures of the packages, pass the binary of `src/packaging/build.sh --require-profile`, and that of
+`cargo build --release` as --ordinary. Without --ordinary, the pages say that the binary was built without a profile.
 """
 
 import argparse
@@ -39,6 +42,9 @@ COMMANDS = {
     "growth": "growth --by groups,values,connections --duration 2s --keys-max 100000",
     "security": "security --rounds 3 --duration 2s",
 }
+
+# The loads of compare_builds.py that compare the ordinary build with the profile-guided one.
+BUILD_LOADS = {"PUT": "PUT, plain clients", "GET": "GET, plain clients"}
 
 # The tables beside etcd: the name of each row in the report, and its label on the page.
 ETCD_TABLES = {
@@ -181,9 +187,26 @@ BARS = {
 }
 
 
+def digest(binary: Path) -> str:
+    return hashlib.sha256(binary.read_bytes()).hexdigest()[:12]
+
+
+def measure_ordinary(ordinary: Path, guided: Path, out: Path) -> dict[str, float]:
+    """Returns the ordinary build's CPU per operation, relative to that of the profile-guided build."""
+    result = out / digest(guided) / f"ordinary-{digest(ordinary)}" / "result.txt"
+    if not result.exists():
+        print(f"{time.strftime('%H:%M:%S')} {result.parent}: compare_builds.py", file=sys.stderr)
+        result.parent.mkdir(parents=True, exist_ok=True)
+        words = [sys.executable, str(ROOT / "tests/measure/compare_builds.py"), str(ordinary), f"--other={guided}"]
+        loads = [f"--load={load}" for load in BUILD_LOADS.values()]
+        result.write_bytes(subprocess.run([*words, *loads], stdout=subprocess.PIPE, check=True).stdout)
+    ratios = dict(re.findall(r"^(.+): .* ratio ([\d.]+)", result.read_text(), re.MULTILINE))
+    return {operation: float(ratios[load]) for operation, load in BUILD_LOADS.items()}
+
+
 def measure(binary: Path, out: Path) -> dict[str, Json]:
     """Returns the report of each measurement, and runs those that this binary has not finished."""
-    out = out / hashlib.sha256(binary.read_bytes()).hexdigest()[:12]
+    out = out / digest(binary)
     reports = {}
     for name, command in COMMANDS.items():
         result = out / name / "result.json"
@@ -251,10 +274,13 @@ def etcd_tables(report: Json) -> dict[str, str]:
     if unlabelled := set(rows).difference(OMITTED_ROWS, *ETCD_TABLES.values()):
         sys.exit(f"error: these rows have no label in ETCD_TABLES: {sorted(unlabelled)}")
     columns = ["", "unit", "Tetrarch", "etcd", "Tetrarch / etcd"]
-    return {
+    tables = {
         name: table(columns, (etcd_row(label, rows[what]) for what, label in labels.items() if what in rows))
         for name, labels in ETCD_TABLES.items()
     }
+    seconds = report["conditions"]["sick_duration"]["secs"]
+    duration = f"Each run lasts {seconds} s, so its second half begins after {seconds / 2:g} s."
+    return {**tables, "sick": f"{duration}\n\n{tables['sick']}"}
 
 
 def chart(report: Json) -> str:
@@ -302,8 +328,8 @@ def anomalies(run: Json) -> str:
 
 
 def overview(report: Json) -> str:
-    rows = ([f"`{mode}`", *cells] for mode, *cells in report["overview"]["rows"])
-    return f"{report['overview']['caption']}\n\n{table(report['overview']['columns'], rows)}"
+    rows = ([re.sub(r"^[^,]+", r"`\g<0>`", mode), *cells] for mode, *cells in report["overview"]["rows"])
+    return f"{textwrap.fill(report['overview']['caption'], 120)}\n\n{table(report['overview']['columns'], rows)}"
 
 
 def distance(report: Json) -> str:
@@ -359,18 +385,39 @@ def security(report: Json) -> str:
     return table(["", "PUT/s, relative", "CPU per PUT, µs", "GET/s, relative", "CPU per GET, µs"], rows)
 
 
-def conditions(report: Json) -> str:
+def build_method(ordinary_cpu: dict[str, float] | None) -> str:
+    """Returns the commands that write the pages, and how the measured build differs from the other one."""
+    build = "TETRARCH_COMMIT=$(git rev-parse --short HEAD) src/packaging/build.sh"
+    script = "tests/measure/benchmarks.py target/static/*/release/tetrarch"
+    link = "[profile-guided optimization](packages.md#package-contents)"
+    if ordinary_cpu is None:
+        commands = [f"{build} --quick", script]
+        text = f"The build is the static one of the packages, but without their\n{link}."
+    else:
+        commands = [
+            f"{build} --require-profile", "cargo build --release", f"{script} --ordinary target/release/tetrarch",
+        ]
+        text = (
+            f"The build is that of the packages, with {link}.\n"
+            f"With 256 plain clients, the binary of `cargo build --release` needs {ordinary_cpu['PUT']:.2f} times as "
+            f"much CPU per PUT, and\n{ordinary_cpu['GET']:.2f} times as much per GET."
+        )
+    return "\n".join(["```sh", *commands, "```", "", text])
+
+
+def conditions(report: Json, is_guided: bool) -> str:
     machine, build = report["machine"], report["build"]
     commit = f" (commit {build['commit']})" if build["commit"] else ""
+    kind = "the packages' profile-guided" if is_guided else build["profile"]
     text = (
-        f"Measured with Tetrarch {build['version']}{commit}, {build['profile']} build, and {report['peer']}, on "
+        f"Measured with Tetrarch {build['version']}{commit}, {kind} build, and {report['peer']}, on "
         f"{machine['cores']} cores of an {machine['cpu']} with {machine['memory'] / 2**30:.0f} GiB, {machine['disk']}, "
         f"Linux {machine['kernel'].split('-')[0]}."
     )
     return textwrap.fill(text.replace("of an ", "of an " if machine["cpu"][:1] in "AEIOU" else "of a "), 120)
 
 
-def blocks(reports: dict[str, Json]) -> dict[str, str]:
+def blocks(reports: dict[str, Json], ordinary_cpu: dict[str, float] | None) -> dict[str, str]:
     """Returns the text of each block of the pages."""
     commands = {name: f"```sh\ntetrarch bench {command}\n```" for name, command in COMMANDS.items()}
     tables: dict[str, Callable[[Json], str]] = {
@@ -381,17 +428,22 @@ def blocks(reports: dict[str, Json]) -> dict[str, str]:
         **{name: f"{commands[name]}\n\n{render(reports[name])}" for name, render in tables.items()},
         **etcd_tables(reports["etcd"]),
         "etcd": commands["etcd"],
-        "conditions": conditions(reports["etcd"]),
+        "conditions": conditions(reports["etcd"], is_guided=ordinary_cpu is not None),
+        "build": build_method(ordinary_cpu),
     }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path, help="an optimized tetrarch")
+    parser.add_argument("--ordinary", type=Path, help="the same commit without profile-guided optimization")
     parser.add_argument("--out", type=Path, default=ROOT / "target/benchmarks", help="on the disk to be measured")
     arguments = parser.parse_args()
-    reports = measure(arguments.binary.resolve(), arguments.out.resolve())
-    texts = blocks(reports)
+    binary = arguments.binary.resolve()
+    out = arguments.out.resolve()
+    ordinary_cpu = measure_ordinary(arguments.ordinary.resolve(), binary, out) if arguments.ordinary else None
+    reports = measure(binary, out)
+    texts = blocks(reports, ordinary_cpu)
     for page in PAGES:
         page.write_text(BLOCK.sub(lambda found: f"{found[1]}{texts[found[2]]}\n{found[3]}", page.read_text()))
     CHART.write_text(chart(reports["etcd"]))
