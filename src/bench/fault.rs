@@ -19,7 +19,7 @@ pub enum Fault {
     Partition,
     /// All sites are isolated from each other.
     FullPartition,
-    /// The last site's node is killed, and started again.
+    /// The last site's nodes are killed, and started again.
     NodeDown,
     /// The last site's clock is five seconds ahead.
     ClockSkew,

@@ -25,6 +25,7 @@ pub mod resource_usage;
 pub mod results;
 pub mod results_file;
 pub mod run;
+mod run_namespaces;
 pub mod run_spec;
 pub mod run_stats;
 pub mod stats;

@@ -109,7 +109,12 @@ impl Mode {
         }
     }
 
-    /// Returns the settings of a namespace for this mode.
+    /// Returns the number of nodes at each site: a home needs one for each of its replicas.
+    pub const fn nodes_per_site(self) -> u64 {
+        if matches!(self, Self::LinearizableHome) { 3 } else { 1 }
+    }
+
+    /// Returns the settings of a namespace for this mode, apart from the place of a home.
     pub fn namespace(self, name: &str) -> NamespaceCreate {
         let data_type = match self {
             Self::Linearizable

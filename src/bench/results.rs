@@ -6,6 +6,7 @@
 //! the name says otherwise, shares are from 0 to 1. New fields have a default, so that older files
 //! can be read; [`VERSION`] increases only when a field changes its meaning.
 
+mod availability;
 mod derived;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::fmt::{self, Display, Formatter};
 
 use serde::{Deserialize, Serialize};
 
+pub use availability::Requests;
 pub use derived::{AGREES_SHARE, AGREES_SPREADS, Totals};
 
 /// The method of a run. With 0, linearizable updates were compare-and-swap loops, and blind writes counted as lost
@@ -124,8 +126,8 @@ pub struct Run {
     pub name: String,
     /// `tetrarch`, or the system that it is compared with.
     pub system: String,
-    /// The mode of the namespace: `linearizable`, `linearizable-session`, `linearizable-cas`, `lww`, `lww-ack2`,
-    /// `mv`, `counter`, `set`, `map`.
+    /// The mode of the namespace: `linearizable`, `linearizable-home`, `linearizable-session`, `linearizable-cas`,
+    /// `lww`, `lww-ack2`, `mv`, `counter`, `set`, `map`.
     pub mode: String,
     /// The [`METHOD`] with which it was measured.
     pub method: u32,
@@ -146,7 +148,9 @@ pub struct Run {
     pub fault_sites: Vec<u64>,
     /// The load.
     pub load: Load,
-    /// The number of nodes.
+    /// The share of each site's requests that used its own keys, if the keys were divided among the sites.
+    pub home_share: Option<f64>,
+    /// The number of nodes at all sites.
     pub nodes: u64,
     /// The number of groups of a linearizable namespace, if it was specified.
     pub groups: Option<u64>,
@@ -168,6 +172,8 @@ pub struct Run {
     pub per_second: Vec<Second>,
     /// The share of operations that were answered in time.
     pub availability: Availability,
+    /// For `linearizable-home`: the operations that stayed at their site, and those that did not.
+    pub by_owner: Option<ByOwner<RunPart>>,
     /// The time from the response to a write until the other nodes return it.
     pub visibility: Option<Visibility>,
     /// The staleness of reads.
@@ -205,6 +211,27 @@ pub struct Run {
     pub verified: Verified,
     /// Why the run has no figures, or not all.
     pub trouble: Option<String>,
+}
+
+/// Something for the operations on a site's own keys, and for those on the keys of other sites.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ByOwner<T> {
+    /// For a site's own keys.
+    pub own: T,
+    /// For the keys of other sites.
+    pub others: T,
+}
+
+/// The figures of some of a run's operations.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunPart {
+    /// As [`Run::ops`].
+    pub ops: BTreeMap<String, OpFigures>,
+    /// As [`Run::per_second`].
+    pub per_second: Vec<Second>,
+    /// As [`Run::availability`].
+    pub availability: Availability,
 }
 
 /// The kind of load.
@@ -250,7 +277,7 @@ pub struct OpFigures {
     pub retries: u64,
     /// The latency of successful operations, all sites together.
     pub latency: Latency,
-    /// The latency by site; sites are numbered from 1, like the nodes.
+    /// The latency by site; sites are numbered from 1.
     pub by_site: BTreeMap<u64, Latency>,
 }
 
@@ -310,9 +337,9 @@ pub struct Availability {
     pub within_ms: f64,
     /// The share of all intended operations.
     pub share: f64,
-    /// The share during the fault, by site.
+    /// The share during the fault, by site: see [`Run::served_during_fault`].
     pub during_fault: BTreeMap<u64, f64>,
-    /// The longest time without a successful operation, by site.
+    /// The longest time between two successful operations, by site, even if none was due meanwhile.
     pub longest_gap_ms: BTreeMap<u64, f64>,
 }
 

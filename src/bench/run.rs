@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::arrivals;
 use super::fault::{Fault, FaultInjector};
 use super::load::dispatch;
+use super::load::locality::Locality;
 use super::load::operation_source::WorkloadLoad;
 use super::load::operations::WorkloadRunner;
 use super::load::visibility::VisibilityProbe;
@@ -28,6 +29,7 @@ use super::oracle::verify::verify;
 use super::progress::{Progress, ProgressEvent};
 use super::resource_usage::ResourceCounters;
 use super::results::{Load, METHOD, Run, Totals};
+use super::run_namespaces;
 use super::run_spec::{RunSpec, Topology};
 use super::run_stats::{Completed, RunStats};
 use super::targets::tetrarch::TetrarchTarget;
@@ -47,7 +49,7 @@ const INSERTS_MAX: u64 = 200_000;
 pub struct RunContext<'a> {
     /// Time, randomness, tasks.
     pub env: &'a Env,
-    /// A client for each site of the Tetrarch cluster, for its metrics.
+    /// A client for each node of the Tetrarch cluster, beginning with one node of each site.
     pub clients: Arc<[Client]>,
     /// Injects faults; without it there are none.
     pub injector: Option<&'a dyn FaultInjector>,
@@ -61,27 +63,22 @@ impl std::fmt::Debug for RunContext<'_> {
     }
 }
 
-/// Measures Tetrarch in a new namespace.
+/// Measures Tetrarch in new namespaces.
 #[boxed]
 pub async fn run(context: &RunContext<'_>, spec: &RunSpec) -> Run {
-    let name =
-        format!("bench-{:08x}-{:04x}", spec.seed & 0xffff_ffff, context.env.rng.below(65_536));
-    let first = context.clients.first().expect("there is at least one site");
-    let mut namespace = spec.mode.namespace(&name);
-    namespace.topology = namespace.mode.is_some().then(|| spec.topology.wire());
-    let created = first.create_namespace(&namespace).await;
-    if let Err(error) = created {
-        let trouble = Some(format!("cannot create the namespace: {error}"));
-        let nodes = u64::try_from(context.clients.len()).unwrap_or(u64::MAX);
-        return Run { trouble, ..empty_run(spec, context, nodes) };
-    }
-    let target = TetrarchTarget::new(Arc::clone(&context.clients), &name, spec.mode);
+    let nodes = u64::try_from(context.clients.len()).unwrap_or(u64::MAX);
+    let sites = nodes / spec.mode.nodes_per_site();
+    let names = match run_namespaces::create(context, spec, sites).await {
+        Ok(names) => names,
+        Err(error) => {
+            let trouble = Some(format!("cannot create the namespace: {error}"));
+            return Run { trouble, ..empty_run(spec, context, sites) };
+        }
+    };
+    let site_clients = context.clients.iter().take(usize::try_from(sites).unwrap_or(usize::MAX));
+    let target = TetrarchTarget::over(site_clients.cloned().collect(), names.clone(), spec.mode);
     let run = run_on(context, spec, Arc::new(target)).await;
-    if let Err(error) = first.delete_namespace(&name).await {
-        context
-            .progress
-            .on_event(ProgressEvent::Remark(format!("{name} could not be deleted: {error}")));
-    }
+    run_namespaces::delete(context, &names).await;
     run
 }
 
@@ -97,7 +94,7 @@ pub async fn run_on(context: &RunContext<'_>, spec: &RunSpec, target: Arc<dyn Ta
     run
 }
 
-fn empty_run(spec: &RunSpec, context: &RunContext<'_>, nodes: u64) -> Run {
+fn empty_run(spec: &RunSpec, context: &RunContext<'_>, sites: u64) -> Run {
     let fault = spec.fault_interval();
     Run {
         name: spec.name(),
@@ -111,7 +108,8 @@ fn empty_run(spec: &RunSpec, context: &RunContext<'_>, nodes: u64) -> Run {
         fault_s: fault.map(|(from, to)| (from.as_secs_f64(), to.as_secs_f64())),
         fault_sites: context.injector.map(|f| f.sites_of(spec.fault)).unwrap_or_default(),
         load: spec.load,
-        nodes,
+        home_share: spec.home_share,
+        nodes: sites * spec.mode.nodes_per_site(),
         trace: spec.trace.as_ref().map(|trace| trace.fingerprint()),
         keys: spec.keys,
         value_bytes: u64::try_from(spec.value_bytes).unwrap_or(u64::MAX),
@@ -129,8 +127,8 @@ async fn measure(
     run: &mut Run,
 ) -> Result<(), String> {
     let env = context.env;
-    wait_for_namespace(env, &*target).await?;
     let runner = workload_runner(env, spec, target);
+    wait_for_namespaces(&runner).await?;
     let filled = fill(&runner, spec).await?;
     wait_for_convergence(env, &*runner.target).await?;
     // Gives the pacing thread and the tasks time to start.
@@ -138,21 +136,15 @@ async fn measure(
     let (from, until) = (begin + spec.warmup, begin + spec.warmup + spec.duration);
     let strict = spec.mode.has_fresh_reads();
     let stats = RunStats::new(runner.target.sites(), from, until, strict);
-    let max = runner.oracle.values.len().max(spec.keys);
-    let picker =
-        || OperationPicker::new(spec.workload, spec.reads, Zipf::new(spec.keys, ZIPF), max);
-    let load = Arc::new(match &spec.trace {
-        Some(trace) => WorkloadLoad::of_trace(runner, stats, trace),
-        None => WorkloadLoad::new(runner, stats, picker(), spec.seed),
-    });
+    let load = Arc::new(workload_load(runner, stats, spec));
     let running = run_load(env, spec, &load, begin, until);
     let (supervision, ()) = tokio::join!(supervise(context, spec, &load, from, until), running);
     let ended = env.clock.now();
     let pids = pids(context).await;
     let after = ResourceCounters::read(&context.clients, &pids).await;
-    load.stats.fill(run, spec.fault_interval());
-    costs(run, &supervision.counters, &after);
     run.fault_active_s = supervision.fault_active_s;
+    load.fill(run);
+    costs(run, &supervision.counters, &after);
     if let Some(trouble) = supervision.trouble {
         return Err(trouble);
     }
@@ -172,6 +164,20 @@ async fn measure(
     verify(&load.runner, &load.stats, filled, run).await;
     add_model_loss(spec, lags, run);
     Ok(())
+}
+
+fn workload_load(runner: WorkloadRunner, stats: RunStats, spec: &RunSpec) -> WorkloadLoad {
+    if let Some(trace) = &spec.trace {
+        return WorkloadLoad::of_trace(runner, stats, trace);
+    }
+    let max = runner.oracle.values.len().max(spec.keys);
+    let mut picker =
+        OperationPicker::new(spec.workload, spec.reads, Zipf::new(spec.keys, ZIPF), max);
+    if let Some(home_share) = spec.home_share {
+        picker = picker.with_locality(Locality { sites: runner.target.sites(), home_share });
+    }
+    let load = WorkloadLoad::new(runner, stats, picker, spec.seed);
+    if spec.mode == Mode::LinearizableHome { load.counted_by_owner() } else { load }
 }
 
 async fn pids(context: &RunContext<'_>) -> Vec<u32> {
@@ -195,21 +201,24 @@ fn workload_runner(env: &Env, spec: &RunSpec, target: Arc<dyn Target>) -> Worklo
         mode: spec.mode,
         workload: spec.workload,
         value_bytes: spec.value_bytes,
-        probe: Some(probe),
+        // The other sites have no replica of a home, so there is no lag to measure.
+        probe: (spec.mode != Mode::LinearizableHome).then_some(probe),
     }
 }
 
-/// Waits until every site knows the namespace.
-async fn wait_for_namespace(env: &Env, target: &dyn Target) -> Result<(), String> {
-    let deadline = env.clock.now() + BENCH_OP_MAX * 2;
-    for site in 1..=target.sites() {
-        loop {
-            match target.read_back(site, "nothing").await {
-                Ok(_) => break,
-                Err(error) if env.clock.now() > deadline => {
+/// Waits until every site can read in every namespace.
+async fn wait_for_namespaces(runner: &WorkloadRunner) -> Result<(), String> {
+    let sites = runner.target.sites();
+    // The sites own the keys in turn, so the first keys are in different homes.
+    let keys = if runner.mode == Mode::LinearizableHome { sites } else { 1 };
+    for key in (0..keys).map(|key| runner.key(key)) {
+        let deadline = runner.env.clock.now() + BENCH_OP_MAX * 2;
+        for site in 1..=sites {
+            while let Err(error) = runner.target.read_back(site, &key).await {
+                if runner.env.clock.now() > deadline {
                     return Err(format!("site {site} does not know the namespace: {error}"));
                 }
-                Err(_) => sleep(Duration::from_millis(20)).await,
+                sleep(Duration::from_millis(20)).await;
             }
         }
     }
@@ -359,6 +368,8 @@ fn add_model_loss(spec: &RunSpec, lags: Vec<Duration>, run: &mut Run) {
     let has_model = matches!(spec.workload, Workload::YcsbF | Workload::Counter);
     let is_modelled = has_model && spec.mode.is_lww() && spec.fault == Fault::None;
     let is_modelled = is_modelled && spec.trace.is_none() && spec.topology == Topology::Mesh;
+    // In the model, all sites use all keys alike.
+    let is_modelled = is_modelled && spec.home_share.is_none();
     // A write that waits for other nodes is visible there before it is acknowledged, so that its
     // lag is not measured.
     let is_modelled = is_modelled && spec.mode.ack().is_none();

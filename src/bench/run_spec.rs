@@ -75,8 +75,10 @@ pub struct RunSpec {
     pub cut: Option<Duration>,
     /// The links between the nodes of an eventual namespace.
     pub topology: Topology,
-    /// The number of nodes, if the run needs a certain one.
+    /// The number of sites, if the run needs a certain one.
     pub nodes: Option<u64>,
+    /// The share of each site's requests that use its own keys; `None` if all sites use all keys alike.
+    pub home_share: Option<f64>,
     /// The load.
     pub load: Load,
     /// Whether the run measures the highest throughput of its mode.
@@ -108,6 +110,7 @@ impl RunSpec {
             cut: None,
             topology: Topology::Mesh,
             nodes: None,
+            home_share: None,
             load,
             trace: None,
             is_peak: false,
@@ -143,6 +146,9 @@ impl RunSpec {
         }
         if let Some(nodes) = self.nodes {
             name.push_str(&nodes.to_string());
+        }
+        if let Some(home_share) = self.home_share {
+            name.push_str(&format!("/home{home_share}"));
         }
         if self.is_peak {
             name.push_str(PEAK);
@@ -183,6 +189,14 @@ impl RunSpec {
         if self.mode.is_strong() && self.topology != Topology::Mesh {
             return Some(format!("{mode} has no topology"));
         }
+        if self.home_share.is_some_and(|share| !(0.0..=1.0).contains(&share)) {
+            return Some("the home share must be from 0 to 1".to_owned());
+        }
+        if mode == Mode::LinearizableHome && self.home_share.is_none() && self.trace.is_none() {
+            return Some(format!(
+                "{mode} needs nodes in regions: use `tetrarch bench compare --modes {mode}`"
+            ));
+        }
         let is_share = (0.0..=1.0).contains(&self.reads);
         (!is_share).then(|| "the share of reads must be from 0 to 1".to_owned())
     }
@@ -218,6 +232,8 @@ mod tests {
         assert_eq!(plain.name(), "lww/ycsb-a/rtt0/none");
         assert_eq!(cut.name(), "lww/ycsb-a/rtt0/partition-15s");
         assert_eq!(ring.name(), "lww/ycsb-a/rtt0/none/ring5");
+        let local = RunSpec { home_share: Some(0.9), ..spec() };
+        assert_eq!(local.name(), "lww/ycsb-a/rtt0/none/home0.9");
         assert_eq!(cut.fault_interval(), Some((second * 3, second * 18)));
         assert_eq!((plain.fault_interval(), plain.validation_error()), (None, None));
     }
@@ -231,6 +247,8 @@ mod tests {
             RunSpec { fault: Fault::Partition, cut: Some(second * 17), ..spec() },
             RunSpec { topology: Topology::Hub, mode: strong, ..spec() },
             RunSpec { reads: 1.5, ..spec() },
+            RunSpec { home_share: Some(90.0), ..spec() },
+            RunSpec { mode: Mode::LinearizableHome, ..spec() },
             RunSpec { mode: Mode::Set, ..spec() },
         ] {
             assert!(wrong.validation_error().is_some(), "{wrong:?}");

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::load::operations::{OperationResult, ReadCheck};
 use super::oracle::values::ReadAge;
 use super::results::{
-    Availability, OpFigures, Run, Second, SecondAtSite, Siblings, Staleness, Verified,
+    OpFigures, Requests, Run, RunPart, Second, SecondAtSite, Siblings, Staleness, Verified,
 };
 use super::stats::{LatencyHistogram, OperationStats, ratio};
 use crate::limits::{BENCH_EXAMPLES_MAX, BENCH_IN_TIME};
@@ -85,6 +85,11 @@ impl RunStats {
         Self { from, until, sites: (0..sites).map(|_| Mutex::default()).collect(), strict }
     }
 
+    /// Creates statistics for the same sites and time, without any operation.
+    pub(crate) fn empty_copy(&self) -> Self {
+        Self { sites: self.sites.iter().map(|_| Mutex::default()).collect(), ..*self }
+    }
+
     /// Counts an operation.
     pub fn count(&self, site: u64, times: OperationTimes, result: &OperationResult) {
         let at = usize::try_from(site.saturating_sub(1)).unwrap_or(usize::MAX);
@@ -153,8 +158,16 @@ impl RunStats {
         reads
     }
 
-    /// Writes the figures to a run. `fault` is the time of the fault, relative to the beginning.
-    pub fn fill(&self, run: &mut Run, fault: Option<(Duration, Duration)>) {
+    /// Returns the figures, for statistics that have counted only some operations of a run.
+    pub(crate) fn part_of(&self, whole: &Run) -> RunPart {
+        let mut run =
+            Run { fault_s: whole.fault_s, fault_active_s: whole.fault_active_s, ..Run::default() };
+        self.fill(&mut run);
+        RunPart { ops: run.ops, per_second: run.per_second, availability: run.availability }
+    }
+
+    /// Writes the figures to a run, which has the times of its fault.
+    pub fn fill(&self, run: &mut Run) {
         let mut merged: BTreeMap<&'static str, KindStats> = BTreeMap::new();
         let (mut stale, mut age) = (Staleness::default(), LatencyHistogram::default());
         let mut siblings: BTreeMap<u64, u64> = BTreeMap::new();
@@ -194,7 +207,7 @@ impl RunStats {
                 by_site: std::mem::take(&mut op.by_site),
             };
         }
-        availability(&mut run.availability, &run.per_second, fault);
+        add_availability(run);
         run.staleness = staleness(stale, &age);
         run.siblings = of_siblings(&siblings);
     }
@@ -243,25 +256,15 @@ fn add_seconds(all: &mut Vec<Second>, site: u64, seconds: &[SecondAtSite]) {
     }
 }
 
-fn availability(to: &mut Availability, seconds: &[Second], fault: Option<(Duration, Duration)>) {
-    let (mut intended, mut in_time) = (0, 0);
-    let mut during: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
-    for second in seconds {
-        let (begins, ends) = (Duration::from_secs(second.t), Duration::from_secs(second.t + 1));
-        let inside = fault.is_some_and(|(from, to)| begins >= from && ends <= to);
-        for (site, counts) in &second.sites {
-            intended += counts.wanted;
-            in_time += counts.in_time;
-            if inside {
-                let during = during.entry(*site).or_default();
-                during.0 += counts.in_time;
-                during.1 += counts.wanted;
-            }
-        }
-    }
-    to.share = ratio(in_time, intended);
-    to.during_fault =
-        during.into_iter().map(|(site, (part, of))| (site, ratio(part, of))).collect_btree();
+/// Computes the availability from the seconds of a run.
+fn add_availability(run: &mut Run) {
+    let counts = || run.per_second.iter().flat_map(|second| &second.sites);
+    let in_time = counts().map(|(_, second)| second.in_time).sum();
+    let wanted = counts().map(|(_, second)| second.wanted).sum();
+    let served = |site: &u64| Some((*site, run.served_during_fault(&[*site], Requests::All)?));
+    let sites = run.availability.longest_gap_ms.keys();
+    run.availability.during_fault = sites.filter_map(served).collect_btree();
+    run.availability.share = ratio(in_time, wanted);
 }
 
 fn staleness(mut staleness: Staleness, age: &LatencyHistogram) -> Option<Staleness> {
@@ -333,8 +336,8 @@ mod tests {
             times(2_100, 2_102),
             &operation(Err(OperationError::Unknown(String::new())), None),
         );
-        let mut run = Run::default();
-        stats.fill(&mut run, Some((Duration::from_secs(1), Duration::from_secs(2))));
+        let mut run = Run { fault_active_s: Some((1.0, 3.0)), ..Run::default() };
+        stats.fill(&mut run);
         let read = &run.ops["read"];
         assert_eq!((read.count, read.ok, read.unknown), (3, 2, 1));
         assert!((read.latency.max - 2_000.0).abs() < 3.0, "{:?}", read.latency);
@@ -362,7 +365,7 @@ mod tests {
         stats.count(1, times, &operation(Ok(()), Some((ReadAge::Behind(3, ms(40)), 4))));
         stats.count(1, times, &operation(Ok(()), Some((ReadAge::Wrong, 1))));
         let mut run = Run::default();
-        stats.fill(&mut run, None);
+        stats.fill(&mut run);
         let stale = run.staleness.unwrap();
         assert_eq!((stale.reads, stale.max), (100, 3));
         assert!((stale.fresh - 0.99).abs() < 1e-9 && (stale.age.max - 40.0).abs() < 0.1);

@@ -1,8 +1,9 @@
 //! A local cluster for measurements: nodes of this binary or another one, with a simulated distance
 //! between them.
 //!
-//! Why it exists: measurements must use what users run: real processes, disks and sockets. Each
-//! node is a site; clients of a site use only its node.
+//! Why it exists: measurements must use what users run: real processes, disks and sockets. A *site*
+//! is one node, or a region of three. The nodes go to the sites in turn, and the clients of a site
+//! use only its first node.
 //!
 //! Promises: with a distance of zero and without faults, the nodes run without fault injection, as
 //! every user starts them. Nodes are killed when the cluster is dropped; [`TestCluster::stop`]
@@ -24,7 +25,8 @@ use super::peer_proxy::PeerProxies;
 use super::targets::tetrarch;
 use tetrarch_client::Client;
 use tetrarch_local_cluster::{
-    Credentials, LocalClusterError, NodeCommand, NodeProcess, Protection, SecureFiles, wait_ready,
+    Credentials, LocalClusterError, NodeCommand, NodeProcess, Protection, Regions, RegionsError,
+    SecureFiles, wait_ready,
 };
 use tetrarch_runtime::{DirectoryLock, Env, boxed};
 use tetrarch_wire::LabOrder;
@@ -54,11 +56,26 @@ pub struct TestClusterOptions {
 #[derive(Debug)]
 pub struct TestCluster {
     options: TestClusterOptions,
+    sites: u64,
     commands: Vec<NodeCommand>,
     clients: Arc<[Client]>,
     credentials: Credentials,
     children: Mutex<Vec<NodeProcess>>,
     env: Env,
+}
+
+/// Returns the name of a site's region.
+pub(crate) fn region_of(site: u64) -> String {
+    format!("site-{site}")
+}
+
+/// Returns a region for each site.
+///
+/// # Errors
+///
+/// When a local cluster cannot have so many regions, or such distant ones.
+pub fn regions(sites: u64, rtt: Duration) -> Result<Regions, RegionsError> {
+    Regions::new((1..=sites).map(region_of).collect(), rtt)
 }
 
 impl TestCluster {
@@ -79,6 +96,33 @@ impl TestCluster {
         proxies: Option<&PeerProxies>,
         env: &Env,
     ) -> Result<Self, LocalClusterError> {
+        let args = flags.iter().map(|flag| vec![flag.clone()]).collect();
+        Self::start_nodes(options, args, proxies, env).await
+    }
+
+    /// Starts nodes like [`Self::start`]. The regions, not the options, give their number and their distances.
+    pub(crate) async fn start_in_regions(
+        options: TestClusterOptions,
+        regions: &Regions,
+        env: &Env,
+    ) -> Result<Self, LocalClusterError> {
+        let nodes = regions.node_count();
+        // The arguments of a region enable the fault injection, and delay only the links to other regions.
+        let args = (1..=nodes).map(|node| regions.serve_args(node)).collect();
+        let options = TestClusterOptions { nodes, rtt: Duration::ZERO, faults: false, ..options };
+        let cluster = Self::start_nodes(options, args, None, env).await?;
+        tokio::time::sleep(BENCH_DISTANCE_SETTLE).await;
+        let sites = u64::try_from(regions.names().len()).unwrap_or(nodes);
+        Ok(Self { sites, ..cluster })
+    }
+
+    /// Starts nodes, each with its further arguments.
+    async fn start_nodes(
+        options: TestClusterOptions,
+        args: Vec<Vec<String>>,
+        proxies: Option<&PeerProxies>,
+        env: &Env,
+    ) -> Result<Self, LocalClusterError> {
         let root = options.root.clone();
         let file_error = |source| LocalClusterError::File { path: root.clone(), source };
         std::fs::create_dir_all(&options.root).map_err(file_error)?;
@@ -90,7 +134,7 @@ impl TestCluster {
             .zip(&addresses)
             .map(|(node, own)| node_command(&options, node, own, &advertised, &files))
             .collect();
-        commands.iter_mut().zip(flags).for_each(|(command, flag)| command.args.push(flag.clone()));
+        commands.iter_mut().zip(args).for_each(|(command, args)| command.args.extend(args));
         for command in &commands {
             let file_error = |source| LocalClusterError::File { path: command.dir.clone(), source };
             clear(&command.dir).map_err(file_error)?;
@@ -102,6 +146,7 @@ impl TestCluster {
         let clients = tetrarch::clients(&credentials, &urls, env)?;
         wait_ready(&clients, &mut children, env).await?;
         let cluster = Self {
+            sites: options.nodes,
             options,
             commands,
             clients,
@@ -147,7 +192,7 @@ impl TestCluster {
         uses_fault_injection(&self.options)
     }
 
-    /// Returns a client for each site.
+    /// Returns a client for each node.
     pub fn clients(&self) -> Arc<[Client]> {
         Arc::clone(&self.clients)
     }
@@ -178,16 +223,24 @@ impl TestCluster {
 
     /// Returns the site that faults affect: the last one.
     fn victim(&self) -> u64 {
-        self.options.nodes
+        self.sites
+    }
+
+    fn site_of(&self, node: u64) -> u64 {
+        (node - 1) % self.sites + 1
+    }
+
+    fn nodes_of_victim(&self) -> Vec<u64> {
+        (1..=self.options.nodes).filter(|node| self.site_of(*node) == self.victim()).collect()
     }
 
     /// Cuts the links of a partition; for any other fault, opens all links.
     async fn cut(&self, fault: Fault) -> Result<(), LocalClusterError> {
         let (nodes, victim) = (self.options.nodes, self.victim());
         let orders = (1..=nodes).map(|node| {
-            let others = (1..=nodes).filter(|other| *other != node);
+            let others = (1..=nodes).filter(|other| self.site_of(*other) != self.site_of(node));
             let cut = others.filter(|other| match fault {
-                Fault::Partition => node == victim || *other == victim,
+                Fault::Partition => [self.site_of(node), self.site_of(*other)].contains(&victim),
                 fault => fault == Fault::FullPartition,
             });
             self.order(node, LabOrder { cut: Some(cut.collect()), ..LabOrder::default() })
@@ -197,7 +250,12 @@ impl TestCluster {
 
     async fn clock(&self, ahead_ms: i64) -> Result<(), LocalClusterError> {
         let order = LabOrder { clock_ms: Some(ahead_ms), ..LabOrder::default() };
-        self.order(self.victim(), order).await
+        self.order_victim(&order).await
+    }
+
+    async fn order_victim(&self, order: &LabOrder) -> Result<(), LocalClusterError> {
+        let orders = self.nodes_of_victim().into_iter().map(|node| self.order(node, order.clone()));
+        try_join_all(orders).await.map(drop)
     }
 
     /// Kills the last site's node, starts it again, and waits until all nodes are ready.
@@ -206,23 +264,27 @@ impl TestCluster {
         self.down(false).await
     }
 
-    /// Kills the last site's node, or starts it again.
+    /// Kills the last site's nodes, or starts them again.
     async fn down(&self, down: bool) -> Result<(), LocalClusterError> {
         let mut children = self.children.lock().await;
-        let Some((child, command)) = children.last_mut().zip(self.commands.last()) else {
-            return Ok(());
-        };
+        let victims = self.nodes_of_victim();
+        let nodes = children.iter_mut().zip(&self.commands);
+        for (child, command) in nodes.filter(|(_, command)| victims.contains(&command.node)) {
+            if down {
+                child.kill().await;
+            } else {
+                *child = NodeProcess::start(command)?;
+            }
+        }
         if down {
-            child.kill().await;
             return Ok(());
         }
-        *child = NodeProcess::start(command)?;
         wait_ready(&self.clients, &mut children, &self.env).await?;
         if !self.uses_fault_injection() {
             return Ok(());
         }
         let delay_ms = Some(self.options.rtt.as_secs_f64() * 1_000.0 / 2.0);
-        self.order(self.victim(), LabOrder { delay_ms, ..LabOrder::default() }).await
+        self.order_victim(&LabOrder { delay_ms, ..LabOrder::default() }).await
     }
 
     async fn all_ready(&self) -> Result<(), LocalClusterError> {
@@ -307,7 +369,7 @@ impl FaultInjector for TestCluster {
     fn sites_of(&self, fault: Fault) -> Vec<u64> {
         match fault {
             Fault::None => Vec::new(),
-            Fault::FullPartition => (1..=self.options.nodes).collect(),
+            Fault::FullPartition => (1..=self.sites).collect(),
             _ => vec![self.victim()],
         }
     }
@@ -388,6 +450,13 @@ mod tests {
         drop(running);
         clear(&dir).unwrap();
         assert!(!dir.exists());
+    }
+
+    #[test]
+    fn regions_get_their_nodes_in_turn_and_can_hold_a_home() {
+        let regions = regions(3, Duration::ZERO).unwrap();
+        assert_eq!(regions.node_count(), 3 * crate::mode::Mode::LinearizableHome.nodes_per_site());
+        assert_eq!(regions.nodes_in(&region_of(2)), [2, 5, 8]);
     }
 
     #[test]

@@ -6,8 +6,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::dispatch::OperationRunner;
+use super::locality::owner_of;
 use super::operations::{ChosenOperation, OperationResult, WorkloadRunner};
 use super::workload::OperationPicker;
+use crate::results::{ByOwner, Run};
 use crate::run_stats::{OperationTimes, RunStats};
 use crate::suites::replay::Replay;
 use crate::targets::OperationError;
@@ -19,6 +21,8 @@ pub(crate) struct WorkloadLoad {
     pub(crate) runner: WorkloadRunner,
     pub(crate) stats: RunStats,
     source: OperationSource,
+    /// The same operations as in `stats`, by the owner of their keys.
+    by_owner: Option<ByOwner<RunStats>>,
 }
 
 /// The source of the operations.
@@ -41,7 +45,7 @@ impl WorkloadLoad {
         let sites = runner.target.sites();
         let rng = |site: u64| Rng::seeded(seed.wrapping_mul(31).wrapping_add(site));
         let source = OperationSource::Random(picker, (1..=sites).map(rng).collect());
-        Self { runner, stats, source }
+        Self { runner, stats, source, by_owner: None }
     }
 
     /// Creates a load of recorded operations.
@@ -51,7 +55,31 @@ impl WorkloadLoad {
             (site_steps.map(|step| step.operation).collect(), AtomicUsize::new(0))
         });
         let source = OperationSource::Trace(operations.collect());
-        Self { runner, stats, source }
+        Self { runner, stats, source, by_owner: None }
+    }
+
+    /// Also counts the operations on a site's own keys apart from those on the keys of other sites.
+    pub(crate) fn counted_by_owner(self) -> Self {
+        let by_owner = ByOwner { own: self.stats.empty_copy(), others: self.stats.empty_copy() };
+        Self { by_owner: Some(by_owner), ..self }
+    }
+
+    /// Writes the figures of the operations to a run, which has the times of its fault.
+    pub(crate) fn fill(&self, run: &mut Run) {
+        self.stats.fill(run);
+        run.by_owner = self.by_owner.as_ref().map(|stats| ByOwner {
+            own: stats.own.part_of(run),
+            others: stats.others.part_of(run),
+        });
+    }
+
+    fn count(&self, site: u64, key: u64, times: OperationTimes, outcome: &OperationResult) {
+        self.stats.count(site, times, outcome);
+        if let Some(by_owner) = &self.by_owner {
+            let is_own = owner_of(key, self.runner.target.sites()) == site;
+            let stats = if is_own { &by_owner.own } else { &by_owner.others };
+            stats.count(site, times, outcome);
+        }
     }
 }
 
@@ -77,7 +105,7 @@ impl OperationRunner for WorkloadLoad {
     async fn run(&self, site: u64, operation: ChosenOperation, intended: Instant, late: bool) {
         let outcome = self.runner.perform(site, operation).await;
         let times = OperationTimes { intended, ended: self.runner.env.clock.now(), late };
-        self.stats.count(site, times, &outcome);
+        self.count(site, operation.op.key(), times, &outcome);
     }
 
     fn skip(&self, site: u64, operation: ChosenOperation, intended: Instant) {
@@ -92,6 +120,6 @@ impl OperationRunner for WorkloadLoad {
             read: None,
         };
         let times = OperationTimes { intended, ended: self.runner.env.clock.now(), late: true };
-        self.stats.count(site, times, &outcome);
+        self.count(site, operation.op.key(), times, &outcome);
     }
 }

@@ -11,7 +11,7 @@
 //!   transfer      one transaction              add, for each account     counter: the same
 //! ```
 //!
-//! The mode `linearizable-cas` executes the updates as `rmw`.
+//! The mode `linearizable-cas` executes the updates as `rmw`, and `linearizable-home` as `linearizable` does.
 //!
 //! Promises: the oracle records every change before it is sent; an operation ends within
 //! `BENCH_OP_MAX` and has a limited number of tries. Relies on: [`Target`] for which requests may
@@ -376,6 +376,11 @@ fn no_change() -> ConditionalResult {
     ConditionalResult { result: Ok(None), retries: 0, read: None }
 }
 
+/// Returns the number of a key that [`WorkloadRunner::key`] has named.
+pub(crate) fn key_number(name: &str) -> Option<u64> {
+    name.rsplit_once('/')?.1.parse().ok()
+}
+
 /// Returns the number of the write that a value is from.
 pub fn number_of(value: &[u8]) -> Option<u64> {
     let digits = std::str::from_utf8(value.get(..16)?).ok()?;
@@ -443,6 +448,7 @@ mod tests {
     fn values_are_parsed_and_invalid_ones_are_empty() {
         assert_eq!(number_of(b"00000000000000ff...."), Some(255));
         assert_eq!(number_of(b"short"), None);
+        assert_eq!((key_number("cart/00000012"), key_number("cart")), (Some(12), None));
         assert_eq!((integer_of(&view_of(&["-7"])), integer_of(&view_of(&[]))), (-7, 0));
         let carts = view_of(&[r#"["3","1"]"#, r#"["1","2"]"#]);
         assert_eq!(items_of(&carts), [1, 2, 3]);

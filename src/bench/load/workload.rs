@@ -12,7 +12,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::distributions::{Zipf, unit};
+use super::locality::Locality;
+use crate::distributions::{ZIPF, Zipf, unit};
 use crate::mode::Mode;
 use tetrarch_runtime::Rng;
 
@@ -103,11 +104,8 @@ impl Workload {
     /// Returns whether it is possible in a mode: a counter cannot contain documents.
     pub const fn fits(self, mode: Mode) -> bool {
         match mode {
-            Mode::Linearizable
-            | Mode::LinearizableHome
-            | Mode::LinearizableSession
-            | Mode::Lww
-            | Mode::LwwAck2 => true,
+            Mode::Linearizable | Mode::LinearizableSession | Mode::Lww | Mode::LwwAck2 => true,
+            Mode::LinearizableHome => self.can_divide_keys(),
             Mode::LinearizableCas => !self.is_ycsb() && !matches!(self, Self::Transfer),
             Mode::Mv => {
                 !matches!(self, Self::Counter | Self::Profile | Self::Inventory | Self::Transfer)
@@ -116,6 +114,11 @@ impl Workload {
             Mode::Set => matches!(self, Self::Cart),
             Mode::Map => matches!(self, Self::Profile),
         }
+    }
+
+    /// Returns whether its keys can be divided among the sites: not if all sites read the newest ones.
+    pub const fn can_divide_keys(self) -> bool {
+        !matches!(self, Self::YcsbD)
     }
 
     /// Returns whether its values are verified one by one.
@@ -220,6 +223,8 @@ pub struct OperationPicker {
     key_count: Arc<AtomicU64>,
     /// The maximum number of keys.
     max_keys: u64,
+    /// If there is one, `keys` gives a key's rank among those of its owner.
+    locality: Option<Locality>,
 }
 
 impl OperationPicker {
@@ -227,12 +232,22 @@ impl OperationPicker {
     /// keys up to `max`.
     pub fn new(workload: Workload, reads: f64, keys: Zipf, max: u64) -> Self {
         let key_count = Arc::new(AtomicU64::new(keys.keys()));
-        Self { workload, reads, keys, key_count, max_keys: max }
+        Self { workload, reads, keys, key_count, max_keys: max, locality: None }
+    }
+
+    /// Divides the keys among the sites. Each site's part has its own most frequent keys.
+    #[must_use]
+    pub fn with_locality(self, locality: Locality) -> Self {
+        let keys = Zipf::new(self.keys.keys() / locality.sites, ZIPF);
+        Self { keys, locality: Some(locality), ..self }
     }
 
     /// Returns the next operation of a site.
     pub fn next(&self, site: u64, rng: &Rng) -> Op {
-        let key = self.keys.draw(rng);
+        let owner = self.locality.map_or(site, |locality| locality.draw_owner(site, rng));
+        let key_at = |rank| self.locality.map_or(rank, |locality| locality.key(owner, rank));
+        let rank = self.keys.draw(rng);
+        let key = key_at(rank);
         let reads = unit(rng) < self.reads;
         match self.workload {
             Workload::YcsbD if reads => Op::Read(self.newest(key)),
@@ -248,7 +263,7 @@ impl OperationPicker {
             Workload::Inventory => Op::Sell(key),
             Workload::Transfer => {
                 let others = self.keys.keys().saturating_sub(1).max(1);
-                Op::Transfer(key, (key + 1 + rng.below(others)) % self.keys.keys())
+                Op::Transfer(key, key_at((rank + 1 + rng.below(others)) % self.keys.keys()))
             }
         }
     }
@@ -267,7 +282,7 @@ impl OperationPicker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::distributions::ZIPF;
+    use crate::load::locality::owner_of;
 
     fn mix(workload: Workload, count: usize) -> Vec<Op> {
         let picker = OperationPicker::new(workload, workload.reads(), Zipf::new(100, ZIPF), 10_000);
@@ -299,6 +314,18 @@ mod tests {
         assert!((78..=82).contains(&share(Workload::Cart, |op| matches!(op, Op::PutIn(_)))));
         assert!((13..=17).contains(&share(Workload::Cart, |op| matches!(op, Op::TakeOut(_)))));
         assert_eq!(share(Workload::Counter, |op| matches!(op, Op::Add(_))), 100);
+    }
+
+    #[test]
+    fn transfer_stays_among_the_keys_of_one_site() {
+        let picker = OperationPicker::new(Workload::Transfer, 0.0, Zipf::new(20, ZIPF), 20)
+            .with_locality(Locality { sites: 3, home_share: 0.5 });
+        let rng = Rng::seeded(5);
+        for _ in 0..1_000 {
+            let Op::Transfer(from, to) = picker.next(1, &rng) else { panic!("not a transfer") };
+            assert!(from != to && from.max(to) < 20, "{from} {to}");
+            assert_eq!(owner_of(from, 3), owner_of(to, 3));
+        }
     }
 
     #[test]

@@ -53,9 +53,9 @@ pub(super) fn bytes(report: &Report) -> Html {
             @let load = usual_load(here());
             @let found = cells(here().filter(move |run| Some(run.load) == load), |run| run.wire_bytes_per_op);
             @let longest = found.values().copied().fold(0.0, f64::max);
-            @let nodes = here().map(|run| run.nodes).max().unwrap_or(0);
+            @let sites = here().map(Run::sites).max().unwrap_or(0);
             div.card {
-                p { b { (workload) } span.soft { " · per acknowledged operation, " (nodes) " nodes in a full mesh" } }
+                p { b { (workload) } span.soft { " · per acknowledged operation, " (sites) " sites in a full mesh" } }
                 div.wide { table {
                     tr { th { "mode" } th.n { "round trip" } th.n { "bytes" } th {} }
                     @for mode in labels(here()) {

@@ -10,7 +10,7 @@ use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_ms, axis_s, axis_share, count, ms, or_dash, part, share};
 use super::selection::{label, lines, row_label, valid_runs};
 use super::{PageError, titled};
-use crate::results::{Report, Run};
+use crate::results::{Report, Requests, Run};
 
 const HALF: (u32, u32) = (540, 220);
 
@@ -47,10 +47,6 @@ pub(super) fn availability(report: &Report) -> Result<Html, PageError> {
 }
 
 fn picture(report: &Report, run: &Run) -> Result<Html, PageError> {
-    let mut sites: Vec<u64> =
-        run.per_second.iter().flat_map(|second| second.sites.keys().copied()).collect();
-    sites.sort_unstable();
-    sites.dedup();
     let line = |site: u64| {
         let points = run.per_second.iter().filter_map(|second| {
             let here = second.sites.get(&site).filter(|here| here.wanted > 0)?;
@@ -61,7 +57,7 @@ fn picture(report: &Report, run: &Run) -> Result<Html, PageError> {
         let name = format!("site {site}{hit}");
         Line { name, colour: format!("s-{}", site.min(6)), dashed: false, points: points.collect() }
     };
-    let lines: Vec<Line> = sites.into_iter().map(line).collect();
+    let lines: Vec<Line> = (1..=run.sites()).map(line).collect();
     let x = Axis { log: false, format: axis_s, least: 1.0 };
     let y = Axis { log: false, format: axis_share, least: 1.0 };
     let chart = Chart { lines: &lines, x, y, shade: run.fault_s, size: HALF }.draw()?;
@@ -79,20 +75,38 @@ fn during(report: &Report, runs: &[&Run]) -> Html {
         div.wide { table {
             tr {
                 th { "fault" } th { "workload" } th { "mode" } th { "site" }
-                th.n { "availability during the fault" } th.n { "longest outage" }
+                th.n { "availability during the fault" } th { "longest outage" }
             }
             @for run in runs {
-                @for (site, answered) in &run.availability.during_fault {
-                    @let gap = run.availability.longest_gap_ms.get(site).copied();
+                @for site in 1..=run.sites() {
+                    @let served = run.served_during_fault(&[site], Requests::All);
                     tr {
                         td { (run.fault) } td { (run.workload) } td { (row_label(report, run)) }
-                        td { (site) @if run.fault_sites.contains(site) { " (affected)" } }
-                        td.n { (share(*answered)) } td.n { (or_dash(gap, ms)) }
+                        td { (site) @if run.fault_sites.contains(&site) { " (affected)" } }
+                        td.n { (or_dash(served, share)) } td { (longest_outage(run, site)) }
                     }
                 }
             }
         } }
+        p.small.soft {
+            "Availability counts the requests that began during the fault, but not in its last second: those can \
+             succeed in time after it. An outage is a sequence of whole seconds in which a site served none of its \
+             reads, or none of its writes."
+        }
     }
+}
+
+/// Describes how long a site has served no reads, and how long no writes.
+fn longest_outage(run: &Run, site: u64) -> String {
+    // The first method did not count the reads of each second.
+    let kinds: &[Requests] =
+        if run.method == 0 { &[Requests::All] } else { &[Requests::Reads, Requests::Writes] };
+    let describe = |kind: &Requests| {
+        let seconds = run.longest_outage_s(site, *kind);
+        (seconds > 0).then(|| format!("no {} for {seconds} s", kind.name()))
+    };
+    let outages: Vec<_> = kinds.iter().filter_map(describe).collect();
+    if outages.is_empty() { "none".to_owned() } else { outages.join(", ") }
 }
 
 /// Returns the time until all nodes were equal after the last write or the end of the fault.

@@ -1,7 +1,8 @@
 //! Writes the page of a comparison: latency, losses, and the evidence.
 //!
-//! The page begins with the table of the modes; then follow latency and losses by distance, faults,
-//! replication lag, rates, counters and carts, traffic, one workload in every mode, all runs, and the method.
+//! The page begins with the table of the modes; then follow latency by the share of local requests, latency and losses
+//! by distance, faults, replication lag, rates, counters and carts, traffic, one workload in every mode, all runs, and
+//! the method.
 //!
 //! Promises: the page is one file that needs no other file, no script and no network, in light and
 //! dark mode. The same report gives the same bytes. A section without figures is left out.
@@ -15,6 +16,7 @@ mod chart;
 mod costs;
 mod faults;
 mod format;
+mod home_share;
 mod latency_and_loss;
 mod method;
 mod overview;
@@ -63,6 +65,7 @@ pub fn page(report: &Report) -> Result<String, PageError> {
     let body = html! {
         (method::banner(report))
         (overview::section(report))
+        (home_share::section(report)?)
         (latency_and_loss::section(report)?)
         (costs::peaks(report))
         (faults::availability(report)?)

@@ -2,14 +2,14 @@
 //! to choose it.
 //!
 //! Promises: the latencies of all rows are of one workload, distance and load. A figure that was not measured is
-//! marked, never assumed.
+//! marked, never assumed. The *home share* is the share of each site's requests that use its own keys.
 
 use maud::{Html, html};
 
-use super::format::{ms, or_dash, part, share};
-use super::selection::{baseline_runs, colour, distinct, usual_load, valid_runs};
+use super::format::{ms, or_dash, share};
+use super::selection::{colour, comparable_runs, distinct, usual_load, valid_runs};
 use crate::mode::Mode;
-use crate::results::{METHOD, Overview, Report, Run};
+use crate::results::{ByOwner, METHOD, Overview, Report, Requests, Run, RunPart};
 use crate::stats::median;
 
 const COLUMNS: [&str; 6] =
@@ -20,10 +20,10 @@ const SERVED: f64 = 0.95;
 
 /// Returns the table for the workload and distance with the most modes; `None` if there are fewer than two.
 pub fn overview(report: &Report) -> Option<Overview> {
-    let current = || baseline_runs(report).filter(|run| !run.is_outdated());
-    let tables = distinct(current().map(|run| (run.workload.as_str(), run.rtt_ms))).into_iter();
-    let tables = tables.map(|(workload, rtt)| {
-        let here = || current().filter(move |run| run.workload == workload && run.rtt_ms == rtt);
+    let current = || comparable_runs(report).filter(|run| !run.is_outdated());
+    let conditions = |run: &Run| (run.workload.clone(), run.rtt_ms, run.home_share);
+    let tables = distinct(current().map(conditions)).into_iter().map(|wanted| {
+        let here = || current().filter(|run| conditions(run) == wanted);
         let load = usual_load(here());
         here().filter(|run| Some(run.load) == load).collect::<Vec<_>>()
     });
@@ -37,36 +37,77 @@ pub fn overview(report: &Report) -> Option<Overview> {
             distinct(runs.iter().map(|run| &run.mode)).len().min(3),
             has_crdt,
             runs.first().map(|run| run.rtt_ms),
+            runs.iter().any(|run| run.by_owner.is_some()),
         )
     };
     let runs = tables.rev().max_by_key(rank)?;
-    let rows: Vec<_> = Mode::ALL.into_iter().filter_map(|mode| row(report, &runs, mode)).collect();
+    let rows: Vec<_> = Mode::ALL.into_iter().flat_map(|mode| rows(report, &runs, mode)).collect();
     let first = runs.first().filter(|_| rows.len() > 1)?;
-    let caption = format!(
-        "Workload {}, {} sites with a round trip of {} ms, {}.",
-        first.workload,
-        first.nodes,
-        first.rtt_ms,
-        super::method::load(first.load)
-    );
-    Some(Overview { caption, columns: COLUMNS.map(str::to_owned).into(), rows })
+    Some(Overview { caption: caption(first), columns: COLUMNS.map(str::to_owned).into(), rows })
 }
 
-/// Returns the run of the same mode and workload with a partition.
+fn caption(run: &Run) -> String {
+    let conditions = format!(
+        "Workload {}, {} sites with a round trip of {} ms, {}.",
+        run.workload,
+        run.sites(),
+        run.rtt_ms,
+        super::method::load(run.load)
+    );
+    match run.home_share {
+        Some(own) => {
+            format!("{conditions} Each site uses its own keys for {} of its requests.", share(own))
+        }
+        None => conditions,
+    }
+}
+
+/// Returns the run of the same mode, workload and home share with a partition.
 fn partition_of<'a>(report: &'a Report, calm: &Run) -> Option<&'a Run> {
     valid_runs(report).find(|run| {
-        let is_same = (&run.mode, &run.workload) == (&calm.mode, &calm.workload);
+        let is_same = (&run.mode, &run.workload, run.home_share)
+            == (&calm.mode, &calm.workload, calm.home_share);
         is_same && run.fault == "partition" && run.method == METHOD
     })
 }
 
-fn row(report: &Report, runs: &[&Run], mode: Mode) -> Option<Vec<String>> {
-    let runs: Vec<&Run> = runs.iter().copied().filter(|run| run.mode == mode.name()).collect();
-    let first = *runs.first()?;
+/// Returns the row of a mode. Homes have two: for a site's own keys, and for those of the other sites.
+fn rows(report: &Report, table: &[&Run], mode: Mode) -> Vec<Vec<String>> {
+    let runs: Vec<&Run> = table.iter().copied().filter(|run| run.mode == mode.name()).collect();
+    let Some(first) = runs.first() else { return Vec::new() };
     let partition = partition_of(report, first);
+    if first.by_owner.is_none() {
+        return Vec::from_iter(row(mode.name(), &runs, partition, purpose(mode)));
+    }
+    let row_of_part = |keys: &str, part: fn(&ByOwner<RunPart>) -> &RunPart, advice: &str| {
+        let narrow = |run: &Run| Some(run.narrowed_to(part(run.by_owner.as_ref()?)));
+        let narrowed = runs.iter().copied().filter_map(narrow);
+        let used: Vec<Run> = narrowed.filter(|run| !run.ops.is_empty()).collect();
+        let used: Vec<&Run> = used.iter().collect();
+        row(&format!("{mode}, {keys}"), &used, partition.and_then(narrow).as_ref(), advice)
+    };
+    let own = row_of_part("own keys", |parts| &parts.own, purpose(mode));
+    let others = row_of_part("other sites' keys", |parts| &parts.others, "such requests are rare");
+    own.into_iter().chain(others).collect()
+}
+
+fn row(name: &str, runs: &[&Run], partition: Option<&Run>, advice: &str) -> Option<Vec<String>> {
     let latency = |of: fn(&Run) -> Option<f64>| {
         or_dash(median(runs.iter().filter_map(|run| of(run)).collect()), ms)
     };
+    Some(vec![
+        name.to_owned(),
+        latency(Run::write_p50),
+        latency(Run::read_p50),
+        partition.and_then(served_when_cut_off).unwrap_or_else(|| "not measured".to_owned()),
+        what_went_wrong(runs, partition)?,
+        advice.to_owned(),
+    ])
+}
+
+/// Describes the worst of the runs without a fault, and the run with a partition; `None` without any of the former.
+fn what_went_wrong(runs: &[&Run], partition: Option<&Run>) -> Option<String> {
+    let first = runs.first()?;
     let worst = runs
         .iter()
         .map(|run| (run.verified.wrong, anomalies(run)))
@@ -78,29 +119,29 @@ fn row(report: &Report, runs: &[&Run], mode: Mode) -> Option<Vec<String>> {
             share(1.0 - first.availability.share)
         ));
     }
-    let reads_may_be_stale = !matches!(mode, Mode::Linearizable | Mode::LinearizableCas);
-    if reads_may_be_stale && first.staleness.is_none() {
+    if !first.mode.parse().is_ok_and(Mode::has_fresh_reads) && first.staleness.is_none() {
         wrong.push("stale reads were not counted".to_owned());
     }
-    let mut wrong = if wrong.is_empty() { "nothing".to_owned() } else { wrong.join(", ") };
-    if let Some((run, during)) =
-        partition.map(|run| (run, anomalies(run))).filter(|it| !it.1.is_empty())
-    {
-        let at = if run.rtt_ms == first.rtt_ms {
-            String::new()
-        } else {
-            format!(" at {} ms", run.rtt_ms)
-        };
-        wrong = format!("{wrong}; with the partition{at}, {}", during.join(", "));
+    let calm = if wrong.is_empty() { "nothing".to_owned() } else { wrong.join(", ") };
+    let Some(partition) = partition else { return Some(calm) };
+    let mut during = anomalies(partition);
+    during.extend(failures_at_connected_sites(partition));
+    if during.is_empty() {
+        return Some(calm);
     }
-    Some(vec![
-        mode.name().to_owned(),
-        latency(Run::write_p50),
-        latency(Run::read_p50),
-        partition.and_then(served_when_cut_off).unwrap_or_else(|| "not measured".to_owned()),
-        wrong,
-        purpose(mode).to_owned(),
-    ])
+    let is_same_distance = partition.rtt_ms == first.rtt_ms;
+    let at = if is_same_distance { String::new() } else { format!(" at {} ms", partition.rtt_ms) };
+    Some(format!("{calm}; with the partition{at}, {}", during.join(", ")))
+}
+
+/// Describes the requests that the sites which were not cut off have failed to serve during the partition.
+fn failures_at_connected_sites(run: &Run) -> Option<String> {
+    let connected: Vec<_> =
+        (1..=run.sites()).filter(|site| !run.fault_sites.contains(site)).collect();
+    let served = run.served_during_fault(&connected, Requests::All)?;
+    (served < SERVED).then(|| {
+        format!("{} of requests late or failed at the connected sites", share(1.0 - served))
+    })
 }
 
 fn anomalies(run: &Run) -> Vec<String> {
@@ -112,7 +153,7 @@ fn anomalies(run: &Run) -> Vec<String> {
     let found = [
         (run.verified.wrong > 0).then(|| format!("{} WRONG results", run.verified.wrong)),
         lost.map(|lost| format!("{} of updates lost", share(lost))),
-        oversold.map(|items| format!("{items} items oversold")),
+        oversold.map(|items| format!("{items} item{} oversold", if items == 1 { "" } else { "s" })),
         stale.map(|stale| format!("{} of reads stale{or_lost}", share(stale))),
     ];
     found.into_iter().flatten().collect()
@@ -120,27 +161,17 @@ fn anomalies(run: &Run) -> Vec<String> {
 
 /// Describes the requests that the isolated site has answered in time.
 fn served_when_cut_off(run: &Run) -> Option<String> {
-    let (from, to) = run.fault_active_s?;
-    let (mut reads, mut writes) = ((0, 0), (0, 0));
-    for second in &run.per_second {
-        let begin = super::format::count(second.t);
-        // A request of the last second can be answered in time after the partition.
-        if begin >= from && begin + 1.0 + run.availability.within_ms / 1_000.0 <= to {
-            for at in run.fault_sites.iter().filter_map(|site| second.sites.get(site)) {
-                reads = (reads.0 + at.reads_in_time, reads.1 + at.reads);
-                writes =
-                    (writes.0 + at.in_time - at.reads_in_time, writes.1 + at.wanted - at.reads);
-            }
-        }
-    }
-    let measured =
-        [("reads", reads), ("writes", writes)].into_iter().filter(|(_, (_, all))| *all > 0);
-    let described = measured.map(|(kind, (served, all))| match part(served, all) {
-        served if served >= SERVED => format!("all {kind}"),
-        served if served <= 1.0 - SERVED => format!("no {kind}"),
-        served => format!("{} of {kind}", share(served)),
-    });
-    Some(described.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+    let describe = |requests: Requests| {
+        let kind = requests.name();
+        Some(match run.served_during_fault(&run.fault_sites, requests)? {
+            served if served >= SERVED => format!("all {kind}"),
+            served if served <= 1.0 - SERVED => format!("no {kind}"),
+            served => format!("{} of {kind}", share(served)),
+        })
+    };
+    let described: Vec<_> =
+        [Requests::Reads, Requests::Writes].into_iter().filter_map(describe).collect();
+    (!described.is_empty()).then(|| described.join(", "))
 }
 
 const fn purpose(mode: Mode) -> &'static str {
@@ -164,6 +195,12 @@ const fn purpose(mode: Mode) -> &'static str {
     }
 }
 
+/// Returns a mark in the colour of the mode with which the name of a row begins.
+fn dot(row_name: &str) -> Html {
+    let mode = row_name.split(',').next().unwrap_or(row_name);
+    html! { i class={ "dot " (colour(mode)) } {} }
+}
+
 /// Returns the section with the table, and the advice for a replay.
 pub(super) fn section(report: &Report) -> Html {
     html! {
@@ -176,7 +213,7 @@ pub(super) fn section(report: &Report) -> Html {
                     tr { @for column in &table.columns { th { (column) } } }
                     @for row in &table.rows {
                         tr { @for (at, cell) in row.iter().enumerate() {
-                            td class=[(at < 3).then_some("whole")] { @if at == 0 { i class={ "dot " (colour(cell)) } {} } (cell) }
+                            td class=[(at < 3).then_some("whole")] { @if at == 0 { (dot(cell)) } (cell) }
                         } }
                     }
                 } }

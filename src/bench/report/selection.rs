@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::chart::Line;
-use super::format::axis_rate;
+use super::format::{axis_rate, axis_share};
 use crate::mode::Mode;
 use crate::results::{Load, Report, Run};
 use crate::stats::median;
@@ -18,10 +18,16 @@ pub(super) fn valid_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone 
     report.runs.iter().filter(|run| run.trouble.is_none())
 }
 
-/// Returns the runs with figures and without faults, with the usual number of nodes and all links.
+/// Returns those of the [`comparable_runs`] in which the sites preferred their own keys as much as in most of them.
 pub(super) fn baseline_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone {
-    let nodes = usual_nodes(report);
-    fault_free_runs(report).filter(move |run| run.nodes == nodes && is_mesh(run))
+    let home_share = most_frequent(comparable_runs(report).map(|run| run.home_share)).flatten();
+    comparable_runs(report).filter(move |run| run.home_share == home_share)
+}
+
+/// Returns the runs with figures and without faults, with the usual number of sites and all links.
+pub(super) fn comparable_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone {
+    let sites = most_frequent(report.runs.iter().map(Run::sites));
+    fault_free_runs(report).filter(move |run| Some(run.sites()) == sites && is_mesh(run))
 }
 
 /// Returns the runs with figures and without faults, for any number of nodes and any topology.
@@ -39,13 +45,16 @@ pub(super) fn is_mesh(run: &Run) -> bool {
     run.topology.is_empty() || run.topology == "mesh"
 }
 
-/// Returns the number of nodes of most runs; the others are shown separately.
-fn usual_nodes(report: &Report) -> u64 {
-    let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-    for run in &report.runs {
-        *counts.entry(run.nodes).or_default() += 1;
+/// Returns the most frequent value; the first one of several.
+fn most_frequent<T: PartialEq>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut counts: Vec<(T, usize)> = Vec::new();
+    for value in values {
+        match counts.iter_mut().find(|(known, _)| *known == value) {
+            Some((_, count)) => *count += 1,
+            None => counts.push((value, 1)),
+        }
     }
-    counts.into_iter().max_by_key(|(_, count)| *count).map_or(0, |(nodes, _)| nodes)
+    counts.into_iter().rev().max_by_key(|(_, count)| *count).map(|(value, _)| value)
 }
 
 /// Returns the distinct values, in the order of their first occurrence.
@@ -101,6 +110,7 @@ fn conditions(run: &Run) -> Vec<String> {
         Load::Closed { connections } => format!("{connections} connections"),
     };
     let mut conditions = vec![format!("{} nodes", run.nodes), run.topology.clone(), load];
+    conditions.extend(run.home_share.map(|share| format!("{} own keys", axis_share(share))));
     conditions.extend(run.fault_s.map(|(from, to)| format!("{:.0} s fault", to - from)));
     conditions
 }
@@ -121,15 +131,7 @@ pub(super) fn colour(label: &str) -> String {
 
 /// Returns the load of most runs: lines by distance must not mix loads.
 pub(super) fn usual_load<'a>(runs: impl Iterator<Item = &'a Run>) -> Option<Load> {
-    let mut counts: Vec<(Load, usize)> = Vec::new();
-    for run in runs {
-        match counts.iter_mut().find(|(load, _)| *load == run.load) {
-            Some((_, count)) => *count += 1,
-            None => counts.push((run.load, 1)),
-        }
-    }
-    // The first one of several equally frequent loads.
-    counts.into_iter().rev().max_by_key(|(_, count)| *count).map(|(load, _)| load)
+    most_frequent(runs.map(|run| run.load))
 }
 
 /// Returns one line for each name: one figure of its runs over another.

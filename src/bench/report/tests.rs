@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::oracle::counters::MoneyFigures;
 use crate::results::{
-    Availability, Build, CartFigures, Generator, Latency, Load, Loss, METHOD, Machine, OpFigures,
-    Run, Second, SecondAtSite, Siblings, Staleness, SumFigures, VERSION, Verified, Visibility,
+    Availability, Build, ByOwner, CartFigures, Generator, Latency, Load, Loss, METHOD, Machine,
+    OpFigures, Run, RunPart, Second, SecondAtSite, Siblings, Staleness, SumFigures, VERSION,
+    Verified, Visibility,
 };
 
 fn latency(p50: f64) -> Latency {
@@ -236,6 +237,64 @@ fn overview_has_latency_availability_and_anomalies_of_each_mode() {
         "{table:?}"
     );
     assert_eq!(overview(&Report::default()), None);
+}
+
+/// Returns a run of `linearizable-home`, whose own keys fare like `lww` and whose others like `linearizable`.
+fn at_home(home_share: f64, run_in: impl Fn(&str) -> Run) -> Run {
+    let part = |mode| {
+        let Run { ops, per_second, availability, .. } = run_in(mode);
+        RunPart { ops, per_second, availability }
+    };
+    Run {
+        mode: "linearizable-home".into(),
+        nodes: 9,
+        home_share: Some(home_share),
+        by_owner: Some(ByOwner { own: part("lww"), others: part("linearizable") }),
+        ..run_in("linearizable")
+    }
+}
+
+#[test]
+fn homes_have_two_rows_and_a_chart_by_their_share() {
+    let calm = |mode: &str| run(mode, "ycsb-a", 10, 300.0);
+    let mut cut_off = at_home(0.5, |mode| through_a_partition(mode, 10));
+    for second in &mut cut_off.by_owner.as_mut().unwrap().others.per_second {
+        second.sites.get_mut(&1).unwrap().in_time = 10;
+    }
+    let spread = Run { home_share: Some(0.5), ..calm("linearizable") };
+    let runs = vec![spread, at_home(0.5, calm), at_home(1.0, calm), cut_off];
+    let report = Report { runs, ..Report::default() };
+    let table = overview(&report).unwrap();
+    assert!(table.caption.contains(" 3 sites ") && table.caption.contains(" 50 % "), "{table:?}");
+    let rows: Vec<_> = table.rows.iter().map(|row| row[..5].join("|")).collect();
+    let expected = [
+        "linearizable|16.9 ms|8.45 ms|not measured|nothing",
+        "linearizable-home, own keys|0.71 ms|0.35 ms|all reads, all writes|nothing",
+        "linearizable-home, other sites' keys|16.9 ms|8.45 ms|no reads, no writes|nothing; with the \
+         partition, 25 % of requests late or failed at the connected sites",
+    ];
+    assert_eq!(rows, expected);
+    assert_eq!(selection::baseline_runs(&report).count(), 2, "other tables have one share");
+    let sections = structure(&page(&report).unwrap());
+    assert_eq!(sections[1], "Latency by the share of requests that stay at home: 4 charts, 0 rows");
+}
+
+#[test]
+fn only_a_site_that_serves_nothing_has_an_outage() {
+    let report =
+        Report { runs: vec![through_a_partition("linearizable", 10)], ..Report::default() };
+    let section = faults::availability(&report).unwrap().into_string();
+    assert_eq!(section.matches(">100 %</td><td>none<").count(), 2, "{section}");
+    assert!(section.contains(">0 %</td><td>no reads for 10 s, no writes for 10 s<"), "{section}");
+}
+
+#[test]
+fn overview_counts_oversold_items_in_the_right_number() {
+    let sold =
+        |mode, items| Run { invariant_breaks: Some(items), ..run(mode, "inventory", 0, 60.0) };
+    let report = Report { runs: vec![sold("lww", 2), sold("counter", 1)], ..Report::default() };
+    let rows = overview(&report).unwrap().rows;
+    assert_eq!([&rows[0][4], &rows[1][4]], ["2 items oversold", "1 item oversold"]);
 }
 
 #[test]

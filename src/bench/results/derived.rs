@@ -1,6 +1,7 @@
 //! Figures that follow from the stored results of a run: totals, agreement with the loss model, and anomalies.
 
-use super::{Loss, METHOD, OpFigures, Run, Visibility};
+use super::{Loss, METHOD, OpFigures, Run, RunPart, Visibility};
+use crate::mode::Mode;
 use crate::stats::ratio;
 
 /// The number of standard deviations within which a measured loss agrees with the model.
@@ -49,6 +50,17 @@ impl Run {
     /// Returns whether other programs have disturbed the run, so that its figures are too bad.
     pub fn is_disturbed(&self) -> bool {
         self.foreign_cpu.is_some_and(|share| share > FOREIGN_CPU_MAX)
+    }
+
+    /// Returns the number of sites.
+    pub fn sites(&self) -> u64 {
+        self.nodes / self.mode.parse().map_or(1, Mode::nodes_per_site)
+    }
+
+    /// Returns this run with the latency and availability of a part of its operations.
+    pub(crate) fn narrowed_to(&self, part: &RunPart) -> Self {
+        let RunPart { ops, per_second, availability } = part.clone();
+        Self { ops, per_second, availability, ..self.clone() }
     }
 
     /// Returns the number of all operations by outcome.

@@ -34,7 +34,7 @@ use crate::run_stats::RunStats;
 use crate::stats::ratio;
 use crate::targets::NullTarget;
 use crate::test_cluster::{self, TestCluster};
-use tetrarch_local_cluster::{LocalClusterError, Protection};
+use tetrarch_local_cluster::{LocalClusterError, Protection, RegionsError};
 use tetrarch_runtime::{Env, Instant, boxed};
 
 /// Why a comparison ended.
@@ -43,6 +43,9 @@ pub enum CompareError {
     /// The nodes did not start.
     #[error(transparent)]
     Cluster(#[from] LocalClusterError),
+    /// The sites cannot be regions.
+    #[error(transparent)]
+    Regions(#[from] RegionsError),
     /// The results cannot be stored, or the directory has other ones.
     #[error(transparent)]
     ResultsFile(#[from] ResultsFileError),
@@ -53,7 +56,7 @@ pub enum CompareError {
 pub struct Settings {
     /// The runs.
     pub runs: Vec<RunSpec>,
-    /// The number of nodes.
+    /// The number of sites, each with the nodes that the mode of a run needs.
     pub nodes: u64,
     /// The number of groups of the linearizable namespaces.
     pub groups: Option<u64>,
@@ -71,7 +74,7 @@ pub struct Settings {
 const REMARKS: &[&str] = &[
     "All modes use the same binary, storage and batching. Every acknowledged write is synced to disk.",
     "The load generator runs on the same machine as the nodes and competes with them for CPU.",
-    "Each client connects only to the node at its own site.",
+    "Each client connects only to one node, at its own site.",
 ];
 
 /// Returns the remarks that apply to the planned runs.
@@ -82,6 +85,9 @@ fn remarks(settings: &Settings) -> Vec<String> {
     }
     if settings.runs.iter().any(|run| run.mode == Mode::LwwAck2) {
         remarks.push("lww-ack2 waits for a second node's disk, which costs a round trip.");
+    }
+    if settings.runs.iter().any(|run| run.mode == Mode::LinearizableHome) {
+        remarks.push("linearizable-home has three nodes at each site, one for each replica of a home. The other modes have one.");
     }
     if settings.runs.iter().any(|run| run.mode == Mode::LinearizableCas) {
         remarks.push("linearizable-cas reads and retries a compare-and-swap. The other modes send the request that the manual advises.");
@@ -140,26 +146,11 @@ pub async fn compare(
             if let Some((old, _)) = cluster.take() {
                 old.stop().await;
             }
-            let ClusterShape { rtt, nodes, faults, .. } = shape;
             progress.on_event(ProgressEvent::Step(format!(
                 "starting nodes, round-trip time {} ms",
-                rtt.as_millis()
+                shape.rtt.as_millis()
             )));
-            let root = settings.out.join("nodes").join(format!("{number}"));
-            let (groups, seed) = (settings.groups, settings.seed);
-            let protection = Protection::default();
-            let options = test_cluster::TestClusterOptions {
-                program: None,
-                nodes,
-                groups,
-                rtt,
-                faults,
-                protection,
-                root,
-                seed,
-            };
-            cluster =
-                Some((TestCluster::start_with(options, &shape.flags(), None, env).await?, shape));
+            cluster = Some((shape.start(settings, number, env).await?, shape));
         }
         let Some((running, _)) = &cluster else { continue };
         progress.on_event(ProgressEvent::Began { number, name });
@@ -258,7 +249,7 @@ fn differs(run: &Run, spec: &RunSpec, settings: &Settings) -> Option<&'static st
     let same = [
         (same_load, "rate"),
         (same_duration, "duration"),
-        (run.nodes == spec.nodes.unwrap_or(settings.nodes), "number of nodes"),
+        (run.sites() == spec.nodes.unwrap_or(settings.nodes), "number of nodes"),
         (run.groups == settings.groups, "number of groups"),
         (run.keys == spec.keys, "number of keys"),
         (run.value_bytes == bytes, "size of values"),
@@ -270,24 +261,50 @@ fn differs(run: &Run, spec: &RunSpec, settings: &Settings) -> Option<&'static st
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct ClusterShape {
     rtt: Duration,
-    nodes: u64,
+    sites: u64,
     faults: bool,
     has_zones: bool,
+    has_regions: bool,
 }
 
 impl ClusterShape {
-    fn of(spec: &RunSpec, default_nodes: u64) -> Self {
+    fn of(spec: &RunSpec, default_sites: u64) -> Self {
         Self {
             rtt: spec.rtt,
-            nodes: spec.nodes.unwrap_or(default_nodes),
+            sites: spec.nodes.unwrap_or(default_sites),
             faults: spec.fault != Fault::None,
             has_zones: spec.topology == Topology::Zones,
+            has_regions: spec.mode == Mode::LinearizableHome,
         }
+    }
+
+    /// Starts the nodes for the run with this number.
+    async fn start(
+        self,
+        settings: &Settings,
+        number: u64,
+        env: &Env,
+    ) -> Result<TestCluster, CompareError> {
+        let options = test_cluster::TestClusterOptions {
+            program: None,
+            nodes: self.sites,
+            groups: settings.groups,
+            rtt: self.rtt,
+            faults: self.faults,
+            protection: Protection::default(),
+            root: settings.out.join("nodes").join(number.to_string()),
+            seed: settings.seed,
+        };
+        if self.has_regions {
+            let regions = test_cluster::regions(self.sites, self.rtt)?;
+            return Ok(TestCluster::start_in_regions(options, &regions, env).await?);
+        }
+        Ok(TestCluster::start_with(options, &self.flags(), None, env).await?)
     }
 
     /// Returns the zone of each node as a flag, if the nodes have zones.
     fn flags(self) -> Vec<String> {
-        let nodes = (0..self.nodes).filter(|_| self.has_zones);
+        let nodes = (0..self.sites).filter(|_| self.has_zones);
         nodes.map(|node| format!("--zone=site-{}", node % 2)).collect()
     }
 }

@@ -3,6 +3,9 @@
 //! Promises: the quick list takes less than five minutes and answers the main questions: the
 //! latency of each mode at short and long distances, the losses, and the effect of a partition on
 //! both modes. Runs with the same distance are adjacent, so that nodes are rarely restarted.
+//!
+//! The *home share* of a run is the share of each site's requests that use its own keys. `linearizable-home` needs one,
+//! so a list has that mode only if all its modes get a home share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +17,7 @@ use crate::mode::Mode;
 use crate::results::{Load, Run};
 use crate::results_file::near;
 use crate::run_spec::{RunSpec, Topology, open};
+use crate::stats::ratio;
 
 /// The options of a list.
 #[derive(Clone, Debug)]
@@ -26,6 +30,8 @@ pub struct RunListOptions {
     pub rtts: Vec<Duration>,
     /// The faults; all when empty.
     pub faults: Vec<Fault>,
+    /// The home shares; when empty, those of the list.
+    pub home_shares: Vec<f64>,
     /// Whether a filtered list has the five-node runs that compare topologies.
     pub topologies: bool,
     /// Operations per second of all sites together; the list's default if not given.
@@ -45,6 +51,7 @@ impl Default for RunListOptions {
             workloads: Vec::new(),
             rtts: Vec::new(),
             faults: Vec::new(),
+            home_shares: Vec::new(),
             topologies: false,
             rate: None,
             seconds: None,
@@ -72,7 +79,9 @@ const QUICK_0_2: [Duration; 2] = [Duration::from_millis(3_500), Duration::from_s
 /// Returns the runs that answer the main questions in a few minutes. If the `stored` runs, which
 /// they continue, are of release 0.2.0, they have its durations.
 pub fn quick(stored: &[Run], options: &RunListOptions) -> Vec<RunSpec> {
-    use Mode::{Counter, Linearizable, LinearizableSession, Lww, LwwAck2, Map, Mv, Set};
+    use Mode::{
+        Counter, Linearizable, LinearizableHome, LinearizableSession, Lww, LwwAck2, Map, Mv, Set,
+    };
     let is_old = |run: &Run| QUICK_0_2.iter().any(|old| near(run.seconds, old.as_secs_f64()));
     let usual = if stored.iter().any(is_old) { QUICK_0_2 } else { QUICK };
     let [duration, partition] = options.seconds.map_or(usual, |given| [given, given * 3]);
@@ -81,44 +90,87 @@ pub fn quick(stored: &[Run], options: &RunListOptions) -> Vec<RunSpec> {
         let mut add = |workload, modes: &[Mode]| {
             runs.extend(modes.iter().map(|mode| spec(*mode, workload, rtt, Fault::None, duration)));
         };
-        add(Workload::YcsbA, &[Linearizable, LinearizableSession, Lww, LwwAck2, Mv]);
+        add(
+            Workload::YcsbA,
+            &[Linearizable, LinearizableSession, Lww, LwwAck2, Mv, LinearizableHome],
+        );
         add(Workload::YcsbF, &[Lww]);
-        add(Workload::Counter, &[Linearizable, Lww, Counter]);
+        add(Workload::Counter, &[Linearizable, Lww, Counter, LinearizableHome]);
         add(Workload::Cart, &[Lww, Mv, Set]);
         add(Workload::Profile, &[Lww, Map]);
         add(Workload::Inventory, &[Linearizable, Counter]);
         add(Workload::Transfer, if rtt > 0 { &[Linearizable, Lww] } else { &[] });
     }
-    for mode in [Linearizable, Lww] {
+    for mode in [Linearizable, Lww, LinearizableHome] {
         runs.push(spec(mode, Workload::YcsbA, 10, Fault::Partition, partition));
     }
-    apply_options(runs, options)
+    apply_options(with_home_shares(runs, options), options)
 }
 
 /// The rate of the overview, which an unoptimized build sustains on two cores.
 const OVERVIEW_RATE: f64 = 60.0;
 
+/// The usual home share. It measures a home as often from its own site as from the others.
+const HOME_SHARE: f64 = 0.5;
+
+/// The home shares of the overview: that of its table, and the further ones of its chart.
+const OVERVIEW_HOME_SHARES: [f64; 5] = [HOME_SHARE, 0.0, 0.75, 0.9, 1.0];
+
+/// The most keys of the overview: each site has its own hot keys, and a run of a few seconds must have conflicts.
+const OVERVIEW_KEYS_MAX: u64 = 100;
+
 /// Returns one workload with half reads in the modes between which users choose, without a fault and with a partition.
+/// These runs have the first home share. The other shares are for the chart.
 pub fn overview(options: &RunListOptions) -> Vec<RunSpec> {
-    use Mode::{Counter, Linearizable, LinearizableCas, LinearizableSession, Lww, Map, Mv, Set};
+    use Mode::{
+        Counter, Linearizable, LinearizableCas, LinearizableHome, LinearizableSession, Lww, Map,
+        Mv, Set,
+    };
     let workload = options.workloads.first().copied().unwrap_or(Workload::Counter);
+    let shares = if options.home_shares.is_empty() {
+        &OVERVIEW_HOME_SHARES[..]
+    } else {
+        &options.home_shares[..]
+    };
+    let shares = if workload.can_divide_keys() { shares } else { &[] };
+    let duration = options.seconds.unwrap_or(Duration::from_secs(5));
+    let usual = RunSpec {
+        rtt: options.rtts.first().copied().unwrap_or(Duration::from_millis(80)),
+        reads: if workload.is_ycsb() { workload.reads() } else { 0.5 },
+        home_share: shares.first().copied(),
+        keys: if shares.is_empty() {
+            workload.keys()
+        } else {
+            workload.keys().min(OVERVIEW_KEYS_MAX)
+        },
+        ..RunSpec::with_defaults(Linearizable, workload, open(OVERVIEW_RATE), duration)
+    };
     let merging = [Counter, Set, Map, Mv].into_iter().find(|mode| workload.fits(*mode));
-    let modes = [Linearizable, LinearizableSession, LinearizableCas]
+    let modes = [Linearizable, LinearizableHome, LinearizableSession, LinearizableCas]
         .into_iter()
         .chain(merging)
         .chain([Lww]);
-    let rtt = options.rtts.first().copied().unwrap_or(Duration::from_millis(80));
-    let duration = options.seconds.unwrap_or(Duration::from_secs(5));
+    let calm: Vec<_> = modes
+        .filter(|mode| workload.fits(*mode))
+        .map(|mode| RunSpec { mode, ..usual.clone() })
+        .collect();
+    let cut_off =
+        |run: &RunSpec| RunSpec { fault: Fault::Partition, duration: duration * 3, ..run.clone() };
+    let partitioned: Vec<_> = calm.iter().map(cut_off).collect();
+    apply_options([calm, plotted_shares(&usual, shares), partitioned].concat(), options)
+}
+
+/// Returns `linearizable-home` at each share but the first, and for comparison `linearizable` at the extremes.
+fn plotted_shares(usual: &RunSpec, shares: &[f64]) -> Vec<RunSpec> {
     let mut runs = Vec::new();
-    for (fault, duration) in [(Fault::None, duration), (Fault::Partition, duration * 3)] {
-        runs.extend(modes.clone().filter(|mode| workload.fits(*mode)).map(|mode| RunSpec {
-            rtt,
-            reads: if workload.is_ycsb() { workload.reads() } else { 0.5 },
-            load: open(OVERVIEW_RATE),
-            ..spec(mode, workload, 0, fault, duration)
-        }));
+    for share in shares.iter().skip(1) {
+        let with_mode = |mode| RunSpec { mode, home_share: Some(*share), ..usual.clone() };
+        runs.push(with_mode(Mode::LinearizableHome));
+        if shares.iter().all(|other| other >= share) || shares.iter().all(|other| other <= share) {
+            runs.push(with_mode(Mode::Linearizable));
+        }
     }
-    apply_options(runs, options)
+    runs
 }
 
 /// Returns all runs, with each mode where it is possible.
@@ -147,12 +199,14 @@ pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
     }
     let minute = options.seconds.map_or(Duration::from_secs(60), |duration| duration * 3);
     for fault in [Fault::Partition, Fault::NodeDown, Fault::ClockSkew] {
-        for mode in [Mode::Linearizable, Mode::Lww, Mode::LwwAck2, Mode::Mv] {
+        for mode in [Mode::Linearizable, Mode::LinearizableHome, Mode::Lww, Mode::LwwAck2, Mode::Mv]
+        {
             runs.push(spec(mode, Workload::YcsbA, 10, fault, minute));
         }
         for (mode, workload) in [
             (Mode::Lww, Workload::YcsbF),
             (Mode::Linearizable, Workload::Counter),
+            (Mode::LinearizableHome, Workload::Counter),
             (Mode::Counter, Workload::Counter),
             (Mode::Set, Workload::Cart),
             (Mode::Counter, Workload::Inventory),
@@ -160,7 +214,7 @@ pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
             runs.push(spec(mode, workload, 10, fault, minute));
         }
     }
-    for mode in [Mode::Linearizable, Mode::Lww, Mode::LwwAck2] {
+    for mode in [Mode::Linearizable, Mode::LinearizableHome, Mode::Lww, Mode::LwwAck2] {
         runs.push(spec(mode, Workload::YcsbA, 10, Fault::FullPartition, minute));
     }
     for mode in [Mode::Lww, Mode::Mv] {
@@ -171,7 +225,24 @@ pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
     runs.extend(peaks(duration.min(Duration::from_secs(10))));
     // The position of a run gives its seed, which must stay the same for a report that is continued.
     runs.sort_by_key(|run| (run.mode == Mode::LinearizableCas, run.topology == Topology::Zones));
-    apply_options(runs, options)
+    apply_options(with_home_shares(runs, options), options)
+}
+
+/// Returns each run once for each requested home share. Asking for `linearizable-home` implies the usual share.
+fn with_home_shares(runs: Vec<RunSpec>, options: &RunListOptions) -> Vec<RunSpec> {
+    let is_implied =
+        options.home_shares.is_empty() && options.modes.contains(&Mode::LinearizableHome);
+    let shares = if is_implied { &[HOME_SHARE][..] } else { &options.home_shares[..] };
+    let mut repeated = Vec::new();
+    for run in runs {
+        if !shares.is_empty() && run.workload.can_divide_keys() {
+            let with_share = |share: &f64| RunSpec { home_share: Some(*share), ..run.clone() };
+            repeated.extend(shares.iter().map(with_share));
+        } else if run.mode != Mode::LinearizableHome {
+            repeated.push(run);
+        }
+    }
+    repeated
 }
 
 /// Returns a closed load for each mode, with the first workload that fits it.
@@ -225,7 +296,9 @@ pub fn replay(trace: &Arc<Replay>, modes: &[Mode], rtts: &[Duration], seed: u64)
     let workload = trace.workload;
     let mut runs = Vec::new();
     for rtt in rtts {
-        let is_usual = |mode: Mode| modes.is_empty() && mode != Mode::LinearizableCas;
+        let is_usual = |mode: Mode| {
+            modes.is_empty() && !matches!(mode, Mode::LinearizableCas | Mode::LinearizableHome)
+        };
         let fits = |mode: &Mode| workload.fits(*mode) && (is_usual(*mode) || modes.contains(mode));
         for mode in Mode::ALL.into_iter().filter(fits) {
             runs.push(RunSpec {
@@ -262,6 +335,8 @@ fn apply_options(runs: Vec<RunSpec>, options: &RunListOptions) -> Vec<RunSpec> {
             && is_selected(faults, &run.fault)
     };
     let mut selected: Vec<RunSpec> = runs.into_iter().filter(is_wanted).collect();
+    // Homes have other nodes than the rest.
+    selected.sort_by_key(|run| run.mode == Mode::LinearizableHome);
     for run in &mut selected {
         run.load = options.rate.map_or(run.load, open);
     }
@@ -273,7 +348,7 @@ fn apply_options(runs: Vec<RunSpec>, options: &RunListOptions) -> Vec<RunSpec> {
         .collect()
 }
 
-/// The seconds that starting and stopping nodes take.
+/// The seconds that starting and stopping one node at each site take.
 const START: f64 = 3.0;
 
 /// Returns the estimated duration of runs in seconds, including starts, filling and verification.
@@ -281,9 +356,10 @@ pub fn estimate<'a>(runs: impl Iterator<Item = &'a RunSpec>) -> f64 {
     let mut seconds = 0.0;
     let mut last = None;
     for run in runs {
-        let shared = (run.fault == Fault::None).then_some((run.rtt, run.nodes));
+        let nodes_per_site = run.mode.nodes_per_site();
+        let shared = (run.fault == Fault::None).then_some((run.rtt, run.nodes, nodes_per_site));
         if shared.is_none() || shared != last {
-            seconds += START;
+            seconds += START * ratio(nodes_per_site, 1);
         }
         last = shared;
         // The verification requests each write's fate, and distant sites need some time to become
@@ -307,16 +383,47 @@ mod tests {
         }
         let overview = overview(&RunListOptions::default());
         assert!(
-            overview.len() == 10 && overview.iter().all(|run| run.validation_error().is_none())
+            overview.len() == 18 && overview.iter().all(|run| run.validation_error().is_none())
         );
         assert!(estimate(quick.iter()) < 270.0, "{}", estimate(quick.iter()));
         assert!(full.len() > 100, "{}", full.len());
         let modes: std::collections::BTreeSet<_> = quick.iter().map(|run| run.mode).collect();
         let missing: Vec<_> = Mode::ALL.into_iter().filter(|mode| !modes.contains(mode)).collect();
-        assert_eq!(missing, [Mode::LinearizableCas], "each advised mode is in the quick list");
-        assert!(Mode::ALL.into_iter().all(|mode| full.iter().any(|run| run.mode == mode)));
+        assert_eq!(missing, [Mode::LinearizableHome, Mode::LinearizableCas]);
+        let is_missing = |mode: &Mode| full.iter().all(|run| run.mode != *mode);
+        assert!(Mode::ALL.into_iter().filter(is_missing).eq([Mode::LinearizableHome]));
         for fault in Fault::ALL {
             assert!(full.iter().any(|run| run.fault == fault));
+        }
+    }
+
+    #[test]
+    fn overview_gives_all_modes_one_load_and_varies_the_home_share() {
+        let runs = overview(&RunListOptions::default());
+        assert!(estimate(runs.iter()) < 300.0, "{}", estimate(runs.iter()));
+        let (table, plotted): (Vec<_>, Vec<_>) =
+            runs.iter().partition(|run| run.home_share == Some(HOME_SHARE));
+        for fault in [Fault::None, Fault::Partition] {
+            let rows: Vec<_> = table.iter().filter(|run| run.fault == fault).collect();
+            let load = |run: &RunSpec| (run.load, run.reads, run.keys, run.rtt, run.duration);
+            assert_eq!(rows.len(), 6);
+            assert!(rows.iter().all(|run| load(run) == load(rows[0])));
+        }
+        let homes = plotted.iter().filter(|run| run.mode == Mode::LinearizableHome);
+        assert!(homes.filter_map(|run| run.home_share).eq([0.0, 0.75, 0.9, 1.0]));
+    }
+
+    #[test]
+    fn lists_have_homes_only_with_a_share_for_all_modes() {
+        let modes = vec![Mode::Linearizable, Mode::LinearizableHome];
+        let by_mode = RunListOptions { modes, ..RunListOptions::default() };
+        let by_share = RunListOptions { home_shares: vec![0.2, 1.0], ..RunListOptions::default() };
+        for runs in [full(&by_mode), full(&by_share), quick(&[], &by_mode), quick(&[], &by_share)] {
+            assert!(runs.iter().any(|run| run.mode == Mode::LinearizableHome));
+            for run in runs {
+                assert_eq!(run.validation_error(), None, "{}", run.name());
+                assert_eq!(run.home_share.is_some(), run.workload != Workload::YcsbD);
+            }
         }
     }
 

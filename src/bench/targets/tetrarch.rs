@@ -1,4 +1,4 @@
-//! Tetrarch as a [`Target`]: one namespace in one mode, through the typed client.
+//! Tetrarch as a [`Target`]: one namespace in one mode, or one for the keys of each site, through the typed client.
 //!
 //! Promises: each site's client uses only its own node (a client that knows the leaders would avoid
 //! the distance between sites); conditions are entity tags in linearizable namespaces, and contexts
@@ -16,6 +16,8 @@ use super::{
     Target, WriteAck,
 };
 use crate::limits::BENCH_OP_MAX;
+use crate::load::locality::owner_of;
+use crate::load::operations::key_number;
 use crate::mode::Mode;
 use tetrarch_client::{
     Client, ClientError, ClientOptions, GetResponse, Patch, ReadMode, Txn, WriteOptions,
@@ -25,11 +27,12 @@ use tetrarch_local_cluster::{Credentials, CredentialsError};
 use tetrarch_runtime::Env;
 use tetrarch_wire::Outcome;
 
-/// A namespace of a cluster.
+/// The namespaces of a run.
 #[derive(Clone, Debug)]
 pub struct TetrarchTarget {
     clients: Arc<[Client]>,
-    namespace: String,
+    /// One for all keys, or one for the keys of each site.
+    namespaces: Vec<String>,
     mode: Mode,
 }
 
@@ -53,7 +56,23 @@ pub fn clients(
 impl TetrarchTarget {
     /// Creates a target for an existing namespace.
     pub fn new(clients: Arc<[Client]>, namespace: &str, mode: Mode) -> Self {
-        Self { clients, namespace: namespace.to_owned(), mode }
+        Self::over(clients, vec![namespace.to_owned()], mode)
+    }
+
+    /// Creates a target for one existing namespace, or for one that has the keys of each site.
+    pub(crate) const fn over(clients: Arc<[Client]>, namespaces: Vec<String>, mode: Mode) -> Self {
+        Self { clients, namespaces, mode }
+    }
+
+    fn namespace_of(&self, key: &str) -> &str {
+        let owner = key_number(key).map_or(1, |number| owner_of(number, self.sites()));
+        let at = usize::try_from(owner - 1).unwrap_or(usize::MAX);
+        self.namespaces.get(at).map_or_else(|| self.first_namespace(), String::as_str)
+    }
+
+    /// Returns the first namespace, which is the only one in an eventual mode.
+    fn first_namespace(&self) -> &str {
+        self.namespaces.first().expect("a run has a namespace")
     }
 
     fn client(&self, site: u64) -> &Client {
@@ -63,7 +82,7 @@ impl TetrarchTarget {
 
     fn read_mode(&self) -> ReadMode {
         match self.mode {
-            Mode::Linearizable | Mode::LinearizableCas => ReadMode::Linearizable,
+            mode if mode.has_fresh_reads() => ReadMode::Linearizable,
             Mode::LinearizableSession => ReadMode::Session,
             // No other read mode is possible.
             _ => ReadMode::Stale,
@@ -71,7 +90,7 @@ impl TetrarchTarget {
     }
 
     async fn get(&self, site: u64, key: &str, mode: ReadMode) -> Result<ReadView, OperationError> {
-        let response = self.client(site).get(&self.namespace, key.as_bytes(), mode).await;
+        let response = self.client(site).get(self.namespace_of(key), key.as_bytes(), mode).await;
         let response = response.map_err(OperationError::not_applied)?;
         Ok(response.map(|response| self.view_of(response)).unwrap_or_default())
     }
@@ -138,7 +157,8 @@ impl Target for TetrarchTarget {
         replaces: Replaces<'_>,
     ) -> Result<WriteAck, OperationError> {
         let options = self.options(replaces);
-        let put = self.client(site).put_with(&self.namespace, key.as_bytes(), value, &options);
+        let put =
+            self.client(site).put_with(self.namespace_of(key), key.as_bytes(), value, &options);
         put.await.map(write_ack).map_err(|error| failed(&error))
     }
 
@@ -161,20 +181,22 @@ impl Target for TetrarchTarget {
             Change::Field { name, value } => Patch::Merge(json!({ name.as_str(): value })),
         };
         let options = self.options(Replaces::Anything);
-        let call = self.client(site).patch_with(&self.namespace, key.as_bytes(), &patch, &options);
+        let call =
+            self.client(site).patch_with(self.namespace_of(key), key.as_bytes(), &patch, &options);
         call.await.map(write_ack).map_err(|error| failed(&error))
     }
 
     async fn transfer(&self, site: u64, from: &str, to: &str) -> Result<WriteAck, OperationError> {
         let txn = Txn::new().then(ops::add(from.as_bytes(), -1)).then(ops::add(to.as_bytes(), 1));
-        let done = self.client(site).txn(&self.namespace, &txn).await;
+        let done = self.client(site).txn(self.namespace_of(from), &txn).await;
         done.map(|_| WriteAck::default()).map_err(|error| failed(&error))
     }
 
     async fn take_one(&self, site: u64, key: &str) -> Result<Option<WriteAck>, OperationError> {
+        let namespace = self.namespace_of(key);
         let key = key.as_bytes();
         let txn = Txn::new().when_number(key, ops::CompareOp::Gt, 0).then(ops::add(key, -1));
-        let done = self.client(site).txn(&self.namespace, &txn).await;
+        let done = self.client(site).txn(namespace, &txn).await;
         done.map(|done| done.succeeded.then(WriteAck::default)).map_err(|error| failed(&error))
     }
 
@@ -186,8 +208,8 @@ impl Target for TetrarchTarget {
         timeout: Duration,
     ) -> Result<bool, OperationError> {
         let Some(proof) = &write.proof else { return Ok(false) };
-        let key = key.as_bytes();
-        let response = self.client(site).get_after(&self.namespace, key, proof, timeout).await;
+        let namespace = self.namespace_of(key);
+        let response = self.client(site).get_after(namespace, key.as_bytes(), proof, timeout).await;
         // The node did not receive the write in time, or there was no response: it is not visible.
         Ok(response.is_ok_and(|response| response.is_some()))
     }
@@ -201,7 +223,7 @@ impl Target for TetrarchTarget {
         if self.mode.is_strong() {
             return Ok(None);
         }
-        let view = self.client(1).receipt(&self.namespace, key.as_bytes(), name).await;
+        let view = self.client(1).receipt(self.namespace_of(key), key.as_bytes(), name).await;
         let view = view.map_err(OperationError::not_applied)?;
         Ok(Some(match view.fate.as_str() {
             "current" => Fate::Current,
@@ -216,7 +238,7 @@ impl Target for TetrarchTarget {
         if self.mode.is_strong() {
             return Ok(None);
         }
-        let totals = self.client(1).conflict_totals(&self.namespace, b"").await;
+        let totals = self.client(1).conflict_totals(self.first_namespace(), b"").await;
         let totals = totals.map_err(OperationError::not_applied)?;
         let direct = totals.lost + totals.pending;
         Ok(Some(StoreLossCount { direct, effective: totals.effective }))
@@ -226,7 +248,7 @@ impl Target for TetrarchTarget {
         if self.mode.is_strong() {
             return NodeAgreement::Reached;
         }
-        match self.client(1).convergence(&self.namespace).await {
+        match self.client(1).convergence(self.first_namespace()).await {
             Ok(convergence) if convergence.state == "diverged" => NodeAgreement::Broken,
             Ok(convergence) => {
                 let all = convergence.members.iter().all(|member| member.reachable);

@@ -23,6 +23,8 @@ use tetrarch_bench::results_file::read_report;
 use tetrarch_bench::run_spec::RunSpec;
 use tetrarch_bench::suites::compare::{Settings, compare};
 use tetrarch_bench::suites::run_lists::{RunListOptions, estimate, full, overview, quick};
+use tetrarch_bench::test_cluster::regions;
+use tetrarch_local_cluster::limits::{LOCAL_REGIONS_MAX, LOCAL_RTT_MAX};
 use tetrarch_runtime::Env;
 
 /// The arguments of a comparison.
@@ -31,7 +33,7 @@ pub(crate) struct CompareArgs {
     /// Runs the short list, in less than five minutes.
     #[arg(long)]
     quick: bool,
-    /// Runs one workload with half reads in five modes, without a fault and with a partition, in three minutes.
+    /// Runs one workload with half reads in six modes, without a fault and with a partition, in about four minutes.
     /// --workloads and --rtt-ms choose one of each; without them it is `counter` at 80 ms.
     #[arg(long, conflicts_with_all = ["quick", "topologies"])]
     overview: bool,
@@ -50,6 +52,11 @@ pub(crate) struct CompareArgs {
     /// Only these faults: none, partition, partition-1-1-1, node-down, clock-off.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
+    /// Divides the keys among the sites, and adds the mode linearizable-home. In all modes, each site then uses its own
+    /// keys for this share of its requests, from 0 to 1. Several shares are plotted; --overview has the first in its
+    /// table [default: 0.5,0,0.75,0.9,1 with --overview, 0.5 if --modes has linearizable-home].
+    #[arg(long, value_delimiter = ',', value_name = "SHARE")]
+    home_share: Vec<f64>,
     /// Adds four five-node runs that compare the mesh, ring, hub and zones topologies. The full list has
     /// them unless it is filtered.
     #[arg(long, conflicts_with = "quick")]
@@ -72,7 +79,7 @@ pub(crate) struct CompareArgs {
 /// Arguments shared by all lists of runs.
 #[derive(Debug, Args)]
 pub(super) struct RunListArgs {
-    /// The number of nodes.
+    /// The number of sites. Each has one node, or three for linearizable-home.
     #[arg(long, default_value_t = 3)]
     pub(super) nodes: u64,
     /// The number of Raft groups [default: as for `serve`].
@@ -94,6 +101,7 @@ pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError
         workloads: args.workloads,
         rtts: args.rtt_ms.iter().map(|ms| Duration::from_millis(*ms)).collect(),
         faults: args.faults,
+        home_shares: args.home_share,
         topologies: args.topologies,
         rate: args.rate,
         seconds: args.duration,
@@ -123,6 +131,7 @@ pub(super) async fn run_or_list(
     remarks: Vec<String>,
     env: &Env,
 ) -> Result<(), CommandError> {
+    let runs = without_impossible_homes(runs, args.nodes);
     check(&runs, args.nodes)?;
     if args.plan {
         remarks.iter().for_each(print::line);
@@ -132,6 +141,19 @@ pub(super) async fn run_or_list(
     let RunListArgs { nodes, groups, seed, format, .. } = args;
     let settings = Settings { runs, nodes, groups, out, seed, command: command_line(), remarks };
     execute(settings, format.json, env).await
+}
+
+/// Leaves out the runs of `linearizable-home` whose sites cannot be the regions of a local cluster, and says so.
+fn without_impossible_homes(mut runs: Vec<RunSpec>, sites: u64) -> Vec<RunSpec> {
+    let is_impossible =
+        |run: &mut RunSpec| run.mode == Mode::LinearizableHome && regions(sites, run.rtt).is_err();
+    if runs.extract_if(.., is_impossible).count() > 0 {
+        print::note(format!(
+            "linearizable-home is left out: it needs 2 to {LOCAL_REGIONS_MAX} sites (--nodes), at most {} ms apart",
+            LOCAL_RTT_MAX.as_millis()
+        ));
+    }
+    runs
 }
 
 /// Rejects an empty or invalid list of runs.

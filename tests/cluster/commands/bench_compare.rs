@@ -2,12 +2,12 @@
 //! results.
 //!
 //! The test requires that the verification finds no errors, that an isolated site of a linearizable
-//! namespace answers nothing, that no write is visible before the distance allows it, and that the
-//! same command does not measure twice.
+//! namespace answers nothing unless it is the namespace's home, that no write is visible before the
+//! distance allows it, and that the same command does not measure twice.
 
 use std::path::Path;
 
-use tetrarch::bench::results::Report;
+use tetrarch::bench::results::{Report, Requests, RunPart};
 
 use crate::support::node::binary;
 
@@ -68,6 +68,43 @@ fn partitioned_site_serves_only_eventual_requests() {
     assert_eq!(ok, 0, "a minority has no quorum");
     let (ok, failed) = during("lww", 0);
     assert!(ok > 0 && failed == 0, "{ok} {failed}");
+}
+
+#[test]
+fn only_requests_for_the_homes_of_other_sites_travel() {
+    let dir = tempfile::tempdir().unwrap();
+    let choice = "--overview --modes linearizable-home --faults none --nodes 2 --home-share 0.5,1 \
+                  --duration 2s --rate 40";
+    let report = compare(dir.path(), choice);
+    let [mixed, local] = report.runs.as_slice() else { panic!("{} runs", report.runs.len()) };
+    assert_eq!((mixed.nodes, mixed.sites(), mixed.lost_updates()), (6, 2, Some(0.0)));
+    let parts = mixed.by_owner.as_ref().unwrap();
+    let count = |part: &RunPart| part.ops.values().map(|op| op.count).sum::<u64>();
+    assert!(count(&parts.own) > 0);
+    assert_eq!(count(&parts.own) + count(&parts.others), mixed.totals().intended);
+    // A busy machine only adds to the round trip. The nodes' delay has an error of up to a millisecond.
+    for (site, latency) in &parts.others.ops["add"].by_site {
+        assert!(latency.p50 >= 78.0, "site {site}: {latency:?}");
+    }
+    assert_eq!(count(&local.by_owner.as_ref().unwrap().others), 0);
+    let page = std::fs::read_to_string(dir.path().join("report.html")).unwrap();
+    assert!(page.contains("Latency by the share of requests that stay at home"));
+    assert_eq!(compare(dir.path(), choice).runs.len(), 2, "the results are reused");
+}
+
+#[test]
+#[ignore = "long: two benchmark runs on nine nodes with a fault"]
+fn home_outlasts_a_partition_but_not_the_loss_of_its_site() {
+    let dir = tempfile::tempdir().unwrap();
+    let choice = "--modes linearizable-home --workloads counter --faults partition,node-down \
+                  --home-share 1 --duration 5s --rate 60";
+    let report = compare(dir.path(), choice);
+    let [cut_off, down] = report.runs.as_slice() else { panic!("{} runs", report.runs.len()) };
+    for sites in [[1], [2], [3]] {
+        assert!(cut_off.served_during_fault(&sites, Requests::Writes) > Some(0.0), "{sites:?}");
+    }
+    assert_eq!(down.served_during_fault(&[3], Requests::Writes), Some(0.0));
+    assert!(down.served_during_fault(&[1, 2], Requests::Writes) > Some(0.0));
 }
 
 #[test]
@@ -149,18 +186,29 @@ fn linearizable_updates_are_atomic_and_never_retried() {
 }
 
 #[test]
-#[ignore = "long: ten benchmark runs, five with a partition"]
+#[ignore = "long: twelve benchmark runs, six with a partition"]
 fn overview_shows_what_a_cut_off_site_serves() {
     let dir = tempfile::tempdir().unwrap();
-    let rows = compare(dir.path(), "--overview --duration 4s").overview.unwrap().rows;
+    let rows =
+        compare(dir.path(), "--overview --home-share 0.5 --duration 4s").overview.unwrap().rows;
     let modes: Vec<_> = rows.iter().map(|row| row[0].as_str()).collect();
     assert_eq!(
         modes,
-        ["linearizable", "linearizable-session", "linearizable-cas", "lww", "counter"]
+        [
+            "linearizable",
+            "linearizable-home, own keys",
+            "linearizable-home, other sites' keys",
+            "linearizable-session",
+            "linearizable-cas",
+            "lww",
+            "counter"
+        ]
     );
-    assert_eq!(rows[0][3], "no reads, no writes");
+    assert_eq!([&rows[0][3], &rows[2][3]], ["no reads, no writes"; 2]);
+    assert!(!rows[1][3].contains("no "), "a cut-off site serves its own home: {rows:?}");
+    assert!(rows[2][4].contains("at the connected sites"), "{rows:?}");
     assert!(
-        rows[3][4].contains("updates lost") && !rows[4][4].contains("updates lost"),
+        rows[5][4].contains("updates lost") && !rows[6][4].contains("updates lost"),
         "{rows:?}"
     );
 }
