@@ -135,8 +135,9 @@ fn scope(trace: &Replay) -> String {
 
 /// Returns the region that most requests are known to come from.
 fn home(trace: &Replay) -> Option<&MainRegion> {
-    let is_known = trace.origins.source == SiteSource::Nodes && !trace.has_gaps();
-    trace.origins.main_region.as_ref().filter(|_| is_known)
+    let origins = &trace.origins;
+    let is_known = origins.source == SiteSource::Nodes && origins.has_zones && !trace.has_gaps();
+    origins.main_region.as_ref().filter(|_| is_known)
 }
 
 /// Says why a home is recommended, or what the recording does not show about regions.
@@ -162,6 +163,8 @@ fn regions(trace: &Replay) -> Option<String> {
         )
     } else if trace.has_gaps() {
         ("it lacks nodes or requests", "Record all nodes")
+    } else if trace.origins.main_region.is_some() {
+        ("it lacks the zones of the nodes", "Give each node a --zone, and record again")
     } else {
         return None;
     };
@@ -269,8 +272,10 @@ impl Candidate<'_> {
         let is_fully_replayed = !trace.has_gaps()
             && trace.skipped_requests.keys().all(|op| op == "list" || op == "watch");
         match self.mode {
-            Mode::Counter | Mode::Set if is_fully_replayed => "loses no update",
-            Mode::Counter | Mode::Set | Mode::LinearizableSession | Mode::LinearizableHome => "lost none in the replay",
+            Mode::Counter if is_fully_replayed => "loses no update",
+            // One patch can add and remove, and a trace names only its first operation.
+            Mode::Set => "keeps concurrent additions, but a removal misses an addition that its node has not received yet",
+            Mode::Counter | Mode::LinearizableSession | Mode::LinearizableHome => "lost none in the replay",
             Mode::Mv => "keeps concurrent updates as siblings",
             Mode::Map => "keeps concurrent updates unless they set the same field, which a recording does not show",
             _ => "lost none in the replay, but can lose a write that is computed from a read if another node writes its key",

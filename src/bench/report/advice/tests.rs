@@ -49,6 +49,7 @@ fn advice_follows_from_the_requests_and_the_runs() {
         (conditional, LOSSY, 80, "Take linearizable, with read=session", "writes: 400)"),
         (r#""get","read":"bounded""#, LOSSLESS, 80, "Take linearizable", "bounded reads: 400)"),
         (r#""patch","kind":"merge""#, LOSSLESS, 80, "Take map if", "the same field"),
+        (r#""patch","kind":"set-remove""#, LOSSLESS, 80, "Take set if", "a removal misses"),
     ] {
         assert_advice(&advise(&shared_key(&[op]), workload, rtt), begin, part);
     }
@@ -146,4 +147,15 @@ fn home_needs_several_regions_and_a_recording_of_all() {
     assert_advice(&advise(&traffic, LOSSY, 80), "Take counter", "Record all nodes");
     let advice = advise(&shared_key(&[ADD]).in_zones(&["eu/a", "eu/b", "eu/c"]), LOSSY, 80);
     assert!(!advice.contains("home"), "{advice}");
+}
+
+#[test]
+fn busy_node_without_a_zone_is_not_taken_for_a_region() {
+    let at_first_node = || Traffic {
+        mode: "counter",
+        ..Traffic::rounds(|traffic, round| traffic.send(ADD, round % 9, 1, 0))
+    };
+    for traffic in [at_first_node(), at_first_node().in_zones(&["", "", ""])] {
+        assert_advice(&advise(&traffic, LOSSY, 80), "Take counter", "lacks the zones");
+    }
 }

@@ -77,6 +77,8 @@ pub struct Origins {
     pub source: SiteSource,
     /// The region that received most requests, if there is one among several.
     pub main_region: Option<MainRegion>,
+    /// Whether the trace has the zone of each node. Otherwise any nodes may be in one region.
+    pub has_zones: bool,
     /// The nodes of the cluster that were not recorded.
     pub unrecorded_nodes: Vec<u64>,
 }
@@ -107,7 +109,9 @@ impl Origins {
         let unrecorded_nodes =
             all_nodes.filter(|node| !summary.head.nodes.contains(node)).collect();
         let main_region = main_region(&reader.requests_by_node, &regions);
-        (Self { source, main_region, unrecorded_nodes }, places)
+        let zones = &summary.topology.zones;
+        let has_zones = !zones.is_empty() && zones.values().all(|zone| !zone.is_empty());
+        (Self { source, main_region, has_zones, unrecorded_nodes }, places)
     }
 }
 
