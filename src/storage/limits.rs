@@ -212,11 +212,9 @@ pub const CHECKPOINT_DUE_EARLY_PERCENT: u64 = 10;
 /// `MEMTABLE_BYTES_MAX`, so that writers slow down long before they have to stop.
 pub const APPLY_DELAY_MAX: Duration = Duration::from_millis(4);
 
-/// Bytes of the histories of all groups in a node's memory above which the longest is written to the disk.
-pub const HISTORY_FLUSH_BYTES: usize = 32 * 1024 * 1024;
-
-/// Most bytes of these histories, at which applies wait for the disk. Until an upgrade is finalized, or if
-/// the disk has no space, the group with the longest history drops its oldest changes instead.
+/// Most bytes of the histories of all groups in a node's memory. From half of it on they are written to
+/// the disk. Until an upgrade is finalized, or if the disk has no space, the group with the longest history
+/// drops its oldest changes instead.
 pub const HISTORY_BYTES: usize = 256 * 1024 * 1024;
 
 /// Bytes at the beginning of a key that name its partition: the unit whose history has a time of its own.

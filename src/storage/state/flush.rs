@@ -44,7 +44,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Inner {
     pub(super) fn is_above_budget(&self) -> bool {
-        self.has_full_memtables() || self.has_history_above(self.options.history_flush_bytes())
+        self.has_full_memtables() || self.has_history_above(self.options.history_bytes / 2)
     }
 
     fn has_full_memtables(&self) -> bool {

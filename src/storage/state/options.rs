@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::times::TimeOf;
 use crate::limits::{
-    HISTORY_BYTES, HISTORY_FILES_MAX, HISTORY_FLUSH_BYTES, INDEX_CACHE_BYTES, LINK_UNUSED_BYTES,
-    MEMTABLE_BYTES, MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
+    HISTORY_BYTES, HISTORY_FILES_MAX, INDEX_CACHE_BYTES, LINK_UNUSED_BYTES, MEMTABLE_BYTES,
+    MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
 };
 use crate::log::DurableEntries;
 
@@ -39,13 +39,6 @@ pub struct StateOptions {
     pub unused_segment_bytes: u64,
     /// Reads the time of a recorded change.
     pub time_of: TimeOf,
-}
-
-impl StateOptions {
-    /// Returns the bytes of all histories in memory above which they are written to the disk.
-    pub(super) fn history_flush_bytes(&self) -> usize {
-        HISTORY_FLUSH_BYTES.min(self.history_bytes / 2)
-    }
 }
 
 impl Default for StateOptions {

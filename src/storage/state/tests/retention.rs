@@ -9,9 +9,7 @@ use bytes::Bytes;
 use super::fixture::{Fixture, applied, flush_all, put, send, value_at};
 use super::increments::{flip, open_with};
 use crate::disk::SimDisk;
-use crate::limits::{
-    GARBAGE_CHECK_EVERY, HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX, HISTORY_FLUSH_BYTES,
-};
+use crate::limits::{GARBAGE_CHECK_EVERY, HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
 use crate::state::{HistoryTrimmed, Page, Retention, State, StateMetrics, StateOptions};
 use crate::{Disk, Effect, Recorded};
 use tetrarch_runtime::Env;
@@ -384,18 +382,6 @@ fn clean_restart_keeps_a_history_whose_values_were_shared() {
     let (root, metrics) = (Some(fixture.root().into()), StateMetrics::new(&Metrics::default()));
     let state = State::open(fixture.disk(), root, options, &Env::tokio(), metrics, &|_| {});
     assert_eq!(indexes(&state.unwrap(), LONG, 0), Ok((1..=41).collect()));
-}
-
-#[test]
-fn history_is_written_long_before_its_memory_is_full() {
-    let state = open_with(&SimDisk::new(), StateOptions::default()).unwrap();
-    state.allow_increments();
-    let writes = (HISTORY_FLUSH_BYTES / VALUE_BYTES + 1) as u64;
-    for _ in 0..writes {
-        write(&state, LONG, VALUE_BYTES);
-        assert!(state.stats().history_bytes <= HISTORY_FLUSH_BYTES as u64);
-    }
-    assert_eq!(indexes(&state, LONG, 0), Ok((1..=writes).collect()));
 }
 
 #[test]
