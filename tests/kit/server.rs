@@ -13,6 +13,14 @@ pub fn given_binary() -> Option<PathBuf> {
     Some(std::path::absolute(given).expect("the current directory exists"))
 }
 
+/// Returns `target/PROFILE`, where Cargo puts the programs that it has built with the running test.
+pub fn profile_directory() -> PathBuf {
+    // The test is `target/PROFILE/build/PACKAGE/HASH/out/NAME-HASH`.
+    let test = env::current_exe().expect("the test has a path");
+    let build = test.ancestors().find(|directory| directory.ends_with("build"));
+    build.and_then(|build| build.parent()).expect("Cargo has built the test").to_owned()
+}
+
 /// Returns a command without the settings of the user who runs the tests.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);

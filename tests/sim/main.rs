@@ -50,9 +50,8 @@ const DEAD_NODES_SEEDS: [u64; 8] =
 /// Returns the command that runs a test of this very build, since in another one a seed may have
 /// another course.
 fn cargo_command(test: &str) -> String {
-    // The program is `target/PROFILE/deps/sim-HASH`.
-    let program = std::env::current_exe().unwrap();
-    let profile = match program.iter().nth_back(2) {
+    let directory = tetrarch_testkit::server::profile_directory();
+    let profile = match directory.file_name() {
         Some(name) if name != "debug" => format!(" --profile {}", name.display()),
         _ => String::new(),
     };

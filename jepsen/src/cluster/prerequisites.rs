@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use tetrarch_testkit::server::given_binary;
+use tetrarch_testkit::server::{given_binary, profile_directory};
 use tetrarch_testkit::tools::require_tool;
 use tetrarch_testkit::{Capability, prerequisite, require_capability};
 
@@ -15,7 +15,7 @@ pub(super) fn server() -> Option<PathBuf> {
     if let Some(given) = given_binary() {
         return Some(given);
     }
-    let built = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("tetrarch");
+    let built = profile_directory().join("tetrarch");
     let found = built.exists().then_some(built);
     prerequisite("the server", found.ok_or("cargo test --workspace builds it"))
 }
