@@ -107,7 +107,7 @@ WORKLOADS = (
     Workload("sensors", "rust", "overwrite", "Take lww", shares_keys=False),
     Workload("profiles", "http", "rewrite", "Take lww", shares_keys=False),
     Workload("scores", "http", "rewrite", USE_PATCH),
-    Workload("orders", "http", "add", f"Take linearizable with a home in {HOME}", is_in_one_region=True),
+    Workload("sales", "http", "add", f"Take linearizable with a home in {HOME}", is_in_one_region=True),
 )
 
 
