@@ -5,8 +5,7 @@ use reqwest::Method;
 use super::call::{Call, Repeat};
 use super::{Client, ClientError};
 use tetrarch_wire::{
-    BackupMade, BackupRecorded, BackupReport, CUT_PATH, CutDetails, LAST_BACKUP_PATH, LINEAGE_PATH,
-    Lineage,
+    BackupMade, BackupRecorded, BackupReport, CutDetails, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage,
 };
 
 impl Client {
@@ -16,8 +15,7 @@ impl Client {
     ///
     /// Those of [`Self::cut_at_known_time`].
     pub async fn partial_cut(&self) -> Result<CutDetails, ClientError> {
-        let path = format!("{CUT_PATH}?known_time=1&missing_homes=1");
-        self.call(Call::new(Method::POST, path, Repeat::Free)).await?.json()
+        self.call(self.cut_call("?known_time=1&missing_homes=1")).await?.json()
     }
 
     /// Tells the cluster that a backup of it is complete.

@@ -18,6 +18,7 @@ use reqwest::Method;
 
 use super::call::{Call, Repeat};
 use super::encoding::{encode, segment};
+use super::limits::CLIENT_CUT_TIMEOUT_MIN;
 use super::{Client, ClientError};
 use tetrarch_wire::{
     CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, CancelRemovalRequest, ChangeReply, ClusterName,
@@ -175,8 +176,7 @@ impl Client {
     ///
     /// When no endpoint answered, or writes could not be held back for a moment.
     pub async fn cut(&self) -> Result<CutView, ClientError> {
-        // A second cut has no further effect.
-        self.call(Call::new(Method::POST, CUT_PATH.to_owned(), Repeat::Free)).await?.json()
+        self.call(self.cut_call("")).await?.json()
     }
 
     /// Does what [`Self::cut`] does, but only at an endpoint that knows the cluster time.
@@ -185,8 +185,14 @@ impl Client {
     ///
     /// Also when no endpoint knows it, or one has a release up to 0.5.0.
     pub async fn cut_at_known_time(&self) -> Result<CutView, ClientError> {
-        let path = format!("{CUT_PATH}?known_time=1");
-        self.call(Call::new(Method::POST, path, Repeat::Free)).await?.json()
+        self.call(self.cut_call("?known_time=1")).await?.json()
+    }
+
+    pub(super) fn cut_call(&self, query: &str) -> Call<'static> {
+        // A second cut has no further effect.
+        let call = Call::new(Method::POST, format!("{CUT_PATH}{query}"), Repeat::Free);
+        let timeout = self.inner.options.timeout.max(CLIENT_CUT_TIMEOUT_MIN);
+        Call { timeout: Some(timeout), ..call }
     }
 
     /// Compares the replicas of the groups for about a second. The cursor of the page continues the comparison.

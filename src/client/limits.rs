@@ -59,6 +59,10 @@ pub const CLIENT_OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes down to which a throttled client shrinks its requests.
 pub const CLIENT_THROTTLE_BYTES_MIN: usize = 8 * 1024;
 
+/// The shortest timeout of a cut with its retries. A cut takes ten or more round trips between the nodes, one after the
+/// other, and one try gets a third of this time.
+pub const CLIENT_CUT_TIMEOUT_MIN: Duration = Duration::from_secs(20);
+
 /// The shortest timeout of a client that has slowed down.
 pub const CLIENT_THROTTLE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 

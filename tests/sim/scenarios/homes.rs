@@ -20,6 +20,7 @@ use super::round_trips::{ROUND_TRIP, distant};
 use super::run_with;
 use crate::simulation::plan::Plan;
 use crate::simulation::request::Response;
+use crate::simulation::sites::Sites;
 use crate::simulation::swarm::user::User;
 
 /// The namespace with a home.
@@ -261,6 +262,18 @@ fn requests_take_no_round_trip_at_home_and_one_from_abroad() {
                 ONE_ROUND_TRIP.contains(name) && !(1.0..=1.25).contains(round_trips)
             });
             assert!(taken.is_empty(), "round trips from node {node}: {taken:.2?}");
+        }
+    });
+}
+
+#[test]
+fn every_node_of_distant_regions_makes_a_backup() {
+    let plan = regions(7).at(Sites::apart(|| Duration::from_millis(100)));
+    run_with(plan, async |cluster| {
+        create_home(cluster, ORDERS, HOME).await;
+        for node in cluster.nodes() {
+            let (_, manifest) = back_up(cluster, node).await;
+            assert!(manifest.missing_homes().is_empty(), "node {node} leaves out the home");
         }
     });
 }
