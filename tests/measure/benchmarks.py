@@ -265,7 +265,8 @@ def etcd_row(label: str, row: Json) -> list[str]:
     cells = {store: spread(row[store]) for store in ("ours", "peer")}
     if better := better_store(row):
         cells[better] = re.sub(r"^\S+", r"**\g<0>**", cells[better])
-    return [label, UNITS.get(row["unit"], row["unit"]), *cells.values(), number((row["ratio"] or {}).get("median"))]
+    unit: str = row["unit"]
+    return [label, UNITS.get(unit, unit), *cells.values(), number((row["ratio"] or {}).get("median"))]
 
 
 def etcd_tables(report: Json) -> dict[str, str]:
