@@ -1,7 +1,7 @@
 # Cases in which the rules must alert, and cases in which they must not.
 # Run them with `promtool test rules tests/cluster/monitoring/alerts/rules.test.yaml`.
 
-rule_files: [../../../src/packaging/chart/files/prometheus-rules.yaml]
+rule_files: [../../../../src/packaging/chart/files/prometheus-rules.yaml]
 evaluation_interval: 1m
 
 tests:
