@@ -7,7 +7,13 @@ import { isSilence, isTransient, TetrarchError, warn } from "./errors.js";
 import { BACKOFF_MAX_MS, BACKOFF_MIN_MS, REFUSAL_BACKOFF_MAX_MS, WARNING_EVERY_MS } from "./limits.js";
 import type { Settings } from "./settings.js";
 
-/** Returns whether something that is open should try again after this error. */
+/**
+ * Returns whether an open watch, mirror, lock, lease or election should try again after this error.
+ *
+ * It does after a transient error, and after any response without a node's error document (`problem`), which may be a
+ * proxy's. A node's refusal is final, except for a 401 if the token or certificate comes from a file: that file may
+ * be replaced with a valid one.
+ */
 export function isRecoverable(error: unknown, { token, tls }: Settings): error is TetrarchError {
   if (!(error instanceof TetrarchError)) return false;
   if (isTransient(error)) return true;
