@@ -127,7 +127,8 @@ impl Client {
 
     /// Whether the node at `endpoint` is ready; one try without a retry.
     pub async fn ready(&self, endpoint: &str) -> bool {
-        self.request_once(endpoint, "/readyz").await.is_ok()
+        let Ok(answer) = self.request_once(endpoint, "/readyz").await else { return false };
+        answer.check_origin(answer.body.starts_with(b"ready")).is_ok()
     }
 
     /// The metrics of the node at `endpoint` in the Prometheus text format; one try.
@@ -137,7 +138,9 @@ impl Client {
     /// When it did not answer.
     pub async fn metrics(&self, endpoint: &str) -> Result<String, ClientError> {
         let answer = self.request_once(endpoint, "/metrics").await?;
-        Ok(String::from_utf8_lossy(&answer.body).into_owned())
+        let text = String::from_utf8_lossy(&answer.body).into_owned();
+        answer.check_origin(text.contains("tetrarch_"))?;
+        Ok(text)
     }
 
     /// Sets the simulated network delays, cut links and clock error of a node that runs with fault
@@ -149,7 +152,7 @@ impl Client {
     pub async fn order_lab(&self, order: &LabOrder) -> Result<(), ClientError> {
         // Setting the same values twice has no further effect.
         let call = Call::new(Method::PUT, LAB_PATH.to_owned(), Repeat::Free).json(order);
-        self.call(call).await.map(drop)
+        self.call(call).await?.check_no_content()
     }
 
     /// Registers a node with the cluster.

@@ -35,7 +35,9 @@ use super::retry::{Answer, connection_error, timeout_error};
 use super::{Client, ClientError};
 use crate::limits;
 use tetrarch_types::Vector;
-use tetrarch_wire::{CLUSTER_PATH, COPY_TYPE, ImportView, KV_CLUSTER, VectorView};
+use tetrarch_wire::{
+    CHANGES_TYPE, CLUSTER_PATH, COPY_TYPE, ImportView, KV_CLUSTER, ROWS_TYPE, VectorView,
+};
 
 /// The stream of an export. It is complete when it contains its end marker, which the importing
 /// node checks.
@@ -46,6 +48,13 @@ pub struct Copy {
 }
 
 impl Copy {
+    fn of(answer: Answer, content_type: &str) -> Result<Self, ClientError> {
+        answer.check_type(content_type)?;
+        let Answer { stream, endpoint, status, .. } = answer;
+        let Some(response) = stream else { return Err(ClientError::Strange { endpoint, status }) };
+        Ok(Self { response, endpoint })
+    }
+
     /// The next bytes; `None` at the end of the response.
     ///
     /// # Errors
@@ -153,9 +162,7 @@ impl Client {
             query.add("extended", "1");
         }
         let call = Call::new(Method::POST, query.path(), Repeat::Free).stream();
-        let Answer { stream, endpoint, status, .. } = self.call(call).await?;
-        let Some(response) = stream else { return Err(ClientError::Strange { endpoint, status }) };
-        Ok(Copy { response, endpoint })
+        Copy::of(self.call(call).await?, COPY_TYPE)
     }
 
     /// The rows of a group, for a backup. A node without a replica relays them, from release 0.3.0 on.
@@ -166,9 +173,7 @@ impl Client {
     pub async fn group_rows(&self, group: u64) -> Result<Copy, ClientError> {
         let query = self.relayed(format!("{CLUSTER_PATH}/groups/{group}/rows"));
         let call = Call::read(query.path()).stream();
-        let Answer { stream, endpoint, status, .. } = self.call(call).await?;
-        let Some(response) = stream else { return Err(ClientError::Strange { endpoint, status }) };
-        Ok(Copy { response, endpoint })
+        Copy::of(self.call(call).await?, ROWS_TYPE)
     }
 
     /// The changes of a group after an index, for a backup.
@@ -179,7 +184,9 @@ impl Client {
     pub async fn group_changes(&self, group: u64, after: u64) -> Result<Bytes, ClientError> {
         let mut query = self.relayed(format!("{CLUSTER_PATH}/groups/{group}/changes"));
         query.add("after", after.to_string());
-        Ok(self.call(Call::read(query.path())).await?.body)
+        let answer = self.call(Call::read(query.path())).await?;
+        answer.check_type(CHANGES_TYPE)?;
+        Ok(answer.body)
     }
 
     /// Imports an export into a node; one try at one endpoint.

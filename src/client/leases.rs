@@ -335,8 +335,8 @@ impl LeaseKeeper {
         let repeat = Idempotency::Generated.repeat(&self.client.inner.env);
         let call = Call::new(Method::DELETE, lease_path(&self.id), repeat);
         match self.client.call(call.header("prefer", "return=minimal")).await {
-            Err(error) if !error.is_missing_lease() => Err(error),
-            _ => Ok(()),
+            Err(error) if error.is_missing_lease() => Ok(()),
+            answer => answer?.check_json::<LeaseEnded>(),
         }
     }
 }

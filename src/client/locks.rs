@@ -32,7 +32,9 @@ use super::encoding::{Query, duration_text, encode, space_path};
 use super::failure_log::FailureLog;
 use super::{Client, ClientError, LeaseKeeper, Transaction, Txn};
 use crate::limits;
-use tetrarch_wire::{KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockView, Outcome};
+use tetrarch_wire::{
+    KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockReleased, LockView, Outcome,
+};
 
 /// How to request a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -251,7 +253,8 @@ impl Client {
         let mut query = Query::after(lock_path(ns, name)?);
         query.add(by, value);
         let repeat = Idempotency::Generated.repeat(&self.inner.env);
-        self.call_lock(ns, name, Call::new(Method::DELETE, query.path(), repeat)).await.map(drop)
+        let call = Call::new(Method::DELETE, query.path(), repeat);
+        self.call_lock(ns, name, call).await?.check_json::<LockReleased>()
     }
 }
 

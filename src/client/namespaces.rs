@@ -23,8 +23,8 @@ use super::encoding::segment;
 use super::{Client, ClientError};
 use tetrarch_wire::{
     HomeSettings, NAMESPACES_PATH, NamespaceChange, NamespaceChangeOrder, NamespaceCreate,
-    NamespaceCreateOrder, NamespaceDetails, NamespaceDetailsDocument, NamespaceDetailsList,
-    NamespaceDocumentList, NamespaceView, NamespacesView,
+    NamespaceCreateOrder, NamespaceDeleted, NamespaceDetails, NamespaceDetailsDocument,
+    NamespaceDetailsList, NamespaceDocumentList, NamespaceView, NamespacesView,
 };
 
 impl Client {
@@ -173,7 +173,8 @@ impl Client {
     ///
     /// As [`Client::put`].
     pub async fn delete_namespace(&self, name: &str) -> Result<(), ClientError> {
-        self.call(self.space_call(Method::DELETE, path(name))).await.map(drop)
+        let call = self.space_call(Method::DELETE, path(name));
+        self.call(call).await?.check_json::<NamespaceDeleted>()
     }
 
     fn space_call(&self, method: Method, path: String) -> Call<'static> {

@@ -83,7 +83,7 @@ impl Client {
         advance: &RestoreAdvance,
     ) -> Result<(), ClientError> {
         let call = self.restore_call(Method::PATCH, format!("{RESTORES_PATH}/{run}"), Repeat::Free);
-        self.call(call.json(advance)).await.map(drop)
+        self.call(call.json(advance)).await?.check_no_content()
     }
 
     /// Writes keys and leases of a run into a namespace with the layout `etcd` or `kubernetes`. Each request is tried once,
@@ -105,7 +105,7 @@ impl Client {
                 Err(error) if self.throttles(&error) && error.outcome() == Outcome::NotApplied => {
                     open.extend(divide(&portion));
                 }
-                done => drop(done?),
+                answer => answer?.check_no_content()?,
             }
         }
         Ok(())
@@ -127,7 +127,7 @@ impl Client {
         body.leases = leases.to_vec();
         let repeat = Idempotency::Off.repeat(&self.inner.env);
         let call = self.restore_call(Method::POST, format!("{RESTORES_PATH}/{run}/keys"), repeat);
-        self.call(call.json(&body)).await.map(drop)
+        self.call(call.json(&body)).await?.check_no_content()
     }
 
     /// Writes a block of sorted keys. `alias` is the name of the namespace after the `prefix` of the run. A block
@@ -142,7 +142,7 @@ impl Client {
         let repeat = if block.is_empty() { Repeat::Free } else { Repeat::IfSure };
         let is_divisible = !block.is_empty();
         let call = Call { is_divisible, ..Call::new(Method::POST, path, repeat).body(block) };
-        self.call(call.header("content-type", "application/octet-stream")).await.map(drop)
+        self.call(call.header("content-type", "application/octet-stream")).await?.check_no_content()
     }
 
     /// Opens all namespaces of a run for other clients.
@@ -155,7 +155,7 @@ impl Client {
         let mut call =
             self.restore_call(Method::POST, format!("{RESTORES_PATH}/{run}/finish"), repeat);
         call.needs_body = false;
-        self.call(call.json(&finish)).await.map(drop)
+        self.call(call.json(&finish)).await?.check_no_content()
     }
 
     /// Gives up the restore of a namespace, and deletes what it has written.
@@ -166,7 +166,7 @@ impl Client {
     pub async fn abort_restore(&self, name: &str) -> Result<(), ClientError> {
         let path = format!("{NAMESPACES_PATH}/{}/restore", segment(name));
         let repeat = Idempotency::Generated.repeat(&self.inner.env);
-        self.call(Call::new(Method::DELETE, path, repeat)).await.map(drop)
+        self.call(Call::new(Method::DELETE, path, repeat)).await?.check_no_content()
     }
 
     /// Returns a call that may have to wait for a node that does not answer.

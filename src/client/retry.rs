@@ -38,7 +38,7 @@ pub struct Answer {
     pub body: Bytes,
     /// The endpoint that sent it.
     pub endpoint: String,
-    headers: header::HeaderMap,
+    pub(super) headers: header::HeaderMap,
     /// The unread body of a streaming call.
     pub(super) stream: Option<reqwest::Response>,
     /// Whether an earlier try of the call may have taken effect.
@@ -94,10 +94,7 @@ impl Answer {
 
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         // The JSON error adds nothing that the caller could act on.
-        serde_json::from_slice(&self.body).map_err(|_why| ClientError::Strange {
-            endpoint: self.endpoint.clone(),
-            status: self.status,
-        })
+        serde_json::from_slice(&self.body).map_err(|_why| self.unusable())
     }
 }
 

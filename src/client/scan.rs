@@ -74,8 +74,8 @@ pub struct Page {
 
 #[derive(Deserialize)]
 struct PageBody {
-    #[serde(default)]
-    items: Vec<Fields>,
+    /// Missing in a count.
+    items: Option<Vec<Fields>>,
     next: Option<String>,
     view: Option<String>,
     count: Option<u64>,
@@ -180,8 +180,10 @@ impl Client {
         cursor: Option<&str>,
     ) -> Result<Page, ClientError> {
         let path = request.path(self, ns, request.fields(), request.limit, cursor);
-        let body: PageBody = self.call(Call::read(path)).await?.json()?;
-        let items = body.items.into_iter().filter_map(Fields::item).collect();
+        let answer = self.call(Call::read(path)).await?;
+        let body: PageBody = answer.json()?;
+        answer.check_origin(body.items.is_some())?;
+        let items = body.items.into_iter().flatten().filter_map(Fields::item).collect();
         Ok(Page { items, next: body.next, view: body.view })
     }
 
@@ -278,7 +280,7 @@ impl Client {
         let answer =
             self.call(Call::read(request.path(self, ns, "count", request.limit, None))).await?;
         let body: PageBody = answer.json()?;
-        body.count.ok_or(ClientError::Strange { endpoint: answer.endpoint, status: answer.status })
+        body.count.ok_or_else(|| answer.unusable())
     }
 
     /// Deletes all keys that begin with `prefix` and returns their number. Each group deletes its

@@ -23,6 +23,7 @@ mod http2;
 mod leases;
 mod members;
 mod mirror;
+mod origin;
 mod overload;
 mod patches;
 mod proxies;
@@ -48,6 +49,8 @@ enum Step {
     WithHeader(u16, (&'static str, &'static str), &'static str),
     /// A proxy's own 200.
     MaintenancePage,
+    /// A response without a node's headers: a proxy has sent it, or has removed them.
+    Bare(u16, &'static str, &'static str),
     Hang,
     /// A stream that stays open and sends nothing.
     IdleStream,
@@ -138,6 +141,10 @@ async fn respond(step: Step) -> Response {
     let response = Response::builder().header(wire::REQUEST_ID, "r");
     match step {
         Step::MaintenancePage => "<html>maintenance".into_response(),
+        Step::Bare(status, content_type, body) => {
+            let bare = Response::builder().status(status).header("content-type", content_type);
+            bare.body(body.into()).unwrap()
+        }
         Step::Answer(status, body) => response.status(status).body(body.into()).unwrap(),
         Step::Replayed(body) => response.header(KV_REPLAYED, "?1").body(body.into()).unwrap(),
         Step::Problem(status, code, outcome) => {
