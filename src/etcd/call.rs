@@ -173,6 +173,14 @@ impl<'a> Call<'a> {
         Err(refused.into())
     }
 
+    /// Refuses a change through the gateway that has a conditional header. In gRPC these names have no meaning.
+    pub(crate) fn refuse_conditions(&self) -> Result<(), Failure> {
+        match self.protocol {
+            Protocol::Gateway => Ok(OtherApi::refuse_conditions(&self.head)?),
+            Protocol::Grpc => Ok(()),
+        }
+    }
+
     /// Presents a token in place of what the client has presented.
     pub(crate) fn present(&mut self, token: &str) {
         let bearer = HeaderValue::try_from(format!("Bearer {token}"));

@@ -134,6 +134,7 @@ pub(crate) async fn txn(call: &mut Call<'_>) -> Result<Response, Failure> {
                 .await?;
         return Box::pin(read::respond::<TxnResponse>(call, &namespace, sized)).await;
     }
+    call.refuse_conditions()?;
     check_length(call, length)?;
     let response = response(call, &namespace, namespace.txn(txn, &context).await?);
     Ok(call.protocol.respond(&response, call.service().memory()))

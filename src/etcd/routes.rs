@@ -61,6 +61,21 @@ const URGENT: &[&str] = &[
     "/grpc.health.v1.Health/Check",
 ];
 
+/// The methods that always are changes. For a transaction, its steps decide.
+const CHANGES: &[&str] = &[
+    "KV/Put",
+    "KV/DeleteRange",
+    "KV/Compact",
+    "Lease/LeaseGrant",
+    "Lease/LeaseKeepAlive",
+    "Lease/LeaseRevoke",
+    "/v3lockpb.Lock/Lock",
+    "/v3lockpb.Lock/Unlock",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Proclaim",
+    "/v3electionpb.Election/Resign",
+];
+
 /// Words in the paths of calls that are not served, with what does their job.
 const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["auth"], "users, roles and tokens are listed and changed with `tetrarch auth`"),
@@ -158,6 +173,9 @@ fn record(call: Call<'_>, failure: Option<&Failure>) {
 
 #[allow(clippy::cognitive_complexity, reason = "a table of methods")]
 async fn execute(call: &mut Call<'_>, method: &str, path: &str) -> Result<Response, Failure> {
+    if CHANGES.contains(&method) {
+        call.refuse_conditions()?;
+    }
     let (protocol, memory) = (call.protocol, call.service().memory());
     macro_rules! unary {
         ($handler:path) => {{

@@ -21,6 +21,7 @@ use crate::request::access::lasting::serve_while_allowed;
 use crate::request::access::{authorize, basic};
 use crate::request::audit::AuditedRequest;
 use crate::request::concurrency_limits::{LimitClass, RequestPermit};
+use crate::request::conditions::IgnoredCondition;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::header_text::formatted;
@@ -59,18 +60,13 @@ fn timeout_and_session(
 }
 
 /// Returns the refusal of a change with a condition that its route would ignore (RFC 9110, 13.1).
-fn ignored_condition(entry: Option<&RouteEntry>, request: &Request) -> Option<HttpError> {
-    use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
-    if request.method().is_safe() || entry?.has_conditional_writes() {
-        return None;
-    }
-    entry?.need(request.method())?;
-    let conditions = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE];
-    let name = conditions.iter().find(|name| request.headers().contains_key(*name))?;
-    Some(HttpError::invalid(format!(
-        "only writes of single keys evaluate the header {name}, so this request would ignore it: remove the header; a \
-         transaction takes conditions in `if`, and a line of a batch in `if_match` and `if_none_match`"
-    )))
+fn ignored_condition(
+    entry: Option<&RouteEntry>,
+    method: &Method,
+    headers: &HeaderMap,
+) -> Option<HttpError> {
+    let condition = IgnoredCondition::find(headers)?;
+    entry?.is_unconditional_change(method).then(|| condition.refusal())
 }
 
 /// Refuses a request that is meant for another cluster, as its header `KV-Cluster` says.
@@ -239,6 +235,7 @@ impl<'a> RequestInProgress<'a> {
             Ok(parsed) => (None, parsed),
             Err(error) => (Some(error), Default::default()),
         };
+        let refusal = refusal.or_else(|| ignored_condition(entry, request.method(), headers));
         let demands_weak = demands_weak(headers);
         let names_cluster = !headers.is_empty() && headers.contains_key(wire::KV_CLUSTER);
         let method = method_label(request.method());
@@ -281,7 +278,6 @@ impl<'a> RequestInProgress<'a> {
             let traced = state.traces.observe_request(handling.route(), request);
             handling.traced = traced.map(Box::new);
         }
-        let refusal = refusal.or_else(|| ignored_condition(entry, request));
         let refusal = refusal.or_else(|| full.map(HttpError::overloaded));
         let preflight = || {
             let headers = request.headers();

@@ -21,6 +21,7 @@ use crate::request::access::authorize_by;
 use crate::request::audit::{AuditNotes, Subject};
 use crate::request::body::read_body;
 use crate::request::concurrency_limits::LimitClass;
+use crate::request::conditions::IgnoredCondition;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::route::RouteEntry;
@@ -117,6 +118,20 @@ impl OtherApi {
         if let Some(trace) = head.extensions.get::<KeyTrace>() {
             needs.iter().for_each(|(_, span)| trace.add_span(span));
         }
+    }
+
+    /// Refuses a change whose headers have a condition, such as `If-Match`.
+    ///
+    /// # Errors
+    ///
+    /// When they have one.
+    pub fn refuse_conditions(head: &Parts) -> Result<(), Refused> {
+        let Some(condition) = IgnoredCondition::find(&head.headers) else { return Ok(()) };
+        let detail = format!(
+            "this change would ignore the header {}: remove it; a transaction takes conditions in `compare`",
+            condition.name()
+        );
+        Err(Refused { code: ErrorCode::Invalid, detail })
     }
 
     /// Begins to handle a request that may take so long.

@@ -26,7 +26,8 @@ use crate::request::concurrency_limits::LimitClass;
 use crate::request::context::RequestContext;
 use crate::request::error::{HttpError, rendered};
 use crate::request::route::{
-    BATCH_ROUTE, KEY_ROUTE, KEY64_ROUTE, KEYS_ROUTE, Operation, RENEW_ROUTE, RouteEntry, TXN_ROUTE,
+    BATCH_ROUTE, EXPORT_ROUTE, KEY_ROUTE, KEY64_ROUTE, KEYS_ROUTE, Operation, RENEW_ROUTE,
+    ROLLBACK_ROUTE, RouteEntry, SWITCH_CHECK_ROUTE, TXN_ROUTE,
 };
 use crate::request::trace;
 use tetrarch_placement::Right;
@@ -136,7 +137,7 @@ table! {
         get history::history => Need::QueryKey(Right::Read),
             [GROUP, NAMESPACE, KEY; InvalidCursor, Refused, SessionBehind, WatchOff];
     }
-    "/v1/ns/{ns}/rollback" => Request {
+    ROLLBACK_ROUTE => Request {
         post rollback::rollback => Need::Range(Right::Read),
             [GROUP, NAMESPACE, KEY, BODY, CONDITION, GROW, HISTORY; ConfirmationMissing, InvalidCursor,
              KeyNotFound, Unacknowledged, ViewGone];
@@ -170,7 +171,7 @@ table! {
         post convergence::pass => Need::Namespace(Right::Admin), [GROUP, NAMESPACE, LINK];
     }
     "/v1/ns/{ns}/vector" => Request { get export::vector => Need::Known, [GROUP, NAMESPACE]; }
-    "/v1/ns/{ns}/export" => Own {
+    EXPORT_ROUTE => Own {
         post export::export => Need::Namespace(Right::Read), [GROUP, NAMESPACE];
     }
     "/v1/ns/{ns}/import" => Own {
@@ -213,7 +214,7 @@ table! {
         delete mode_switch::cancel => Need::Namespace(Right::Admin),
             [GROUP, NAMESPACE, IDEMPOTENCY, CATALOG; NoSwitch];
     }
-    "/v1/namespaces/{ns}/switch/check" => Request {
+    SWITCH_CHECK_ROUTE => Request {
         post mode_switch::check => Need::Namespace(Right::Admin), [GROUP, NAMESPACE, BODY];
     }
     "/v1/namespaces/{ns}/restore" => Request {

@@ -45,6 +45,7 @@ use crate::limits::{
     BATCH_UNREAD_MAX,
 };
 use crate::request::access::check_known;
+use crate::request::conditions::IgnoredCondition;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::idempotency;
@@ -119,6 +120,9 @@ pub(crate) async fn batch(
         traces: state.traces.clone(),
     };
     let user_permit = state.permits.batch(&request_ctx.access)?;
+    if let Some(condition) = IgnoredCondition::find(&parts.headers) {
+        Box::pin(lines.refuse_writes(condition)).await?;
+    }
     let needs_reader = run.results.needs_reader.clone();
     let answer = answer(run, lines, &env.tasks, user_permit);
     let mut response = Response::new(Body::from_stream(answer));

@@ -11,6 +11,7 @@ use super::keys::envelope::json;
 use crate::ApiState;
 use crate::request::access::{check_key, check_range};
 use crate::request::body::{parse_json, read_long_json};
+use crate::request::conditions::refuse_conditions;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::key_selection::text_or_64;
@@ -66,6 +67,7 @@ pub(crate) async fn rollback(
                 RollbackKeys::Prefix(_) => check_range(access, right, &namespace, &keys.range())?,
             }
         }
+        refuse_conditions(&parts.headers)?;
         let is_all = matches!(&keys, RollbackKeys::Prefix(prefix) if prefix.is_empty());
         if is_all && text_header(&parts.headers, KV_CONFIRM)? != Some("prefix") {
             let detail = "rolling back all keys needs the header KV-Confirm: prefix";

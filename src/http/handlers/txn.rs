@@ -13,6 +13,7 @@ use crate::ApiState;
 use crate::limits::TXN_BODY_BYTES_MAX;
 use crate::request::access::{check_known, check_txn, operations_of};
 use crate::request::body::{parse_json, read_long_json};
+use crate::request::conditions::refuse_conditions;
 use crate::request::context::{RequestContext, record_group};
 use crate::request::error::HttpError;
 use crate::request::exact::{Exact, ExactTxn};
@@ -27,7 +28,7 @@ use crate::request::response_headers::KvHeaders;
 use crate::request::trace::KeyTrace;
 use tetrarch_model::{GroupId, KeyReply};
 use tetrarch_service::memory::txn_result_bytes;
-use tetrarch_service::{Condition, EntityTag, KeyStep, TxnRequest, TxnResult};
+use tetrarch_service::{Condition, EntityTag, KeyStep, Step, TxnRequest, TxnResult};
 use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
 
 /// Executes a transaction: several operations atomically, depending on conditions.
@@ -60,6 +61,9 @@ pub(crate) async fn txn(
         operations_of(&txn).for_each(|(_, key)| trace.add(key, false));
     }
     check_txn(&request_ctx.access, &namespace, &txn)?;
+    if txn.then.iter().chain(&txn.or_else).any(|step| matches!(step.step, Step::Write(_))) {
+        refuse_conditions(&parts.headers)?;
+    }
     let memory = reserve_result(state, request_ctx, txn_result_bytes(&txn)).await?;
     let done = match is_single {
         true => state.service.txn_in_one_group(&namespace, txn, context).await?,

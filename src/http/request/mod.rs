@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod body;
 pub(crate) mod client_certificate;
 pub(crate) mod concurrency_limits;
+pub(crate) mod conditions;
 pub(crate) mod context;
 pub(crate) mod cors;
 pub(crate) mod error;

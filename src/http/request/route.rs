@@ -6,6 +6,7 @@ use axum::routing::MethodRouter;
 use crate::ApiState;
 use crate::request::access::Need;
 use crate::request::concurrency_limits::LimitClass;
+use tetrarch_wire::{CUT_PATH, VERIFY_PATH};
 
 /// The route of a key in the path.
 pub(crate) const KEY_ROUTE: &str = "/v1/ns/{ns}/keys/{*key}";
@@ -24,6 +25,15 @@ pub(crate) const RENEW_ROUTE: &str = "/v1/leases/{id}/renew";
 
 /// The route of batches.
 pub(crate) const BATCH_ROUTE: &str = "/v1/ns/{ns}/batch";
+
+/// The route of rollbacks.
+pub(crate) const ROLLBACK_ROUTE: &str = "/v1/ns/{ns}/rollback";
+
+/// The route of exports.
+pub(crate) const EXPORT_ROUTE: &str = "/v1/ns/{ns}/export";
+
+/// The route that checks a mode switch.
+pub(crate) const SWITCH_CHECK_ROUTE: &str = "/v1/namespaces/{ns}/switch/check";
 
 /// A path and its handlers.
 pub(crate) struct RouteEntry {
@@ -73,9 +83,15 @@ impl RouteEntry {
         [KEY_ROUTE, KEY64_ROUTE, KEYS_ROUTE, TXN_ROUTE, BATCH_ROUTE].contains(&self.path)
     }
 
-    /// Returns whether its writes evaluate `If-Match` and `If-None-Match`.
-    pub(crate) fn has_conditional_writes(&self) -> bool {
-        [KEY_ROUTE, KEY64_ROUTE].contains(&self.path)
+    /// Returns whether each request with this method is a change that does not evaluate `If-Match` and its like.
+    pub(crate) fn is_unconditional_change(&self, method: &Method) -> bool {
+        let evaluates_them = [KEY_ROUTE, KEY64_ROUTE].contains(&self.path);
+        let only_reads =
+            [EXPORT_ROUTE, SWITCH_CHECK_ROUTE, VERIFY_PATH, CUT_PATH].contains(&self.path);
+        // Their handlers refuse the conditions if the body has a write.
+        let may_only_read = [TXN_ROUTE, BATCH_ROUTE, ROLLBACK_ROUTE].contains(&self.path);
+        let may_change = !method.is_safe() && self.need(method).is_some();
+        may_change && !(evaluates_them || only_reads || may_only_read)
     }
 
     /// Returns the pattern for an empty rest, which `{*rest}` does not match. The same handlers

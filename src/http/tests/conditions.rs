@@ -2,25 +2,119 @@
 
 use super::*;
 use crate::connection::routes::TABLE;
+use crate::request::route::{KEY_ROUTE, KEY64_ROUTE};
 
 const KEY: &str = "/v1/ns/default/keys/session";
+
+const CONDITIONS: [(&str, &str); 3] = [
+    ("if-match", "\"9-9\""),
+    ("if-none-match", "*"),
+    ("if-unmodified-since", "Sun, 06 Nov 1994 08:49:37 GMT"),
+];
+
+/// Headers that state no condition.
+const NO_CONDITIONS: [(&str, &str); 4] = [
+    ("if-match", ""),
+    ("if-none-match", " , "),
+    ("if-unmodified-since", ""),
+    ("if-unmodified-since", "yesterday"),
+];
+
+const TXN: &str = "/v1/ns/default/txn";
+const BATCH: &str = "/v1/ns/default/batch";
+const GET_LINE: &str = "{\"get\":\"session\"}\n";
+const PUT_LINE: &str = "{\"put\":\"session\",\"value\":\"new\"}\n";
+
+/// The routes that change nothing, although their method is POST.
+const READS: [&str; 4] = [
+    "/v1/ns/{ns}/export",
+    "/v1/namespaces/{ns}/switch/check",
+    "/v1/cluster/verify",
+    "/v1/cluster/cut",
+];
+
+/// Returns the path and the body of a request to a route. It has an effect if the route can have one.
+fn request_to(route: &str) -> (String, &'static str) {
+    let path = route.replace("{ns}", "default").replace(['{', '}', '*'], "");
+    match path.rsplit('/').next() {
+        Some("txn") => (path, r#"{"then":[{"get":"a"}],"else":[{"delete":"a"}]}"#),
+        Some("batch") => (path, PUT_LINE),
+        Some("rollback") => (format!("{path}?key=a"), r#"{"at":"1m"}"#),
+        _ => (path, ""),
+    }
+}
+
+fn is_refused_for(answer: &Answer, header: &str) -> bool {
+    answer.status == 400 && answer.problem().detail.contains(header)
+}
 
 #[tokio::test(start_paused = true)]
 async fn every_other_change_refuses_a_condition() {
     let api = TestApi::new(8);
     let mut refused = 0;
-    for entry in TABLE.iter().filter(|entry| !entry.has_conditional_writes()) {
-        let path = entry.path.replace("{ns}", "default").replace(['{', '}', '*'], "");
+    for entry in TABLE.iter().filter(|entry| ![KEY_ROUTE, KEY64_ROUTE].contains(&entry.path)) {
+        let (path, body) = request_to(entry.path);
         for method in entry.methods().filter(|method| !["get", "head"].contains(method)) {
-            for header in ["if-match", "if-none-match", "if-unmodified-since"] {
-                let answer = api.with(&method.to_uppercase(), &path, &[(header, "*")], "").await;
-                assert_eq!(answer.status, 400, "{method} {path}");
-                assert!(answer.problem().detail.contains(header), "{method} {path}");
-                refused += 1;
+            for condition in CONDITIONS {
+                let answer = api.with(&method.to_uppercase(), &path, &[condition], body).await;
+                let is_refused = is_refused_for(&answer, condition.0);
+                assert_eq!(is_refused, !READS.contains(&entry.path), "{method} {path}");
+                refused += u32::from(is_refused);
             }
         }
     }
     assert!(refused > 100, "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_that_only_reads_is_served_with_a_condition() {
+    let api = TestApi::new(8);
+    for (path, body) in [
+        (TXN, r#"{"then":[{"get":"a"}],"else":[{"get":"b"}]}"#),
+        (BATCH, GET_LINE),
+        (BATCH, ""),
+        ("/v1/ns/default/rollback?prefix=", r#"{"at":"1m","dry_run":true}"#),
+    ] {
+        for condition in CONDITIONS {
+            let answer = api.with("POST", path, &[condition], body).await;
+            assert_eq!(answer.status, 200, "{path} {body}");
+            assert!(!String::from_utf8_lossy(&answer.body).contains(condition.0), "{path} {body}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_list_and_invalid_date_are_no_conditions() {
+    let api = TestApi::new(8);
+    for header in NO_CONDITIONS {
+        let granted = api.with("POST", "/v1/leases", &[header], r#"{"ttl":"60s"}"#).await;
+        assert_eq!(granted.status, 201, "{header:?}");
+        assert_eq!(api.with("POST", BATCH, &[header], PUT_LINE).await.status, 200);
+        assert_eq!(api.request("DELETE", KEY, "").await.status, 204, "{header:?}");
+    }
+    let repeated = [("if-match", ""), ("if-match", "*")];
+    assert!(is_refused_for(&api.with("POST", "/v1/leases", &repeated, "").await, "if-match"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_with_a_condition_writes_nothing() {
+    let api = TestApi::new(8);
+    let condition = [("if-match", "*")];
+    let early_write = format!("{GET_LINE}{PUT_LINE}");
+    assert!(is_refused_for(&api.with("POST", BATCH, &condition, early_write).await, "if-match"));
+
+    let late_write = async_stream::stream! {
+        yield Ok::<_, std::convert::Infallible>(GET_LINE);
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        yield Ok(PUT_LINE);
+    };
+    let answer = api.with("POST", BATCH, &condition, Body::from_stream(late_write)).await;
+    let lines = serde_json::Deserializer::from_slice(&answer.body).into_iter();
+    let lines: Vec<serde_json::Value> = lines.map(Result::unwrap).collect();
+    assert_eq!(lines[0]["code"], "key_not_found");
+    assert_eq!(lines[1]["code"], "invalid");
+    assert_eq!(lines[1]["outcome"], "not_applied");
+    assert_eq!(api.request("GET", KEY, "").await.status, 404);
 }
 
 #[tokio::test(start_paused = true)]

@@ -206,3 +206,24 @@ async fn the_services_check_permissions_and_records_name_the_whole_target() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gateway_refuses_a_conditional_header_only_with_a_write() {
+    let cluster = start(Shape::default(), &["--layout", "etcd"]).await;
+    let key = json!({"key": "YQ=="});
+    for (path, body, status) in [
+        ("kv/put", key.clone(), 400),
+        ("kv/deleterange", key.clone(), 400),
+        ("kv/txn", json!({"failure": [{"request_put": key}]}), 400),
+        ("lease/grant", json!({"TTL": "60"}), 400),
+        ("kv/txn", json!({"success": [{"request_range": key}]}), 200),
+        ("kv/range", key.clone(), 200),
+        ("lease/leases", json!({}), 200),
+    ] {
+        let url = format!("{}/v3/{path}", cluster.etcd_url(1, "one"));
+        let request = reqwest::Client::new().post(url).header("if-match", "*");
+        let response = request.body(body.to_string()).send().await.unwrap();
+        assert_eq!(response.status(), status, "{path}");
+        assert_eq!(response.text().await.unwrap().contains("if-match"), status == 400, "{path}");
+    }
+}

@@ -20,6 +20,7 @@ use crate::limits::{
     BATCH_STOP_STALL_MAX, BODY_COPIES,
 };
 use crate::request::access::rights_of;
+use crate::request::conditions::IgnoredCondition;
 use crate::request::error::HttpError;
 use crate::request::parse_limits::{is_long, parsed_bytes};
 use tetrarch_model::WriteOp;
@@ -167,6 +168,11 @@ pub(super) struct LineReader {
     pub(super) inherited: Option<InheritedLines>,
     /// Whether the results of patches in an eventual namespace omit the value.
     pub(super) is_minimal: bool,
+    /// A condition in the headers of the request. Writes would ignore it, so they are refused.
+    condition: Option<IgnoredCondition>,
+    has_refused_write: bool,
+    /// The first chunk, if it was read before the response began.
+    read_ahead: Option<BatchChunk>,
     /// A line that did not fit into the chunk, and begins the next one.
     carried: Option<SizedLine>,
     /// The memory of the line at the start of the buffer, if it is long.
@@ -196,6 +202,9 @@ impl LineReader {
             limits,
             inherited: None,
             is_minimal: false,
+            condition: None,
+            has_refused_write: false,
+            read_ahead: None,
             carried: None,
             long_line: None,
             parsing: None,
@@ -203,8 +212,24 @@ impl LineReader {
         }
     }
 
+    /// Refuses all lines that write. Fails if the first chunk has one, while the status can still say so.
+    pub(super) async fn refuse_writes(
+        &mut self,
+        condition: IgnoredCondition,
+    ) -> Result<(), HttpError> {
+        let refusal = condition.refusal();
+        self.condition = Some(condition);
+        if let NextChunk::Chunk(first) = self.next().await {
+            self.read_ahead = Some(first);
+        }
+        if self.has_refused_write { Err(refusal) } else { Ok(()) }
+    }
+
     /// Returns the next chunk, or why there is none. Cancel-safe.
     pub(super) async fn next(&mut self) -> NextChunk {
+        if let Some(first) = self.read_ahead.take() {
+            return NextChunk::Chunk(first);
+        }
         loop {
             let lacking = self.take_lines();
             let is_last = self.body_end.is_some() || lacking.is_some();
@@ -340,6 +365,12 @@ impl LineReader {
         let earlier = || earlier_result(self.inherited.as_ref()?, self.mode, self.number, &text);
         let (id, mut step) =
             refusal.or_else(earlier).unwrap_or_else(|| parse_line(self.mode, &text));
+        if let Some(condition) = &self.condition
+            && step.as_ref().is_ok_and(|op| !op.is_read())
+        {
+            step = Err(condition.refusal());
+            self.has_refused_write = true;
+        }
         if let Ok(ParsedOp::Eventual(_, EventualBatchStep::Write(write, _))) = &mut step {
             write.return_view &= !self.is_minimal;
         }
