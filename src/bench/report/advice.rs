@@ -56,17 +56,13 @@ pub fn advice(trace: &Replay, report: &Report) -> Vec<String> {
     sentences
 }
 
-fn count_writes(trace: &Replay) -> usize {
-    trace.steps.iter().filter(|step| !matches!(step.operation.op, Op::Read(_))).count()
-}
-
 fn is_linearizable_only(trace: &Replay) -> bool {
     !trace.linearizable_requests.is_empty()
 }
 
 /// Says what the recording lacks, if it is too short.
 fn shortage(trace: &Replay) -> Option<String> {
-    let writes = count_writes(trace);
+    let writes = trace.writes();
     let requests = trace.steps.len();
     let is_short = trace.recorded < RECORDED_MIN
         || requests < REQUESTS_MIN
@@ -192,7 +188,7 @@ fn recommendation(trace: &Replay, candidates: Option<&[Candidate<'_>]>) -> Strin
 
 /// Returns the advice for unconditional read-modify-writes of keys that may have several writers, if there are any.
 fn advice_for_rewrites(trace: &Replay, linearizable: &str) -> Option<String> {
-    let writes = count_writes(trace);
+    let writes = trace.writes();
     let shared = trace.puts_after_reads.several_writers;
     let maybe_shared = trace.puts_after_reads.unknown_writers;
     if shared > 0 {
@@ -237,6 +233,7 @@ fn fastest_safe_mode(trace: &Replay, candidates: &[Candidate<'_>]) -> String {
         (Some(Mode::Lww), _) if puts.one_writer > 0 && puts.at_risk() == 0 => "Take lww if each key keeps its one writer, which stays at one node, and reads may be stale; otherwise linearizable.".to_owned(),
         (Some(Mode::Lww), _) => "Take lww if no write is computed from a read, and reads may be stale; otherwise linearizable.".to_owned(),
         (Some(Mode::Counter), _) => "Take counter if all amounts are integers, reads may be stale and no invariant depends on these keys; otherwise linearizable.".to_owned(),
+        (Some(mode), _) if puts.at_risk() > 0 => format!("Take {mode} if no put is computed from a read, reads may be stale and no invariant depends on these keys; otherwise linearizable."),
         (Some(mode), _) => format!("Take {mode} if reads may be stale and no invariant depends on these keys; otherwise linearizable."),
         (None, Some(_)) => "Take linearizable, with read=session where a read need not see the latest writes of other clients.".to_owned(),
         (None, None) => "Take linearizable: no measured mode serves these requests, speeds up their writes, and cannot lose updates.".to_owned(),

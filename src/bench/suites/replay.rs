@@ -27,7 +27,7 @@ use std::time::Duration;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 pub use self::origins::{MainRegion, Origins, SiteSource, Sites};
-use self::requests::{Request, TraceReader};
+use self::requests::{OTHER_WRITES, Request, TraceReader};
 pub use self::writers::PutsAfterReads;
 use super::trace_file::{NODE_DISCONNECTED, TraceError, read};
 use crate::arrivals::Arrival;
@@ -112,10 +112,13 @@ impl Replay {
             let operation = ChosenOperation { op, pick, bytes: request.bytes };
             Step { at: at.unwrap_or(Duration::MAX), site, operation }
         };
+        // The puts beside many patches are skipped only here, since they too can lose updates.
+        let placed = reader.requests.iter().zip(places);
+        let replayed = placed.filter(|(request, _)| request.kind.is_replayed_in(workload));
         Ok(Self {
             head: summary.head,
             workload,
-            steps: reader.requests.iter().zip(places).map(to_step).collect(),
+            steps: replayed.map(to_step).collect(),
             keys: reader.keys.len() as u64,
             eventual_modes: reader.eventual_modes(),
             skipped_requests: reader.skipped_requests,
@@ -133,6 +136,13 @@ impl Replay {
     /// Returns whether requests or nodes are missing in the recording.
     pub const fn has_gaps(&self) -> bool {
         self.missed > 0 || self.node_disconnected || !self.origins.unrecorded_nodes.is_empty()
+    }
+
+    /// Returns the number of its writes of single keys, including those that are skipped.
+    pub fn writes(&self) -> usize {
+        let replayed = self.steps.iter().filter(|step| !matches!(step.operation.op, Op::Read(_)));
+        let skipped = self.skipped_requests.get(OTHER_WRITES).copied().unwrap_or(0);
+        replayed.count().saturating_add(usize::try_from(skipped).unwrap_or(usize::MAX))
     }
 
     /// Returns its duration.
@@ -208,7 +218,7 @@ impl fmt::Display for Replay {
         }
         let rewrites =
             self.puts_after_reads.several_writers + self.puts_after_reads.unknown_writers;
-        if rewrites > 0 {
+        if rewrites > 0 && self.workload == Workload::YcsbF {
             write!(
                 f,
                 " {rewrites} unconditional puts are replayed as read-modify-write, with If-Match in the \

@@ -7,6 +7,8 @@ use crate::suites::replay::tests::traffic::{ADD, GET, PUT, Traffic};
 
 const TWO_REGIONS: [&str; 4] = ["eu/a", "eu/b", "eu/c", "us/a"];
 
+const MERGE: &str = r#""patch","kind":"merge""#;
+
 /// The workload of runs in which `lww` loses updates.
 const LOSSY: &str = "ycsb-f";
 /// The workload of runs in which no mode loses an update.
@@ -48,7 +50,7 @@ fn advice_follows_from_the_requests_and_the_runs() {
         (PUT, LOSSLESS, 80, "Take lww if no write", "lww, lww-ack2, mv can serve"),
         (conditional, LOSSY, 80, "Take linearizable, with read=session", "writes: 400)"),
         (r#""get","read":"bounded""#, LOSSLESS, 80, "Take linearizable", "bounded reads: 400)"),
-        (r#""patch","kind":"merge""#, LOSSLESS, 80, "Take map if", "the same field"),
+        (MERGE, LOSSLESS, 80, "Take map if", "the same field"),
         (r#""patch","kind":"set-remove""#, LOSSLESS, 80, "Take set if", "a removal misses"),
     ] {
         assert_advice(&advise(&shared_key(&[op]), workload, rtt), begin, part);
@@ -158,4 +160,32 @@ fn busy_node_without_a_zone_is_not_taken_for_a_region() {
     for traffic in [at_first_node(), at_first_node().in_zones(&["", "", ""])] {
         assert_advice(&advise(&traffic, LOSSY, 80), "Take counter", "lacks the zones");
     }
+}
+
+/// Three sites patch one key. In every twentieth round one of them also sends these requests for another key.
+fn patches_beside(patch: &str, ops: &[&str]) -> Traffic {
+    Traffic::rounds(|traffic, round| {
+        traffic.send(patch, 0, 1 + round % 3, 0);
+        if round % 20 == 0 {
+            ops.iter().for_each(|op| traffic.send(op, 1, 1 + round % 3, 0));
+        }
+    })
+}
+
+#[test]
+fn read_modify_writes_are_found_beside_many_patches() {
+    for patch in [ADD, MERGE, r#""patch","kind":"set-add""#] {
+        let advice = advise(&patches_beside(patch, &[GET, PUT]), LOSSLESS, 80);
+        let begin = "Take linearizable, and send a patch or If-Match: 20 of the 420 writes";
+        assert_advice(&advice, begin, "cannot tell what it loses of the 20");
+        assert!(!advice.contains("loses no") && !advice.contains("lost none"), "{advice}");
+    }
+}
+
+#[test]
+fn occasional_read_before_puts_limits_the_advice_for_a_map() {
+    let advice = advise(&patches_beside(MERGE, &[GET, PUT, PUT]), LOSSLESS, 80);
+    assert_advice(&advice, "Take map if no put is computed from a read,", "cannot tell what it");
+    let advice = advise(&patches_beside(MERGE, &[PUT]), LOSSLESS, 80);
+    assert_advice(&advice, "Take map if reads may be stale", "the same field");
 }

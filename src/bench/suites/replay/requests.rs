@@ -12,6 +12,9 @@ use tetrarch_wire::TraceRecord;
 /// If at least so many percent of the updates are one kind of patch, only those are replayed.
 const DOMINANT_PERCENT: usize = 90;
 
+/// The name under which the remaining updates are counted as skipped.
+pub(super) const OTHER_WRITES: &str = "other writes";
+
 /// A read or write of one key.
 pub(super) struct Request {
     pub(super) at_us: u64,
@@ -73,6 +76,11 @@ impl Kind {
         }
     }
 
+    /// Returns whether a workload replays requests of this kind. That of read-modify-writes replays all.
+    pub(super) fn is_replayed_in(self, workload: Workload) -> bool {
+        workload == Workload::YcsbF || self.workload().is_none_or(|own| own == workload)
+    }
+
     pub(super) const fn op(self, workload: Workload, key: u64, site: u64) -> Op {
         match (self, workload) {
             (Self::Read, _) => Op::Read(key),
@@ -121,7 +129,7 @@ pub(super) struct TraceReader {
 }
 
 impl TraceReader {
-    /// Returns the workload of the replay, and skips the few updates that do not fit it.
+    /// Returns the workload of the replay, and counts the few updates that do not fit it as skipped.
     pub(super) fn select_workload(&mut self) -> Workload {
         let updates = || self.requests.iter().filter_map(|request| request.kind.workload());
         let all = updates().count();
@@ -131,8 +139,7 @@ impl TraceReader {
             patches.into_iter().find(|(_, many)| many * 100 >= DOMINANT_PERCENT * all.max(1));
         let Some((workload, many)) = dominant else { return Workload::YcsbF };
         if many < all {
-            self.requests.retain(|request| request.kind.workload().is_none_or(|of| of == workload));
-            self.skipped_requests.insert("other writes".to_owned(), (all - many) as u64);
+            self.skipped_requests.insert(OTHER_WRITES.to_owned(), (all - many) as u64);
         }
         workload
     }

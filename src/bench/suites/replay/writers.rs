@@ -53,16 +53,26 @@ impl PutsAfterReads {
     fn mark_key(&mut self, requests: &mut [&mut Request], source: SiteSource) {
         let puts = match_puts(requests);
         let is_regular = 100 * puts.matched >= MATCHED_PERCENT * puts.all;
-        let count = match count_writers(requests, source, puts.has_race) {
-            Writers::One => return self.one_writer += puts.after_any_read,
-            _ if !is_regular => return self.irregular += puts.after_any_read,
-            Writers::Several => &mut self.several_writers,
-            Writers::Unknown => &mut self.unknown_writers,
-        };
-        *count += puts.all;
-        for put in requests.iter_mut().filter(|request| request.kind == Kind::Put) {
-            put.kind = Kind::Rewrite;
+        match count_writers(requests, source, puts.has_race) {
+            Writers::One => self.one_writer += puts.after_any_read,
+            Writers::Several | Writers::Unknown if !is_regular => {
+                self.irregular += puts.after_any_read;
+            }
+            Writers::Several => {
+                self.several_writers += puts.all;
+                mark_as_rewrites(requests);
+            }
+            Writers::Unknown => {
+                self.unknown_writers += puts.all;
+                mark_as_rewrites(requests);
+            }
         }
+    }
+}
+
+fn mark_as_rewrites(requests: &mut [&mut Request]) {
+    for put in requests.iter_mut().filter(|request| request.kind == Kind::Put) {
+        put.kind = Kind::Rewrite;
     }
 }
 
