@@ -15,12 +15,12 @@ use super::run::RunContext;
 use super::run_spec::RunSpec;
 use super::test_cluster::region_of;
 use tetrarch_client::{Client, ClientError};
-use tetrarch_wire::HomeSettings;
+use tetrarch_wire::{HomeSettings, Outcome};
 
-/// The pause before the creation of a home is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The pause between two checks of whether the cluster knows the zones of its nodes.
+const ZONES_CHECK_PAUSE: Duration = Duration::from_millis(200);
 
-/// Creates the namespaces for a run at so many sites, and returns their names.
+/// Creates the namespaces for a run at so many sites, and returns their names. After a failure, no home remains.
 pub(crate) async fn create(
     context: &RunContext<'_>,
     spec: &RunSpec,
@@ -34,11 +34,20 @@ pub(crate) async fn create(
         first_client(context).create_namespace(&namespace).await?;
         return Ok(vec![name]);
     }
+    wait_for_zones(context).await;
     let mut names = Vec::new();
     for site in sites_with_a_home(spec, sites) {
         let home_name = format!("{name}-{site}");
-        create_home(context, &home_name, site).await?;
-        names.push(home_name);
+        let created = create_home(context, &home_name, site).await;
+        let is_refused =
+            created.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied);
+        if !is_refused {
+            names.push(home_name);
+        }
+        if let Err(error) = created {
+            delete(context, &names).await;
+            return Err(error);
+        }
     }
     Ok(names)
 }
@@ -63,17 +72,28 @@ fn sites_with_a_home(spec: &RunSpec, sites: u64) -> Vec<u64> {
     (1..=sites).max_by_key(requests_of).into_iter().collect()
 }
 
-/// Creates a home at a site. It retries, since a new cluster may not know the zones of all its nodes yet.
+/// Waits until the cluster knows the zones of all its nodes, which a new one may not. After the time limit, the refusal
+/// of a home says which zone lacks nodes.
+async fn wait_for_zones(context: &RunContext<'_>) {
+    let clock = &context.env.clock;
+    let deadline = clock.now() + BENCH_SETTLE_MAX;
+    while count_known_zones(context).await < context.clients.len() && clock.now() < deadline {
+        tokio::time::sleep(ZONES_CHECK_PAUSE).await;
+    }
+}
+
+/// Returns the number of nodes whose zone the cluster is known to have.
+async fn count_known_zones(context: &RunContext<'_>) -> usize {
+    let status = first_client(context).cluster_status().await;
+    let Some(placement) = status.ok().and_then(|status| status.placement) else { return 0 };
+    placement.nodes.iter().filter(|node| !node.zone.is_empty()).count()
+}
+
 async fn create_home(context: &RunContext<'_>, name: &str, site: u64) -> Result<(), ClientError> {
     let namespace = Mode::LinearizableHome.namespace(name);
     let home = HomeSettings { home: Some(region_of(site)), read_zones: None };
-    let clock = &context.env.clock;
-    let deadline = clock.now() + BENCH_SETTLE_MAX;
-    loop {
-        match first_client(context).create_home(&namespace, &home).await {
-            Ok(_) => return Ok(()),
-            Err(error) if clock.now() > deadline => return Err(error),
-            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
-        }
-    }
+    first_client(context).create_home(&namespace, &home).await.map(drop)
 }
+
+#[cfg(test)]
+mod tests;
