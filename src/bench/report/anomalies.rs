@@ -14,7 +14,7 @@ use crate::results::{Report, Run};
 /// Returns the section.
 pub(super) fn section(report: &Report) -> Html {
     let content = html! { (counters(report)) (carts(report)) (others(report)) (money(report)) };
-    titled("Application anomalies", &content)
+    titled("Application anomalies", content)
 }
 
 fn head(what: &str, of: &[&str]) -> Html {

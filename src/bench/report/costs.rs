@@ -68,7 +68,7 @@ pub(super) fn bytes(report: &Report) -> Html {
         }
         (by_topology(report))
     };
-    titled("Replication traffic", &content)
+    titled("Replication traffic", content)
 }
 
 /// Returns the same by topology, for runs with enough nodes for a difference.

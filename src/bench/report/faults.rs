@@ -43,7 +43,7 @@ pub(super) fn availability(report: &Report) -> Result<Html, PageError> {
             }
         }
     };
-    Ok(titled("Availability during faults", &content))
+    Ok(titled("Availability during faults", content))
 }
 
 fn picture(report: &Report, run: &Run) -> Result<Html, PageError> {
@@ -151,7 +151,7 @@ pub(super) fn converge(report: &Report) -> Result<Html, PageError> {
             }
         }
     };
-    Ok(titled("Convergence time", &content))
+    Ok(titled("Convergence time", content))
 }
 
 /// Returns a table cell with a bar in proportion to the value.

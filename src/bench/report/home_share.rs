@@ -47,7 +47,7 @@ pub(super) fn section(report: &Report) -> Result<Html, PageError> {
     }
     Ok(titled(
         "Latency by the share of requests that stay at home",
-        &html! { @for card in cards { (card) } },
+        html! { @for card in cards { (card) } },
     ))
 }
 

@@ -112,9 +112,12 @@ pub fn write_page(path: &Path, report: &Report) -> Result<(), PageError> {
 }
 
 /// Returns a section with its heading, or nothing if it has no content.
-fn titled(title: &str, content: &Html) -> Html {
-    let is_empty = content.clone().into_string().is_empty();
-    html! { @if !is_empty { h2 { (title) } (content) } }
+fn titled(title: &str, content: Html) -> Html {
+    let content = content.into_string();
+    if content.is_empty() {
+        return Html::default();
+    }
+    html! { h2 { (title) } (Html::from_already_escaped(content)) }
 }
 
 #[cfg(test)]

@@ -206,12 +206,15 @@ pub trait HandshakePolicy: Send + Sync + Debug {
 /// Why bytes are neither a `Hello` nor a `HandshakeRejection` of a known version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
+    /// There are no bytes.
+    #[error("the message is empty")]
+    Empty,
     /// Another format version.
-    #[error("unknown handshake format {0:?}")]
-    Format(Option<u8>),
+    #[error("unknown handshake format {0}")]
+    Format(u8),
     /// The bytes cannot be decoded.
-    #[error("malformed message: {0:?}")]
-    Malformed(postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>),
+    #[error("the message ends too early, or has an invalid value")]
+    Malformed,
 }
 
 impl Hello {
@@ -226,7 +229,8 @@ impl Hello {
         if rest.is_empty() {
             return Ok(hello);
         }
-        Ok(Self { lineage: postcard::from_bytes(rest).map_err(HelloError::Malformed)?, ..hello })
+        let lineage = postcard::from_bytes(rest).map_err(|_why| HelloError::Malformed)?;
+        Ok(Self { lineage, ..hello })
     }
 }
 
@@ -250,8 +254,11 @@ fn encode<T: Serialize>(value: &T) -> Bytes {
 
 fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), HelloError> {
     match bytes.split_first() {
-        Some((&FORMAT, rest)) => postcard::take_from_bytes(rest).map_err(HelloError::Malformed),
-        other => Err(HelloError::Format(other.map(|(format, _)| *format))),
+        Some((&FORMAT, rest)) => {
+            postcard::take_from_bytes(rest).map_err(|_why| HelloError::Malformed)
+        }
+        Some((&format, _)) => Err(HelloError::Format(format)),
+        None => Err(HelloError::Empty),
     }
 }
 
@@ -284,8 +291,8 @@ mod tests {
 
     #[test]
     fn unknown_format_is_reported() {
-        assert_eq!(Hello::decode(&[]).unwrap_err(), HelloError::Format(None));
-        assert_eq!(Hello::decode(&[7, 1, 2]).unwrap_err(), HelloError::Format(Some(7)));
-        assert!(matches!(Hello::decode(&[FORMAT, 1]), Err(HelloError::Malformed(_))));
+        assert_eq!(Hello::decode(&[]).unwrap_err(), HelloError::Empty);
+        assert_eq!(Hello::decode(&[7, 1, 2]).unwrap_err(), HelloError::Format(7));
+        assert_eq!(Hello::decode(&[FORMAT, 1]).unwrap_err(), HelloError::Malformed);
     }
 }
