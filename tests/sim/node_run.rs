@@ -103,6 +103,10 @@ impl Disk for NodeRunDisk {
         self.running()?.create_dir(path)
     }
 
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.running()?.remove_dir(path)
+    }
+
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         self.running()?.list(path)
     }

@@ -12,9 +12,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use super::files::Files;
 use super::format::corrupt;
 use super::manifest::{MANIFEST, Manifest};
-use super::store::Files;
 use super::stored_file::{SUSPECT, StoredFile, remove_quietly};
 use super::{Checkpoint, Parts};
 use crate::{Disk, GroupId, StorageError};
@@ -65,7 +65,7 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, StorageE
     Ok(names.iter().filter_map(|name| name.file_name().map(PathBuf::from)).collect())
 }
 
-/// Returns whether any group has had a checkpoint on this disk.
+/// Returns whether any group has had a checkpoint on this disk. One directory stays even if all groups are dropped.
 pub fn has_checkpoints(disk: &dyn Disk) -> Result<bool, StorageError> {
     Ok(list(disk, Path::new(ROOT))?.iter().any(|name| group_of(name).is_some()))
 }
@@ -152,7 +152,7 @@ impl<'a> Directory<'a> {
     }
 
     fn kept(&self, name: &Path) -> StoredFile {
-        StoredFile::new(self.files.disk.clone(), directory(self.group).join(name), true)
+        StoredFile::kept(self.files.disk.clone(), directory(self.group).join(name))
     }
 
     fn open_whole(&self) -> Result<Option<Parts>, StorageError> {

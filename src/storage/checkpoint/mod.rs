@@ -18,6 +18,7 @@ mod cursor;
 mod deletion_vector;
 mod directory;
 mod examine;
+mod files;
 mod filter;
 mod format;
 mod frozen_rows;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use super::bundle::MAGIC;
 use super::directory::{TEMPORARY_FILE, directory};
+use super::files::Files;
 use super::format::{corrupt, part_length};
 use super::manifest::Manifest;
-use super::store::Files;
 use super::stored_file::StoredFile;
 use super::{Checkpoint, Parts};
 use crate::limits::CHECKPOINT_SYNC_BYTES;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -17,16 +17,14 @@ use super::directory::{
     DROPPED, Directory, HISTORY_FILE, ROOT, ROWS_FILE, TEMPORARY_FILE, directory, group_of,
     link_path, list, parse_name,
 };
-use super::format::corrupt;
-use super::history_file::HistoryTables;
-use super::manifest::{FileEntry, MANIFEST, Manifest};
-use super::open_files::OpenFiles;
+use super::files::Files;
+use super::manifest::MANIFEST;
 use super::replaced::ReplacedCheckpoints;
 use super::rows_file::{NextRow, write_filtered_base, write_increment};
 use super::stored_file::{SUSPECT, StoredFile, remove_quietly};
 use super::{
     Applied, Checkpoint, CheckpointFile, CheckpointReceiver, HistoryFile, LinkedSegment, Parts,
-    RowsFile, Table, Writer,
+    RowsFile, Writer,
 };
 use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_BLOCKS_USUAL};
 use crate::log::Segment;
@@ -37,89 +35,6 @@ use tetrarch_runtime::descriptors::Descriptors;
 /// The group whose checkpoints are always whole. It is small, and tells an older release that it cannot
 /// use the directory.
 const WHOLE_GROUP: GroupId = 0;
-
-/// Creates and opens the files of checkpoints.
-#[derive(Debug)]
-pub(super) struct Files {
-    pub(super) disk: Arc<dyn Disk>,
-    open: Arc<OpenFiles>,
-    history: Arc<HistoryTables>,
-    next_number: AtomicU64,
-}
-
-impl Files {
-    /// Returns an unused path in the group's directory, which is created if it is missing.
-    fn new_path(&self, group: GroupId, kind: &str) -> Result<PathBuf, StorageError> {
-        let dir = directory(group);
-        self.disk
-            .create_dir(&dir)
-            .map_err(|e| StorageError::write("create checkpoint directory", &dir, e))?;
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        Ok(dir.join(format!("{number}.{kind}")))
-    }
-
-    /// Returns the handle of a future file, which is removed unless a checkpoint keeps it.
-    pub(super) fn new_file(&self, group: GroupId, kind: &str) -> Result<StoredFile, StorageError> {
-        Ok(StoredFile::new(self.disk.clone(), self.new_path(group, kind)?, false))
-    }
-
-    pub(super) fn open_rows(
-        &self,
-        stored: StoredFile,
-        is_increment: bool,
-    ) -> Result<RowsFile, StorageError> {
-        let table = Table::stored(&stored, &self.open)?;
-        RowsFile::of(stored, table, is_increment)
-    }
-
-    /// Opens the files of a manifest in its order. `without_history` gets the index and the error of each
-    /// history file that cannot be opened, and may accept that.
-    pub(super) fn open_parts(
-        &self,
-        manifest: &Manifest,
-        file: &mut dyn FnMut(&Path) -> StoredFile,
-        without_history: &mut dyn FnMut(u64, StorageError) -> Result<(), StorageError>,
-    ) -> Result<Parts, StorageError> {
-        let check = |entry: &FileEntry, stored: &StoredFile, found| match found
-            == (manifest.group, entry.index)
-        {
-            true => Ok(()),
-            false => Err(corrupt(stored.path(), 0, "the file is not the one of the manifest")),
-        };
-        let (mut rows, mut history) = (Vec::new(), Vec::new());
-        for entry in &manifest.rows {
-            let mut opened = self.open_rows(file(entry.name.as_ref()), !rows.is_empty())?;
-            opened.vector.clone_from(&entry.vector);
-            check(entry, &opened.stored, (opened.table.group(), opened.table.applied().index))?;
-            rows.push(opened);
-        }
-        for entry in &manifest.history {
-            let opened = self.history.open(file(entry.name.as_ref()));
-            match opened.and_then(|found| {
-                check(entry, &found.stored, (found.group, found.index)).map(|()| found)
-            }) {
-                Ok(opened) => history.push(opened),
-                Err(error) => without_history(entry.index, error)?,
-            }
-        }
-        let applied = Applied { index: manifest.index, metadata: manifest.metadata.clone() };
-        let floors = manifest.floors.clone();
-        Ok(Parts { group: manifest.group, applied, rows, history, floors, is_whole: false })
-    }
-
-    pub(super) fn sync(&self, dir: &Path) -> Result<(), StorageError> {
-        self.disk.sync_dir(dir).map_err(|e| StorageError::io("sync checkpoint directory", dir, e))
-    }
-
-    fn sync_above(&self) -> Result<(), StorageError> {
-        self.sync(Path::new(ROOT))?;
-        self.sync(Path::new(""))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
-        self.disk.rename(from, to).map_err(|e| StorageError::io("rename checkpoint", to, e))
-    }
-}
 
 /// All checkpoints of a node.
 #[derive(Debug)]
@@ -179,15 +94,14 @@ impl CheckpointStore {
                 store.leftovers.lock().insert(group, leftovers);
             }
         }
+        files.remove_empty_directories(&store.groups())?;
         Ok((store, damaged))
     }
 
     /// Creates a store that knows no checkpoint, with at most `max` open files.
     pub(super) fn with_files_open(disk: Arc<dyn Disk>, max: usize) -> Self {
-        let open = OpenFiles::new(max);
-        let history = HistoryTables::new(Arc::clone(&open));
         Self {
-            files: Arc::new(Files { disk, open, history, next_number: AtomicU64::new(0) }),
+            files: Arc::new(Files::new(disk, max)),
             current: Mutex::default(),
             replaced: ReplacedCheckpoints::default(),
             leftovers: Mutex::default(),
@@ -204,7 +118,7 @@ impl CheckpointStore {
     }
 
     #[cfg(test)]
-    pub(super) fn open_files(&self) -> &OpenFiles {
+    pub(super) fn open_files(&self) -> &super::open_files::OpenFiles {
         &self.files.open
     }
 
@@ -250,7 +164,7 @@ impl CheckpointStore {
     /// Returns an unused temporary path in the group's directory.
     #[cfg(test)]
     pub(crate) fn temporary(&self, group: GroupId) -> Result<PathBuf, StorageError> {
-        self.files.new_path(group, TEMPORARY_FILE)
+        Ok(self.files.new_file(group, TEMPORARY_FILE)?.path().to_owned())
     }
 
     pub(crate) fn receive(&self, group: GroupId) -> CheckpointReceiver {
@@ -397,7 +311,7 @@ impl CheckpointStore {
         // The parent directories are synced too, because the first checkpoint of a group created them.
         files.sync(&dir)?;
         files.sync_above()?;
-        let stored = StoredFile::new(files.disk.clone(), final_path, true);
+        let stored = StoredFile::kept(files.disk.clone(), final_path);
         let checkpoint = Checkpoint::new(Parts::whole(files.open_rows(stored, false)?));
         self.make_current(&checkpoint);
         Ok(checkpoint)
@@ -431,12 +345,17 @@ impl CheckpointStore {
     }
 
     /// Removes a group's checkpoint durably. A file with a handle is removed with the last one. The
-    /// directory stays.
+    /// directory is removed by the first call, for any group, or the first start that finds it empty.
     pub(crate) fn forget(&self, group: GroupId) -> Result<(), StorageError> {
-        let (files, dir) = (&*self.files, directory(group));
-        if self.current(group).is_none() && !self.has_leftovers(group) {
-            return Ok(());
+        if self.current(group).is_some() || self.has_leftovers(group) {
+            self.remove_checkpoint(group)?;
         }
+        self.files.remove_empty_directories(&self.groups())
+    }
+
+    fn remove_checkpoint(&self, group: GroupId) -> Result<(), StorageError> {
+        let (files, dir) = (&*self.files, directory(group));
+        let _guard = files.guard_directory(group);
         let has_manifest = !self.is_copying && list(&*files.disk, &dir)?.contains(&MANIFEST.into());
         if has_manifest {
             // A base that was a whole checkpoint must not become one again.
@@ -446,11 +365,7 @@ impl CheckpointStore {
         let old = self.current.lock().remove(&group);
         self.outdated_manifests.lock().remove(&group);
         self.remove_files(group, old, None);
-        files.sync(&dir)?;
-        if has_manifest && list(&*files.disk, &dir)? == [Path::new(DROPPED)] {
-            remove_quietly(&*files.disk, &dir.join(DROPPED));
-        }
-        Ok(())
+        files.sync(&dir)
     }
 
     /// Removes history files at once, also if the manifest still names them: the disk has no space for a

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::directory::link_path;
+use super::files::DirectoryGuard;
 use crate::{Disk, OpenMode};
 
 /// The name of the empty file that makes the next start check all files of a group.
@@ -24,17 +25,21 @@ struct Shared {
     is_kept: AtomicBool,
     /// The segments to which the file has links, which are removed with it.
     segments: Mutex<Vec<u64>>,
+    /// Keeps the directory for a file that may not exist yet.
+    _directory: Option<Arc<DirectoryGuard>>,
 }
 
 impl StoredFile {
-    /// Creates the handle of a file that is removed with its last handle, unless it is kept.
-    pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, is_kept: bool) -> Self {
-        Self(Arc::new(Shared {
-            disk,
-            path,
-            is_kept: AtomicBool::new(is_kept),
-            segments: Mutex::default(),
-        }))
+    /// Creates the handle of a file that a durable checkpoint has.
+    pub(super) fn kept(disk: Arc<dyn Disk>, path: PathBuf) -> Self {
+        let (is_kept, segments) = (AtomicBool::new(true), Mutex::default());
+        Self(Arc::new(Shared { disk, path, is_kept, segments, _directory: None }))
+    }
+
+    /// Creates the handle of a file that does not exist yet. It is removed with its last handle, unless it is kept.
+    pub(super) fn future(disk: Arc<dyn Disk>, path: PathBuf, guard: Arc<DirectoryGuard>) -> Self {
+        let (is_kept, segments) = (AtomicBool::new(false), Mutex::default());
+        Self(Arc::new(Shared { disk, path, is_kept, segments, _directory: Some(guard) }))
     }
 
     pub(super) fn disk(&self) -> &dyn Disk {

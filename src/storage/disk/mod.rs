@@ -55,6 +55,9 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Creates a directory and its parents; no error if it exists.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
+    /// Removes a directory; fails if it is not empty.
+    fn remove_dir(&self, path: &Path) -> io::Result<()>;
+
     /// Returns the names in a directory, sorted; none if the directory does not exist.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
 

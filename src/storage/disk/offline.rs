@@ -91,6 +91,11 @@ impl Disk for OfflineDisk {
         self.new.as_ref().map_or(Ok(()), |new| new.create_dir(path))
     }
 
+    /// Has no effect: [`Self::list`] does not show whether a directory has new files.
+    fn remove_dir(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the names in the old directory only.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         let mut names = self.old.list(path)?;

@@ -70,6 +70,10 @@ impl Disk for RealDisk {
         fs::create_dir_all(self.root.join(path))
     }
 
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        fs::remove_dir(self.root.join(path))
+    }
+
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         let entries = match fs::read_dir(self.root.join(path)) {
             Ok(entries) => entries,

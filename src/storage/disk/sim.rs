@@ -9,8 +9,8 @@
 //! all, or any sectors, as left by drives that reorder writes. Of the names changed after the last
 //! `sync_dir` of their directory, some are kept. A failed sync makes nothing durable, and neither
 //! does the next one: the system regards those bytes as written, and reads return them until
-//! `forget`. Directories are durable at once. Files that were opened before a power cut return
-//! errors.
+//! `forget`. Directories are durable at once, but a removed one returns with a file whose removal
+//! is lost. Files that were opened before a power cut return errors.
 
 mod volume;
 
@@ -140,6 +140,9 @@ impl SimDisk {
             }
         }
         inner.names = inner.durable_names.clone();
+        let parents: Vec<_> =
+            inner.names.keys().filter_map(|name| name.parent()).map(Path::to_owned).collect();
+        inner.directories.extend(parents);
         let named: BTreeSet<u64> = inner.names.values().copied().collect();
         inner.files.retain(|id, _| named.contains(id));
         for content in inner.files.values_mut() {
@@ -321,6 +324,17 @@ impl Disk for SimDisk {
         inner.check()?;
         inner.directories.extend(path.ancestors().map(Path::to_owned));
         Ok(())
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        if !self.list(path)?.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        let mut inner = self.inner.lock();
+        if !inner.directories.remove(path) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        inner.operate()
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {

@@ -68,8 +68,11 @@ fn names_are_listed_renamed_and_removed() {
         assert_eq!(disk.open(b, OpenMode::Read).unwrap().len().unwrap(), 1);
         assert!(disk.open(b, OpenMode::Read).unwrap().write_at(0, b"y").is_err());
         assert!(!disk.exists(a).unwrap());
+        assert!(disk.remove_dir(Path::new("d")).is_err());
         disk.remove(b).unwrap();
         assert!(disk.remove(b).is_err());
+        disk.remove_dir(Path::new("d")).unwrap();
+        assert!(!disk.exists(Path::new("d")).unwrap());
         assert!(disk.free_bytes().unwrap() > 0);
     }
 }

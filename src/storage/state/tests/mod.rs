@@ -7,6 +7,7 @@ mod costs;
 mod crash;
 mod deletion_vectors;
 mod digest;
+mod directories;
 mod fixture;
 mod history;
 mod history_index;
