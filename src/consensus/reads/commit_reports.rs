@@ -221,6 +221,15 @@ fn record(groups: &Groups, reports: &[CommitReport], requested_at: Instant) {
     }
 }
 
+/// Forgets the confirmations of replicas that have left this node, and the commits of dropped groups.
+fn forget_removed_groups(groups: &Groups) {
+    groups.confirmations.retain(|id| groups.group(id).is_some());
+    let catalog = groups.catalog().borrow().clone();
+    if let Some(catalog) = catalog {
+        groups.newest_commits().forget_dropped(&catalog);
+    }
+}
+
 /// Requests the reports of all nodes, for ever. A node that does not answer delays no other.
 pub async fn run(groups: Arc<Groups>) {
     let mut tick = tokio::time::interval(COMMIT_REPORTS_INTERVAL);
@@ -234,6 +243,7 @@ pub async fn run(groups: Arc<Groups>) {
                 unanswered.remove(&route);
             }
             _ = tick.tick() => {
+                forget_removed_groups(groups);
                 for route in routes(groups).into_iter().filter(|route| unanswered.insert(*route)) {
                     fetches.push(async move {
                         fetch(groups, route).await;

@@ -37,6 +37,11 @@ impl Confirmations {
         let (leader, began) = *self.0.lock().get(&claim.group)?;
         (leader == claim.leader).then_some(began)
     }
+
+    /// Forgets the groups that have left this node. A replica that returns is checked again before it reports.
+    pub(super) fn retain(&self, is_here: impl Fn(GroupId) -> bool) {
+        self.0.lock().retain(|group, _| is_here(*group));
+    }
 }
 
 /// Returns when a quorum last confirmed a leader.

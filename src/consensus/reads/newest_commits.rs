@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::Groups;
 use tetrarch_model::GroupId;
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::Instant;
 
 /// What a leader and its quorum have confirmed: everything that was committed before `at` is at or
@@ -37,7 +38,12 @@ impl NewestCommits {
         }
     }
 
-    /// Returns the newest commit of a group; `None` before the first report.
+    /// Forgets the groups that a catalog has dropped. Their ids are never used again.
+    pub(super) fn forget_dropped(&self, catalog: &Catalog) {
+        self.0.lock().retain(|group, _| !catalog.is_dropped(*group));
+    }
+
+    /// Returns the newest commit of a group; `None` before the first report, and once the group is dropped.
     pub fn of(&self, group: GroupId) -> Option<ConfirmedCommit> {
         self.0.lock().get(&group).copied()
     }

@@ -49,6 +49,11 @@ impl Campaigns {
     pub(super) fn of(&self, group: GroupId) -> Option<Campaign> {
         self.last.lock().get(&group).copied()
     }
+
+    /// Forgets the groups that have left this node.
+    pub(super) fn retain(&self, is_here: impl Fn(GroupId) -> bool) {
+        self.last.lock().retain(|group, _| is_here(*group));
+    }
 }
 
 /// Lets a replica campaign that had `vote` in the poll. Its election is overdue after `time`.

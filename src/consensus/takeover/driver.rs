@@ -1,7 +1,7 @@
 //! The task that turns suspicions into polls, and polls into elections.
 //!
-//! Promises: while no node is suspected or unfit and no connection is new, it sends nothing and looks at no
-//! group. Relies on: `doubts` for the time of each poll, `choice` for every decision.
+//! Promises: while no node is suspected or unfit and no connection is new, it sends nothing and reads the state of no
+//! replica. Relies on: `doubts` for the time of each poll, `choice` for every decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +37,7 @@ pub async fn run(groups: Arc<Groups>) {
         let unfit = assessment.borrow_and_update().overdue_nodes();
         driver.observe(current, unfit);
         driver.poll_due().await;
+        groups.takeovers.campaigns.retain(|id| groups.group(id).is_some());
         let now = groups.env().clock.now();
         let pause = driver.doubts.next_due().map_or(TAKEOVER_TICK, |due| due.since(now));
         tokio::select! {

@@ -132,6 +132,18 @@ async fn voter_that_waits_for_its_next_poll_is_prompted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn campaign_is_forgotten_with_its_replica() {
+    let cluster = Cluster::of(3).await;
+    cluster.kill(1);
+    cluster.time_until_replaced().await;
+    let node = cluster.node(cluster.successor(ID).unwrap());
+    sleep(limits::TAKEOVER_TICK * 2).await;
+    assert!(node.takeovers.campaigns.of(ID).is_some());
+    node.remove_replica(ID).await.unwrap();
+    time_until(|| node.takeovers.campaigns.of(ID).is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_dead_nodes_of_five_are_replaced() {
     let cluster = Cluster::of(5).await;
     cluster.kill(1);

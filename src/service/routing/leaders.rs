@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use parking_lot::RwLock;
+use parking_lot::{MappedRwLockWriteGuard, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -55,7 +55,7 @@ pub struct Leaders {
     transport: Arc<dyn Transport>,
     pub detours: Detours,
     assessment: watch::Receiver<Assessment>,
-    /// The groups without a replica here.
+    /// The groups without a replica here. Each new one displaces the dropped ones.
     remembered: RwLock<BTreeMap<GroupId, Remembered>>,
 }
 
@@ -151,7 +151,7 @@ impl Leaders {
     /// Records that a node has done what only the leader can do.
     pub(crate) fn remember(&self, group: GroupId, leader: NodeId) {
         if !self.groups.hosts(group) && self.remembered(group) != Some(leader) {
-            self.remembered.write().entry(group).or_default().leader.send_replace(Some(leader));
+            self.entry(group).leader.send_replace(Some(leader));
         }
     }
 
@@ -301,8 +301,8 @@ impl Leaders {
 
     fn begins_question(&self, group: GroupId) -> bool {
         let now = self.env.clock.now();
-        let mut remembered = self.remembered.write();
-        let asked_at = &mut remembered.entry(group).or_default().asked_at;
+        let mut remembered = self.entry(group);
+        let asked_at = &mut remembered.asked_at;
         // Half of the interval, so that a timer that is early by this clock does not skip a question.
         let is_due = asked_at.is_none_or(|at| now.since(at) >= LEADER_SEARCH_EVERY / 2);
         if is_due {
@@ -315,15 +315,45 @@ impl Leaders {
         *self.remembered.read().get(&group)?.leader.borrow()
     }
 
+    /// Locks what is remembered of a group, and adds the group if it is new.
+    fn entry(&self, group: GroupId) -> MappedRwLockWriteGuard<'_, Remembered> {
+        let catalog = self.groups.catalog().borrow().clone();
+        let mut remembered = self.remembered.write();
+        if let Some(catalog) = catalog
+            && !remembered.contains_key(&group)
+        {
+            remembered.retain(|known, _| !catalog.is_dropped(*known));
+        }
+        RwLockWriteGuard::map(remembered, |remembered| remembered.entry(group).or_default())
+    }
+
     fn watch(&self, group: GroupId) -> watch::Receiver<Option<NodeId>> {
         match self.groups.watch_leader(group) {
             Some(of_replica) => of_replica,
-            None => self.remembered.write().entry(group).or_default().leader.subscribe(),
+            None => self.entry(group).leader.subscribe(),
         }
     }
 
     fn replicas(&self, group: GroupId) -> Vec<NodeId> {
         let Some(catalog) = self.groups.catalog().borrow().clone() else { return Vec::new() };
         catalog.hosted_group(group).map(|entry| entry.replicas.clone()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_of_a_new_group_displaces_those_of_dropped_groups() {
+        let world = World::new();
+        let leaders = Arc::clone(&world.service(1, false).coordinator.leaders);
+        let [live, dropped, new] = [1, 20, 21].map(GroupId);
+        leaders.remember(live, NodeId(2));
+        leaders.remember(dropped, NodeId(2));
+        world.edit_catalog(|catalog| catalog.resharding.highest_group = dropped.0);
+        leaders.remember(new, NodeId(2));
+        assert!(leaders.remembered.read().keys().eq(&[live, new]));
     }
 }

@@ -200,7 +200,7 @@ impl LocalExecution<'_> {
         let ownership = self
             .coordinator
             .ownership
-            .of(self.group, owned.value)
+            .of(self.group, owned.value, |group| self.coordinator.groups.hosts(group))
             .map_err(|error| internal_error(&error))?;
         if self.epoch < ownership.epoch || !ownership.owns(slot) {
             return Err(ForwardError::NotOwner { epoch: ownership.epoch });

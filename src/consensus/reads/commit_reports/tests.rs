@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::raft::types::LeaderId;
-use crate::testing::{SuspendedClock, WAIT_MAX, test_env, test_node};
+use crate::testing::{SuspendedClock, WAIT_MAX, poll_until, test_env, test_node};
 use tetrarch_peer::MemoryNetwork;
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::Env;
 
 const ID: GroupId = GroupId(4);
@@ -101,6 +102,35 @@ async fn report_of_a_group_without_a_replica_is_kept() {
     record(&groups, &[CommitReport { group: ID, committed: 7, age_us: 1 }], Instant(3_000));
     let commit = ConfirmedCommit { index: 7, at: Instant(2_000) };
     assert_eq!(groups.newest_commits().of(ID), Some(commit));
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirmation_is_forgotten_with_its_replica() {
+    let (groups, _follower) = pair(&MemoryNetwork::new(1), test_env()).await;
+    let groups = Arc::new(groups);
+    let claim = groups.group(ID).unwrap().claim().unwrap();
+    let is_confirmed = || confirmations::confirmed_at(&groups, &claim).is_some();
+    forget_removed_groups(&groups);
+    assert!(is_confirmed());
+    groups.remove_replica(ID).await.unwrap();
+    groups.env().tasks.spawn("commit reports", run(Arc::clone(&groups)));
+    poll_until(COMMIT_REPORTS_INTERVAL, WAIT_MAX, || !is_confirmed()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn report_is_forgotten_only_once_its_group_is_dropped() {
+    let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
+    let mut catalog = Catalog::unfounded();
+    catalog.resharding.highest_group = ID.0;
+    config.catalog.send_replace(Some(Arc::new(catalog)));
+    let groups = Groups::new(config).unwrap();
+    let newer_than_catalog = GroupId(ID.0 + 1);
+    let reports =
+        [ID, newer_than_catalog].map(|group| CommitReport { group, committed: 7, age_us: 0 });
+    record(&groups, &reports, Instant(1));
+    forget_removed_groups(&groups);
+    assert_eq!(groups.newest_commits().of(ID), None);
+    assert!(groups.newest_commits().of(newer_than_catalog).is_some());
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,7 +26,8 @@ use tetrarch_model::{
 };
 use tetrarch_runtime::Instant;
 
-/// For each group an index that it has committed, and when this node learned that.
+/// For each group an index that it has committed, and when this node learned that. Each new group displaces the
+/// dropped ones.
 #[derive(Debug, Default)]
 pub(crate) struct KnownIndexes(Mutex<BTreeMap<GroupId, (u64, Instant)>>);
 
@@ -93,9 +94,17 @@ impl Coordinator {
 
     fn learn_index(&self, group: GroupId, index: u64) -> u64 {
         let now = self.env.clock.now();
+        if let Some(known) = self.known_indexes.0.lock().get_mut(&group) {
+            *known = (known.0.max(index), now);
+            return known.0;
+        }
+        let routes = self.routing_table();
         let mut indexes = self.known_indexes.0.lock();
+        if let Some(routes) = routes {
+            indexes.retain(|known, _| !routes.catalog.is_dropped(*known));
+        }
         let known = indexes.entry(group).or_insert((index, now));
-        *known = (known.0.max(index), now);
+        known.0 = known.0.max(index);
         known.0
     }
 
@@ -199,4 +208,22 @@ pub(crate) fn refusal(reply: &Reply, is_uncertain: bool) -> Option<ErrorKind> {
         }
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[tokio::test(start_paused = true)]
+    async fn index_of_a_new_group_displaces_those_of_dropped_groups() {
+        let world = World::new();
+        let coordinator = world.service(1, false).coordinator;
+        let [live, dropped, new] = [1, 20, 21].map(GroupId);
+        coordinator.learn_index(live, 7);
+        coordinator.learn_index(dropped, 7);
+        world.edit_catalog(|catalog| catalog.resharding.highest_group = dropped.0);
+        coordinator.learn_index(new, 7);
+        assert!(coordinator.known_indexes.0.lock().keys().eq(&[live, new]));
+    }
 }
