@@ -66,10 +66,6 @@ pub const OPEN_REMOVALS_MAX: u64 = 100_000;
 /// Under a quota, their markers may take this part of the limit of the overhead. Namespaces under a ceiling share that limit.
 pub const MARKER_SHARE_DIVISOR: u64 = 8;
 
-/// The bytes of markers up to which the resets of counters wait for additions in other clusters: about 2,000 counters, and half
-/// of the markers that the smallest quota allows.
-pub const FOREIGN_RESETS_BYTES_MAX: u64 = 256 * 1024;
-
 /// Cells whose markers one operation removes.
 pub const HELD_REMOVALS_CELLS_MAX: usize = 128;
 

@@ -13,10 +13,10 @@ use super::writes::type_of;
 
 /// The writes of clients to one counter.
 #[derive(Default)]
-struct Writes {
-    additions: Vec<(Dot, i64)>,
+pub struct Writes {
+    pub additions: Vec<(Dot, i64)>,
     /// For each deletion, the vector of its node.
-    deletions: Vec<Vector>,
+    pub deletions: Vec<Vector>,
     has_released_deletion: bool,
 }
 
@@ -54,7 +54,8 @@ impl Writes {
         !self.has_released_deletion && released.all(|(dot, _)| is_seen_by_all(*dot))
     }
 
-    fn value(&self) -> Option<i64> {
+    /// Returns the sum of the additions that no deletion has seen; `None` if there are none.
+    pub fn value(&self) -> Option<i64> {
         let is_seen = |dot: Dot| self.deletions.iter().any(|knew| knew.covers(dot));
         let unseen = self.additions.iter().filter(|(dot, _)| !is_seen(*dot));
         unseen.map(|(_, by)| *by).reduce(|sum, by| sum + by)

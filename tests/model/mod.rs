@@ -10,6 +10,7 @@
 //! `TETRARCH_SEED` sets the seed of the first history of the design, and `TETRARCH_MODEL_HISTORIES`
 //! their number in the sweep. A broken variant starts with a seed that is known to expose it.
 
+mod bridges;
 mod counters;
 mod first_sync;
 mod history;

@@ -4,7 +4,7 @@
 //! `stable_removals`, `can_acknowledge`.
 
 use tetrarch::model::eventual::{
-    Cell, Dot, Field, Hlc, LostRecord, Op, OpKind, Record, StableRemovals, Vector, can_acknowledge,
+    Cell, Dot, Field, LostRecord, Op, OpKind, Record, StableRemovals, Vector, can_acknowledge,
     stable, stable_losses, stable_removals,
 };
 
@@ -50,7 +50,7 @@ impl Replica {
             cell,
             floor,
             (self.actor.into(), &self.members),
-            Hlc(u64::MAX),
+            &self.state.head,
         );
         found
     }

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch::model::eventual::{
-    Content, Dot, Fate, Field, FieldKind, Hlc, KeyContent, LostRecord, Op, OpKind, Removed, Vector,
-    fate, read,
+    Actor, Content, CounterReset, Dot, Fate, Field, FieldKind, Hlc, KeyContent, LostRecord,
+    Members, Op, OpKind, Removed, Vector, fate, read,
 };
 
 use super::history::World;
@@ -78,6 +78,7 @@ pub fn check(world: &World) -> Verdict {
                 .note(|| format!("node {node}: digests that were kept are not those of its rows"));
         }
         losses(state, first, &expected, &mut verdict);
+        leftovers(state, &replica.members, &mut verdict);
     }
     for (key, sum) in super::counters::exact_values(world, &known) {
         let exact = sum.map_or(KeyContent::Missing, |sum| KeyContent::Text(sum.to_string()));
@@ -237,11 +238,22 @@ fn losses(state: &State, first: &State, expected: &Expected, verdict: &mut Verdi
             verdict.note(|| format!("{dot} is {mine:?} here and {theirs:?} there"));
         }
     }
+}
+
+/// Checks that no marker or record of a reset stays without a reason.
+fn leftovers(state: &State, members: &Members, verdict: &mut Verdict) {
+    let has_left = |actor: &Actor| !members.all.contains(&(*actor).into());
+    // The directory of a node that has left may have further additions, for an import.
+    let awaits_import = |reset: &CounterReset| match reset.base {
+        Some(_) => state.head.vector.0.keys().any(has_left),
+        None => reset.subtotals.iter().any(|(seen, _)| has_left(&seen.actor)),
+    };
     for (key, fields) in &state.cells {
         for (field, cell) in fields {
             // The marker of a lost removal stays until the next write, like an outranked value.
             let lost = cell.open_removals().filter(|dot| state.record(key, field, *dot).is_some());
-            let needed_resets = cell.resets().count() - cell.unused_resets().count();
+            let awaiting = cell.unused_resets().filter(|(_, reset)| awaits_import(reset));
+            let needed_resets = cell.used_resets() + awaiting.count();
             if cell.removed_unseen.len() > lost.count() + needed_resets {
                 verdict.wrong_fates = true;
                 verdict

@@ -23,6 +23,7 @@
 mod checks;
 mod contents;
 mod downgrade;
+mod forgotten;
 pub(crate) mod format;
 mod offline;
 mod reader;

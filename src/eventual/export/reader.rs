@@ -6,12 +6,14 @@
 //! state sync runs during an import of rows (R7). Relies on the format to detect sections that do
 //! not belong together.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
 use super::checks::ImportRules;
+use super::forgotten::revived_counters;
 use super::format::{
     ExportFormatError, ExportHeader, ExportReader, ExportSection, Frame, NamespaceOrigin,
 };
@@ -24,7 +26,7 @@ use crate::shard::state_sync::LossesFirst;
 use crate::shard::types::{ShardStopped, SnapshotPage};
 use crate::stream::namespace_sync::{NamespaceSync, StateSyncGuard};
 use crate::stream::rate_limit::time_of;
-use tetrarch_model::eventual::{DataType, Renaming, Vector};
+use tetrarch_model::eventual::{DataType, Member, Renaming, StabilityAck, Vector};
 use tetrarch_runtime::Instant;
 
 /// The result of an import.
@@ -74,6 +76,13 @@ pub enum ImportErrorKind {
     /// A merge would drop or double writes.
     #[error(transparent)]
     Names(#[from] NameConflict),
+    /// An addition to this key includes others that were deleted here.
+    #[error(
+        "it has an addition to {0:?} that its node lost by going back to a copy of its data directory. That counter \
+         was deleted since, and the node's deleted additions would count again. To accept that, import it with same=1 \
+         (`tetrarch ns import --same-source`), and then correct the counters that the importing node logs"
+    )]
+    Revives(String),
     /// Writes before the file's first one are missing here.
     #[error(
         "it begins after {missing} writes that this node lacks: import an earlier file first, \
@@ -179,6 +188,7 @@ pub async fn import_within(
         sync,
         cluster,
         options,
+        stability_acks: sync.shard.heads().stability_acks,
         has_head: false,
         undecided: None,
         renaming: None,
@@ -198,6 +208,8 @@ struct Importer<'a> {
     sync: &'a NamespaceSync,
     cluster: u64,
     options: ImportOptions,
+    /// The newest acks before the import, which may bring others.
+    stability_acks: BTreeMap<Member, StabilityAck>,
     has_head: bool,
     /// The header, while the dots of the writes depend on the next section.
     undecided: Option<Box<ExportHeader>>,
@@ -323,6 +335,7 @@ impl Importer<'_> {
                 naming.map_err(|error| ShardStopped { reason: error.to_string() })??;
             self.begin(head).await?;
         }
+        self.check_counters(&section).await?;
         match (section, self.has_head) {
             (ExportSection::Head(head), false) => {
                 self.has_head = true;
@@ -361,6 +374,27 @@ impl Importer<'_> {
             (ExportSection::End, true) => self.end().await,
             _ => Err(ORDER),
         }
+    }
+
+    /// Refuses a section that would count deleted additions again, unless the client accepts that.
+    async fn check_counters(&self, section: &ExportSection) -> Result<(), ImportErrorKind> {
+        // No ack under new dots confirms a delete of this namespace, so its record is still there.
+        if self.renaming.is_some() {
+            return Ok(());
+        }
+        let shard = &self.sync.shard;
+        let revived = revived_counters(shard, section, &self.stability_acks).await;
+        for key in revived.map_err(|error| ShardStopped { reason: error.reason })? {
+            let key = String::from_utf8_lossy(&key).into_owned();
+            if !self.options.is_same {
+                return Err(ImportErrorKind::Revives(key));
+            }
+            tracing::warn!(
+                namespace = %shard.namespace(), ?key,
+                "an import may count deleted additions again: check this counter, and correct it by an addition"
+            );
+        }
+        Ok(())
     }
 
     fn rename(&self, head: &mut ExportHeader) {

@@ -21,6 +21,7 @@ use tetrarch_model::eventual::{
     CellReader, DataType, DeletionPart, Field, KeyWrite, LocalError, OpOrigin, OpRejection,
     PartLimits, Record, deletion_part, encode_op, local,
 };
+use tetrarch_runtime::Instant;
 use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
 
 /// A write, or the rest of a deletion in parts.
@@ -61,6 +62,12 @@ impl Shard {
                 Err(error) => return Err(WriteError::PartlyDeleted { reason: error.to_string() }),
             }
         }
+    }
+
+    /// Waits until each write that has begun here is visible or has failed.
+    pub(crate) async fn wait_for_begun_writes(&self) {
+        // A shard that has stopped makes no more writes.
+        drop(self.request(ShardCommand::Barrier).await);
     }
 
     async fn write_step(&self, step: &WriteStep) -> StepResult {
@@ -117,11 +124,11 @@ impl ShardWorker {
         WriteStep { request, resume_at }: WriteStep,
         batch: &mut CommitBatch,
     ) -> Result<StepResult, ReadError> {
-        if self.inner.env.clock.now() >= request.deadline {
+        let WriteRequest { key, change, context, idempotency_key, return_view, quota, deadline } =
+            request;
+        if self.inner.env.clock.now() >= deadline {
             return Ok(Err(WriteError::TimeUp));
         }
-        let WriteRequest { key, change, context, idempotency_key, return_view, quota, .. } =
-            request;
         if let Some((hash, body)) = idempotency_key {
             match batch.writes.check_idempotency(hash, body)? {
                 Ok(None) => {}
@@ -148,7 +155,7 @@ impl ShardWorker {
         {
             return Ok(result);
         }
-        let result = self.write_whole(&write, return_view, quota, batch)?;
+        let result = self.write_whole(&write, return_view, quota, deadline, batch)?;
         if let Err(WriteError::TooLarge { .. } | WriteError::Refused(OpRejection::TooMany { .. })) =
             &result
         {
@@ -163,6 +170,7 @@ impl ShardWorker {
         write: &KeyWrite,
         return_view: bool,
         quota: Option<u64>,
+        deadline: Instant,
         batch: &mut CommitBatch,
     ) -> Result<StepResult, ReadError> {
         let now_ms = match self.inner.time_of_write(write, &batch.writes.head) {
@@ -181,11 +189,17 @@ impl ShardWorker {
         self.limit_open_removals(&mut kind, quota);
         let op = self.own_op(batch, kind);
         let (bytes, max) = (encode_op(&op).len(), self.inner.log.released_entry_bytes_max());
-        if bytes > max {
+        let failure = if bytes > max {
+            let (bytes, max) = (bytes as u64, max as u64);
+            Some(WriteError::TooLarge { what: "the whole operation", bytes, max })
+        } else {
+            // If the process was frozen meanwhile, the timestamp would win over the client's next write.
+            (self.inner.env.clock.now() >= deadline).then_some(WriteError::TimeUp)
+        };
+        if let Some(error) = failure {
             // The dot was never used; the next operation gets it.
             self.last_counter -= 1;
-            let (bytes, max) = (bytes as u64, max as u64);
-            return Ok(Err(WriteError::TooLarge { what: "the whole operation", bytes, max }));
+            return Ok(Err(error));
         }
         let (dot, hlc) = (op.dot, op.hlc);
         batch.record(&Record::Op(op))?;

@@ -61,20 +61,14 @@ impl Shard {
 
     /// Returns whether writes of another cluster have come in with an import.
     pub(crate) fn has_foreign_writes(&self) -> bool {
-        self.inner.settings.read().has_foreign_actor(&self.inner.live.read().vector)
-    }
-}
-
-impl ShardSettings {
-    /// Returns whether a vector has an actor of another cluster.
-    pub(super) fn has_foreign_actor(&self, vector: &Vector) -> bool {
+        let settings = self.inner.settings.read();
         let is_foreign = |actor: &Actor| {
             let member = Member::from(*actor);
             // Node 0 stands for the writes that a switch from the other mode has made.
             actor.node != 0
-                && !self.members.all.contains(&member)
-                && !self.removed.contains(&member)
+                && !settings.members.all.contains(&member)
+                && !settings.removed.contains(&member)
         };
-        vector.0.keys().any(is_foreign)
+        self.inner.live.read().vector.0.keys().any(is_foreign)
     }
 }

@@ -14,11 +14,8 @@ use bytes::Bytes;
 use super::commit_batch::CommitBatch;
 use super::types::ReadError;
 use super::worker::ShardWorker;
-use crate::limits::{
-    EVENTUAL_LOG_AGE_MS, FOREIGN_RESETS_BYTES_MAX, HELD_REMOVALS_CELLS_MAX, MARKER_SHARE_DIVISOR,
-    OPEN_REMOVALS_MAX,
-};
-use tetrarch_model::eventual::{CellChange, Head, Hlc, OpKind, Record};
+use crate::limits::{HELD_REMOVALS_CELLS_MAX, MARKER_SHARE_DIVISOR, OPEN_REMOVALS_MAX};
+use tetrarch_model::eventual::{CellChange, OpKind, Record};
 use tetrarch_model::usage::overhead_limit;
 use tetrarch_storage::budget::DiskPressure;
 
@@ -33,18 +30,6 @@ impl ShardWorker {
                 stats.marker_bytes < overhead_limit(quota) / MARKER_SHARE_DIVISOR
             })
             && disk < DiskPressure::Full
-    }
-
-    /// Returns the time of the oldest counter reset whose record is kept, because a cluster that exchanges writes with
-    /// this one may still send a concurrent addition. `Hlc(u64::MAX)` keeps none for that reason.
-    pub(super) fn resets_kept_from(&self, head: &Head) -> Hlc {
-        let marker_bytes = self.inner.live.read().digests.stats.marker_bytes;
-        let disk = self.inner.shard_rows.state.disk_pressure(&self.inner.log);
-        let is_bridged = self.inner.settings.read().has_foreign_actor(&head.vector);
-        if !is_bridged || marker_bytes >= FOREIGN_RESETS_BYTES_MAX || disk >= DiskPressure::Full {
-            return Hlc(u64::MAX);
-        }
-        Hlc::at_ms(head.hlc.ms().saturating_sub(EVENTUAL_LOG_AGE_MS))
     }
 
     /// Makes the removals of a new operation untracked if the shard may not store their markers.

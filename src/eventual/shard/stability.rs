@@ -7,6 +7,8 @@
 
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+
 use super::commit_batch::CommitBatch;
 use super::rows::{after, all_open, opened_cell};
 use super::types::ReadError;
@@ -22,6 +24,15 @@ use tetrarch_model::eventual::{
     stable_losses, stable_removals,
 };
 use tetrarch_runtime::planted::{self, Bug};
+
+/// A scan of the cells with open losses that takes several steps.
+#[derive(Debug)]
+pub(crate) struct StabilityScan {
+    /// The row at which it continues.
+    from: Bytes,
+    /// The vector at its first step.
+    began_at: Vector,
+}
 
 impl ShardInner {
     /// Returns whether this node would have no older list of members after a crash.
@@ -112,9 +123,11 @@ impl ShardWorker {
             batch.is_settled = true;
             return Ok(());
         };
-        let kept_from = self.resets_kept_from(head);
         let all = all_open();
-        let from = self.stability_scan_from.take().unwrap_or(all.start);
+        let StabilityScan { from, began_at } = self
+            .stability_scan
+            .take()
+            .unwrap_or_else(|| StabilityScan { from: all.start, began_at: head.vector.clone() });
         let open = batch.writes.scan(&(from..all.end), STABILITY_LOOK_ROWS)?;
         let (mut losses, mut held) = (Vec::new(), Vec::new());
         let (mut looked, mut bytes) = (0, 0);
@@ -128,8 +141,9 @@ impl ShardWorker {
             let mut found = stable_losses(ranked, &cell, &stable);
             if !batch.writes.is_syncing() {
                 let me = (self.inner.shard_rows.member, &members);
+                let writes = &batch.writes;
                 let removals =
-                    stable_removals(&batch.writes, (&key, &field), &cell, &stable, me, kept_from)?;
+                    stable_removals(writes, (&key, &field), &cell, &stable, me, &writes.head)?;
                 found.extend(removals.lost);
                 held.extend(removals.held.map(|change| (key.clone(), change)));
             }
@@ -155,9 +169,10 @@ impl ShardWorker {
             }
         }
         let is_end = looked == open.len() && open.len() < STABILITY_LOOK_ROWS;
-        self.stability_scan_from =
-            open.get(looked.saturating_sub(1)).filter(|_| !is_end).map(|(r, _)| after(r));
-        batch.is_settled = is_end;
+        // An ack that has arrived during the scan may decide cells that were passed before.
+        batch.is_settled = is_end && began_at == batch.writes.head.vector;
+        let last = open.get(looked.saturating_sub(1)).filter(|_| !is_end);
+        self.stability_scan = last.map(|(row, _)| StabilityScan { from: after(row), began_at });
         if self.remove_markers(&held, batch)? && !is_end {
             // Markers must go as fast as clients can make them. A full queue has other work.
             drop(self.inner.queue.try_send(ShardCommand::Tick));

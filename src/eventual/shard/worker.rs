@@ -22,6 +22,7 @@ use super::commit_batch::{CommitBatch, CommitCallback};
 use super::expiry::ExpiryCursors;
 use super::local_write::{Progress, WriteStep};
 use super::map_summaries::MapSummaries;
+use super::stability::StabilityScan;
 use super::state_sync::ReceivedPage;
 use super::types::{ReadError, ReceiveResult, ShardStopped, WriteError};
 use super::write_batch::{SealedBatch, WriteBatch, content_bytes};
@@ -50,6 +51,8 @@ pub(crate) enum ShardCommand {
     FinishStateSync(StateSyncDone, oneshot::Sender<Result<(), ShardStopped>>),
     /// Ends the writes of this node's clients.
     FenceWrites(WriteFence, oneshot::Sender<Result<(), ShardStopped>>),
+    /// Does nothing. Its answer shows that the earlier commands are flushed and visible.
+    Barrier(oneshot::Sender<Result<(), ShardStopped>>),
     /// Checks whether a stability ack or final losses are due.
     Tick,
     /// Removes some expired values.
@@ -62,7 +65,7 @@ impl ShardCommand {
             Self::Write(step, _, _) => step.request.key.len() + change_bytes(&step.request.change),
             Self::Receive(ops, _) => ops.iter().map(op_bytes).sum(),
             Self::Merge(..) | Self::Tick | Self::Expire => EVENTUAL_BATCH_BYTES,
-            Self::FinishStateSync(..) | Self::FenceWrites(..) => 0,
+            Self::FinishStateSync(..) | Self::FenceWrites(..) | Self::Barrier(_) => 0,
         }
     }
 }
@@ -112,7 +115,7 @@ pub(crate) struct ShardWorker {
     pub(super) last_counter: u64,
     pub(crate) last_ack_at: Option<Instant>,
     /// Where the check for final losses continues.
-    pub(crate) stability_scan_from: Option<Bytes>,
+    pub(crate) stability_scan: Option<StabilityScan>,
     /// The version of the member list under which this node's stability acks confirm losses.
     pub(crate) confirmed_members: Option<u64>,
     map_summaries: Option<Arc<Mutex<MapSummaries>>>,
@@ -134,7 +137,7 @@ impl ShardWorker {
             clock,
             last_counter: issued,
             last_ack_at: None,
-            stability_scan_from: None,
+            stability_scan: None,
             confirmed_members: None,
             expiry_cursors: ExpiryCursors::default(),
         }
@@ -257,6 +260,7 @@ impl ShardWorker {
                 batch.fence(fence)?;
                 batch.answers.push(reply_callback(answer, ()));
             }
+            ShardCommand::Barrier(answer) => batch.answers.push(reply_callback(answer, ())),
             ShardCommand::Expire => self.expire(batch)?,
             ShardCommand::Tick => {
                 self.send_stability_ack(batch)?;

@@ -96,9 +96,11 @@ impl Streams {
             let state = self.ask(node, &REPLICA_STATE, &namespace, deadline).await;
             (node, state.map(|(digest, _)| digest))
         });
+        let own = tokio::time::timeout(self.call_timeout(deadline), state(&sync));
+        let (of_others, own) = tokio::join!(join_all(asked), own);
         let mut states: BTreeMap<NodeId, Option<ReplicaDigest>> =
-            join_all(asked).await.into_iter().collect_btree();
-        states.insert(self.me(), Some(sync.state()));
+            of_others.into_iter().collect_btree();
+        states.insert(self.me(), own.ok().map(|(digest, _)| digest));
         let known: Vec<(NodeId, &ReplicaDigest)> =
             states.iter().filter_map(|(&node, state)| Some((node, state.as_ref()?))).collect();
         let lags = self.lags(namespace, &sync, &known, deadline).await;
@@ -180,8 +182,11 @@ impl Streams {
         request: &Q,
         deadline: Instant,
     ) -> Option<R> {
-        let remaining = deadline.since(self.env().clock.now()).min(CONVERGENCE_CALL_MAX);
-        call.call(self.transport().as_ref(), node, request, remaining).await.ok()
+        call.call(self.transport().as_ref(), node, request, self.call_timeout(deadline)).await.ok()
+    }
+
+    fn call_timeout(&self, deadline: Instant) -> Duration {
+        deadline.since(self.env().clock.now()).min(CONVERGENCE_CALL_MAX)
     }
 
     /// Returns what a node has of a namespace; `None` if it does not answer.
@@ -223,7 +228,9 @@ pub(super) fn here(
 }
 
 /// Returns the digest and the status of the replica here.
-pub(super) fn state(sync: &NamespaceSync) -> (ReplicaDigest, ReplicaStatus) {
+pub(super) async fn state(sync: &NamespaceSync) -> (ReplicaDigest, ReplicaStatus) {
+    // A write whose client has given up may still wait for the disk, and would appear after the check.
+    sync.shard.wait_for_begun_writes().await;
     // The epoch is taken first: the vector has what acks under an older list of members cover.
     let epoch = sync.shard.confirmed_epoch();
     let settings = sync.shard.settings();

@@ -54,7 +54,7 @@ impl PeerRequestHandler for EventualRpcServer {
         let replica = |namespace| here(&self.streams, namespace);
         serve_calls!(from, channel, &body, {
             WALL_CLOCK(()) => self.streams.env().clock.wall_ms(),
-            REPLICA_STATE(namespace) => state(&*replica(namespace)?),
+            REPLICA_STATE(namespace) => state(&*replica(namespace)?).await,
             LOCAL_ROWS((namespace, vector)) => replica(namespace)?.rows_for(&vector),
             BUCKET_DIGESTS(namespace) => buckets(&*replica(namespace)?),
             OLDEST_MISSING((namespace, vectors)) => oldest(&*replica(namespace)?, &vectors).await,

@@ -10,8 +10,8 @@
 //! and a read subtracts them from the versions that continue them. This is an observed-reset counter.
 //!
 //! The record is stored in `Cell::removed_unseen`, not among the live versions, so a key with only a record does not
-//! exist. It stays until the next reset takes it over, or until every member has acknowledged it and no version needs
-//! it.
+//! exist. It stays until the next reset takes it over, or until no version needs it and [none that would can
+//! arrive](super::late_additions).
 //!
 //! Promises: the value depends on the cell alone. A version that does not say where its series began is never reduced, so
 //! the operations of releases up to 0.5.0 keep their meaning. Those releases can store every addition, but no record.
@@ -27,6 +27,11 @@ use super::op::CellChange;
 /// Marks an `ancestor_writes` that says where a series began: it is then this offset plus the sequence number of the
 /// series' first dot. Every release stores that field unchanged, and none reads it for a counter.
 const SERIES_OFFSET: u64 = 1 << 48;
+
+/// Returns the sequence number of the first addition that a version includes. `own` is the dot of the version.
+pub(super) fn series_start(own: Dot, ancestor_writes: u64) -> u64 {
+    ancestor_writes.checked_sub(SERIES_OFFSET).unwrap_or(own.counter)
+}
 
 /// The record of a reset. Needs catalog format 6.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,20 +67,15 @@ impl Version {
         }
     }
 
-    /// Returns the sequence number of the first addition that this version includes. `own` is the dot of the version.
-    fn series_start(&self, own: Dot) -> u64 {
-        self.ancestor_writes.checked_sub(SERIES_OFFSET).unwrap_or(own.counter)
-    }
-
     /// Returns the `ancestor_writes` of the next version of its series.
     pub(super) fn continued_series(&self, own: Dot) -> u64 {
-        SERIES_OFFSET + self.series_start(own)
+        SERIES_OFFSET + series_start(own, self.ancestor_writes)
     }
 
     /// Returns whether this version, which has the dot `own`, includes an earlier addition.
     fn includes(&self, own: Dot, earlier: Dot) -> bool {
         earlier.actor == own.actor
-            && (self.series_start(own)..own.counter).contains(&earlier.counter)
+            && (series_start(own, self.ancestor_writes)..own.counter).contains(&earlier.counter)
     }
 }
 
@@ -148,12 +148,13 @@ impl Cell {
         if imported.resets().next().is_none() {
             for (dot, mark) in &self.removed_unseen {
                 let Some(reset) = mark.version.content.reset() else { continue };
-                // A base would also apply to a counter that has begun again since.
+                // A base would also apply to a counter that has begun again since, or begins later.
                 let has_other_series = imported
                     .live
                     .iter()
                     .any(|live| !self.live.contains_key(live.0) && !reset.reduces(live));
-                if reset.base.is_none() || !has_other_series {
+                let has_additions = !self.live.is_empty() || !imported.live.is_empty();
+                if reset.base.is_none() || (has_additions && !has_other_series) {
                     imported.removed_unseen.insert(*dot, mark.clone());
                 }
             }

@@ -35,7 +35,7 @@ impl Member {
 }
 
 /// Returns whether an actor has made the writes of a mode switch. Its run is the id of the namespace.
-const fn is_seed(actor: Actor) -> bool {
+pub(super) const fn is_seed(actor: Actor) -> bool {
     actor.node == 0
 }
 

@@ -30,6 +30,7 @@ mod expiry;
 pub mod fate;
 mod hidden;
 pub mod identity;
+mod late_additions;
 pub mod limits;
 pub mod make_op;
 mod map_summary;
@@ -60,6 +61,7 @@ pub use fate::{
     stable, stable_losses,
 };
 pub use hidden::{Hidden, HiddenFinder};
+pub use late_additions::ForgottenAddition;
 pub use make_op::local;
 pub use map_summary::MapSummary;
 pub use merge::{drop_recorded, merge_cell};

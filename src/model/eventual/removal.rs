@@ -22,6 +22,7 @@ use super::cell_reader::CellReader;
 use super::dot::{Actor, Dot, Hlc, Vector};
 use super::fate::{Loss, Member, Members};
 use super::op::{CellChange, Field, FieldKind, Removed};
+use super::record::Head;
 use super::rows::key_cells;
 
 impl Content {
@@ -113,8 +114,7 @@ pub struct StableRemovals {
 /// those of other cells. A marker is left to the member that made it, or else to the first member. The cells
 /// of the key must be of one moment, which they are not during a state sync.
 ///
-/// The record of a reset stays if it is not older than `resets_kept_from`, since no ack covers the additions in another
-/// cluster.
+/// Any member removes the needless record of a reset: an import of rows can leave it at a single replica.
 ///
 /// # Errors
 ///
@@ -125,7 +125,7 @@ pub fn stable_removals<V: CellReader>(
     cell: &Cell,
     stable: &Vector,
     (me, members): (Member, &Members),
-    resets_kept_from: Hlc,
+    head: &Head,
 ) -> Result<StableRemovals, V::Error> {
     let mut found = StableRemovals::default();
     let mut held = Vec::new();
@@ -139,17 +139,13 @@ pub fn stable_removals<V: CellReader>(
             None => held = open,
         }
     }
+    held.retain(|dot| members.all.get(&dot.actor.into()).or(members.all.first()) == Some(&me));
     // A record may be unused because of another reset, which a replica must then have first.
     if cell.resets().all(|(dot, _)| stable.covers(dot)) {
-        let is_old = |dot: &Dot| {
-            cell.removed_unseen.get(dot).is_some_and(|mark| mark.version.hlc < resets_kept_from)
-        };
-        held.extend(cell.unused_resets().map(|(dot, _)| dot).filter(is_old));
+        let needless = cell.unused_resets().filter(|(dot, reset)| reset.is_confirmed(*dot, head));
+        held.extend(needless.map(|(dot, _)| dot));
     }
-    let is_mine =
-        |dot: &Dot| members.all.get(&dot.actor.into()).or(members.all.first()) == Some(&me);
-    let removes: Vec<Removed> =
-        held.into_iter().filter(is_mine).map(|dot| Removed { dot, seen: true }).collect();
+    let removes: Vec<Removed> = held.into_iter().map(|dot| Removed { dot, seen: true }).collect();
     found.held =
         (!removes.is_empty()).then(|| CellChange { field: field.clone(), removes, put: None });
     Ok(found)

@@ -248,8 +248,11 @@ pub enum OpRejection {
          ask another node"
     )]
     Incomplete,
-    /// This node's part of the counter would overflow.
-    #[error("the counter would overflow: this node's part of it exceeds 64 bits")]
+    /// The subtotal of this node's actor would overflow. The counter's value, the sum of all subtotals, cannot.
+    #[error(
+        "nothing was added: the sum of this node's additions to the counter since the node started would not fit \
+         in a signed 64-bit integer. Add at another node, or delete the counter"
+    )]
     Overflow,
     /// The body is invalid.
     #[error("{reason}")]

@@ -21,7 +21,7 @@ pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Byte
     export_of(world, node, ExportRequest { since: since.clone(), is_extended: false }).await
 }
 
-async fn export_of(world: &World, node: u64, request: ExportRequest) -> Vec<Bytes> {
+pub(super) async fn export_of(world: &World, node: u64, request: ExportRequest) -> Vec<Bytes> {
     let mut writer = NamespaceExport::begin(world.shard(node), "space", world.homes(), request);
     let mut copy = Vec::new();
     while let Some(bytes) = writer.next().await.unwrap() {

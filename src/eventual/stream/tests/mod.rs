@@ -11,6 +11,7 @@ mod joining;
 mod leaving;
 mod links;
 mod naming;
+mod resets;
 mod rows;
 mod slow_link;
 mod world;

@@ -187,6 +187,7 @@ fn import_error(error: ImportError) -> HttpError {
         ImportErrorKind::Damaged(_) => ErrorCode::CopyDamaged,
         ImportErrorKind::Type { .. }
         | ImportErrorKind::Names(_)
+        | ImportErrorKind::Revives(_)
         | ImportErrorKind::TtlNotFinalized => ErrorCode::CopyMismatch,
         ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
         ImportErrorKind::Deletes => ErrorCode::Forbidden,
