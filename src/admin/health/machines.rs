@@ -140,7 +140,7 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
         since_ms: None,
         effect: format!(
             "{} of {} are left for writes{}. Then the node drops change history, and accepts only deletions and \
-             renewals.",
+             lease renewals.",
             size(available),
             size(total),
             used.unwrap_or_default()
@@ -184,7 +184,7 @@ fn full_disks(facts: &Facts) -> Option<Problem> {
         title: "Writes are refused, since disks are full".to_owned(),
         since_ms: None,
         effect:
-            "Groups without a majority of nodes with free space accept only reads, deletions and renewals."
+            "Groups without a majority of nodes with free space accept only reads, deletions and lease renewals."
                 .to_owned(),
         remedy:
             "Delete keys or namespaces, or enlarge the disks. If bytes are free, the file systems \

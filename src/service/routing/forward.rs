@@ -206,7 +206,7 @@ pub(crate) fn describe(group: GroupId, last: Option<&ForwardError>) -> String {
         }
         Some(ForwardError::Overloaded) => format!("group {group} is overloaded"),
         Some(ForwardError::DiskFull) => format!(
-            "a disk of group {group} is full, and takes only deletions and renewals while its reserve lasts: \
+            "a disk of group {group} is full, and takes only deletions and lease renewals while its reserve lasts: \
              delete keys or enlarge the disk; `tetrarch cluster health` says whether it lacks bytes or inodes"
         ),
         Some(

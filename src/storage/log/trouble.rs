@@ -15,7 +15,7 @@ use crate::limits::LOG_STALL_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskProblem {
     /// Writes have no space.
-    #[error("the disk is full, and the node takes only deletions and renewals")]
+    #[error("the disk is full, and the node takes only deletions and lease renewals")]
     Full,
     /// Nothing has space.
     #[error("the disk is full and its reserve is used up, so the node waits for free space")]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::http::Method;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
@@ -85,6 +86,24 @@ fn full_disks_take_the_deletions_and_renewals_of_etcd() {
         assert_refused(cluster, Call::put("/v1/ns/carts/keys/new", "v")).await;
         set_budgets(cluster, None);
         etcd(cluster, "kv/put", key("plain")).await;
+    });
+}
+
+#[test]
+fn refused_ttl_change_advises_a_renewal_that_works() {
+    run_with(Plan { segment_bytes: 1 << 20, ..plan() }, async |cluster| {
+        let path = key_path("session");
+        cluster.expect(201, &Call::put(&format!("{path}?ttl=60s"), "v")).await;
+        take_all_space(cluster).await;
+
+        let change = Call::new(Method::PATCH, &format!("{path}?ttl=90s"), "").timeout(TIMEOUT);
+        let refusal = format!("{:?}", send(&cluster.world, 1, change.request()).await);
+        assert!(refusal.contains("takes only deletions and lease renewals"), "{refusal}");
+        assert!(refusal.contains("renew the lease in its header KV-Lease"), "{refusal}");
+
+        let read = cluster.expect(200, &Call::get(&path)).await;
+        let renew = format!("/v1/leases/{}/renew", read.header("kv-lease").unwrap());
+        cluster.expect(200, &Call::new(Method::POST, &renew, "")).await;
     });
 }
 

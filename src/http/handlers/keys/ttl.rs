@@ -20,7 +20,9 @@ use crate::request::memory::reserve_result;
 use crate::request::parse::etag;
 use tetrarch_model::{KeyExpiry, KeyReply, Patch, ReturnRow, WriteOp};
 use tetrarch_service::memory::result_bytes;
-use tetrarch_service::{Condition, EntityTag, ErrorCode, KeyRequest, ReadMode};
+use tetrarch_service::{
+    Condition, EntityTag, ErrorCode, ErrorKind, KeyRequest, ReadMode, ServiceError,
+};
 use tetrarch_wire::KV_LEASE;
 
 /// The key and its new TTL.
@@ -69,7 +71,7 @@ pub(super) async fn change_ttl(
     let context = request_ctx.context_with_idempotency(idempotency::key_of(parts, &[])?);
     let _memory = reserve_result(state, request_ctx, result_bytes(&request)).await?;
     let written = state.service.write(namespace, key, request, context).await;
-    let result = written.map_err(HttpError::from).map_err(|error| {
+    let result = written.map_err(explain_full_disk).map_err(|error| {
         let is_missing = !is_conditional && error.code == ErrorCode::PreconditionFailed;
         if is_missing { HttpError::no_key(*error.kv_headers) } else { error }
     })?;
@@ -80,6 +82,19 @@ pub(super) async fn change_ttl(
     let tag = EntityTag { group: result.tag_group, at };
     response.headers_mut().insert(header::ETAG, etag::header_value(tag));
     Ok(with_headers(response, state, request_ctx, &result, revision))
+}
+
+/// Converts the error of the write. A full disk takes renewals, so its refusal must say that this is none.
+fn explain_full_disk(error: ServiceError) -> HttpError {
+    let is_disk_full = matches!(error.kind, ErrorKind::DiskFull { .. });
+    let mut error = HttpError::from(error);
+    if is_disk_full {
+        error.detail.push_str(
+            "; a change of the TTL needs space, since it writes the value again: to restart the TTL of a key, renew \
+             the lease in its header KV-Lease",
+        );
+    }
+    error
 }
 
 /// Returns whether the key's lease is revoked or expired. A key in another group than its lease is deleted a moment later.
