@@ -221,6 +221,15 @@ async fn serve_failure(hangs: bool) -> (String, Arc<Mutex<Vec<String>>>) {
     (url, methods)
 }
 
+/// Starts a server that answers every request with this text, and without a node's headers. Returns its URL.
+async fn serve_text(text: &'static str) -> String {
+    let router = axum::Router::new().fallback(move || async move { text });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    url
+}
+
 /// The timeout of calls that must not reach it on the real clock.
 const TIMEOUT: Duration = Duration::from_secs(60);
 

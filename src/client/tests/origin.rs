@@ -98,10 +98,7 @@ async fn downloads_need_a_node() {
 #[tokio::test]
 async fn proxy_is_not_a_ready_node() {
     for (body, is_ready) in [("OK", false), ("ready\n", true)] {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let router = axum::Router::new().fallback(move || async move { body });
-        tokio::spawn(async move { axum::serve(listener, router).await });
+        let url = serve_text(body).await;
         assert_eq!(client(&[&url], 60_000).ready(&url).await, is_ready);
     }
 }
