@@ -1,5 +1,7 @@
 //! A copy of an eventual namespace that only a watch feeds equals a scan, at whichever node it resumes.
-//! A scan for siblings has exactly the keys with several values.
+//! A scan for siblings has exactly the keys with several values. Runs with counters also check their values.
+
+mod resets;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,6 +10,7 @@ use std::rc::Rc;
 use async_trait::async_trait;
 use serde_json::{Value, json};
 
+use self::resets::Resets;
 use super::{Feature, Step};
 use crate::simulation::call::Call;
 use crate::simulation::node_run::chain;
@@ -97,6 +100,7 @@ impl WatchedCopy {
 struct Feeds {
     data_type: &'static str,
     copy: RefCell<WatchedCopy>,
+    resets: Option<Resets>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
@@ -104,7 +108,8 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     for name in [WATCHED, SOURCE] {
         user.create(&json!({"name": name, "mode": "eventual", "type": data_type})).await?;
     }
-    Ok(Rc::new(Feeds { data_type, copy: RefCell::default() }))
+    let resets = if data_type == "counter" { Some(Resets::set_up(user).await?) } else { None };
+    Ok(Rc::new(Feeds { data_type, copy: RefCell::default(), resets }))
 }
 
 async fn import(user: &User) -> Verdict {
@@ -211,6 +216,9 @@ impl Feeds {
 impl Feature for Feeds {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let (first, second) = tokio::join!(self.change(user), self.change(user));
+        if let Some(resets) = &self.resets {
+            resets.step(user).await?;
+        }
         drop(self.poll(user, user.node(), 1).await?);
         let compared = self.compare(user, user.node()).await?;
         Ok(first.and(second).map_or_else(Step::Failed, |()| compared))
