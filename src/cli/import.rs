@@ -2,7 +2,8 @@
 //!
 //! Promises: an ambiguous input is rejected before anything is written, which is why all of it is
 //! read first; with `--raw`, records are written as they arrive. Records of one key are written in
-//! the order of the input, since each key belongs to one worker. Acknowledged writes are counted
+//! the order of the input: each key belongs to one worker, and each request has a deadline, for which
+//! the worker or a resumed import waits if the response is missing. Acknowledged writes are counted
 //! and recorded in the journal; all others are counted by outcome and listed with their line.
 //! Writes are sent in batches, each with an idempotency key, so that retries have no second effect.
 //! A write whose outcome is still unknown at the timeout is repeated, under another idempotency
@@ -22,14 +23,15 @@ use tokio_util::sync::CancellationToken;
 use super::deadline_clock::DeadlineClock;
 use super::import_target::ImportTarget;
 use super::journal::{self, Acked, Journal};
-use super::load::{Counts, Import};
+use super::load::{Counts, Import, WriteOrder};
 use super::records::Record;
 use super::resume::Resume;
 use super::source::{Input, Source, SourceArgs};
-use super::{CommandError, ConnectionArgs};
+use super::{CommandError, ConnectionArgs, print};
 use crate::limits;
+use tetrarch_client::BatchSequence;
 use tetrarch_client::limits::{CLIENT_BATCH_BYTES_MAX, CLIENT_BATCH_OPS_MAX};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, Instant};
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -95,6 +97,8 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         None => None,
     };
     let is_complete = journal.as_ref().is_some_and(|(_, journal)| journal.lock().was_complete);
+    let open_for = journal.as_ref().map(|(_, journal)| journal.lock().open_for());
+    let earlier_run = wait_for_earlier_run(open_for.unwrap_or_default(), &done, env).await;
     let (records, resume) = env.tasks.blocking(move || resume(input, done, is_complete)).await?;
     let import = Arc::new(Import {
         clock: DeadlineClock::new(client.clone(), env),
@@ -117,7 +121,10 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     for _ in 0..args.concurrency {
         let (sender, receiver) = mpsc::channel(limits::IMPORT_QUEUE_RECORDS);
         workers.push(sender);
-        tasks.push(env.tasks.spawn_to_end("import", work(Arc::clone(&import), receiver)));
+        let journaling = Arc::clone(&import);
+        let sequence = BatchSequence::new(move |open_for| journaling.note_request(open_for));
+        let order = WriteOrder::new(sequence, earlier_run, env);
+        tasks.push(env.tasks.spawn_to_end("import", work(Arc::clone(&import), order, receiver)));
     }
     let reader = Arc::clone(&import);
     let mut reading =
@@ -133,6 +140,18 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     futures_util::future::join_all(tasks).await;
     import.bar.finish_and_clear();
     import.finish(env.clock.now().since(started), args.json)
+}
+
+/// Waits until the requests of an import that was killed can take no effect. Returns that instant, if an earlier import
+/// may have written anything.
+async fn wait_for_earlier_run(open_for: Duration, done: &Acked, env: &Env) -> Option<Instant> {
+    if open_for > limits::IMPORT_SURVEY_QUIET {
+        let seconds = open_for.as_secs();
+        print::note(format!("waiting {seconds} s for the last requests of the interrupted import"));
+    }
+    tokio::time::sleep(open_for).await;
+    let has_run = !open_for.is_zero() || !done.is_empty();
+    has_run.then(|| env.clock.now())
 }
 
 /// Returns the records of an input, and which of them the journal makes needless.
@@ -208,7 +227,7 @@ fn records_after(sent: usize, took: Duration) -> usize {
 }
 
 /// Writes records in their order. Those that arrive during a request form the next one.
-async fn work(import: Arc<Import>, mut records: mpsc::Receiver<Record>) {
+async fn work(import: Arc<Import>, mut order: WriteOrder, mut records: mpsc::Receiver<Record>) {
     let (mut next, mut records_max) = (Portion::default(), limits::IMPORT_QUEUE_RECORDS);
     loop {
         if next.records.is_empty() {
@@ -217,7 +236,7 @@ async fn work(import: Arc<Import>, mut records: mpsc::Receiver<Record>) {
                 received = records.recv() => received,
                 () = import.is_over.cancelled() => None,
             };
-            let Some(record) = received else { return };
+            let Some(record) = received else { break };
             next.add(record);
         }
         while !next.is_full(records_max)
@@ -226,7 +245,8 @@ async fn work(import: Arc<Import>, mut records: mpsc::Receiver<Record>) {
             next.add(record);
         }
         let (sent, began) = (next.records.len(), import.env.clock.now());
-        let mut writing = std::pin::pin!(import.write(std::mem::take(&mut next).records));
+        let mut writing =
+            std::pin::pin!(import.write(std::mem::take(&mut next).records, &mut order));
         loop {
             tokio::select! {
                 biased;
@@ -236,6 +256,8 @@ async fn work(import: Arc<Import>, mut records: mpsc::Receiver<Record>) {
         }
         records_max = records_after(sent, import.env.clock.now().since(began));
     }
+    // No request must undo what the user does after the import.
+    order.wait_for_deadline().await;
 }
 
 #[cfg(test)]

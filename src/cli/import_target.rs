@@ -1,14 +1,13 @@
-//! What an import must know about its namespace before it writes counters and sets.
+//! What an import must know about its namespace and its cluster.
 //!
-//! It needs the namespace's type, which decides the operations for a record. It also needs to know that all nodes have
-//! the earlier writes. To set a counter, an import replaces its old value and then adds the new one. But a node
-//! replaces only the additions that it has received, and any node may get the request. If that node lacked an earlier
-//! addition of 5, a counter that is imported as 7 would end as 12.
+//! It needs the type of an eventual namespace, which decides the operations for a record. At times it also needs to know
+//! that all nodes have the earlier writes. To set a counter, an import replaces its old value and then adds the new one.
+//! But a node replaces only the additions that it has received, and any node may get the request. If that node lacked an
+//! earlier addition of 5, a counter that is imported as 7 would end as 12.
 //!
-//! Promises: the cluster is asked only when a record needs the answer. The type is asked for once.
+//! Promises: the type is asked for once, by a request that a node can answer while it is cut off.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::OnceCell;
 
@@ -16,7 +15,7 @@ use crate::limits::{
     IMPORT_CONVERGENCE_PAUSE_FIRST, IMPORT_CONVERGENCE_PAUSE_MAX, IMPORT_CONVERGENCE_WAIT_MAX,
 };
 use crate::record_ops::USE_NS_EXPORT;
-use tetrarch_client::{Client, lacks};
+use tetrarch_client::{Client, ClientError, lacks};
 use tetrarch_runtime::{Backoff, Env};
 
 /// The version vector of each node, which says what writes it has.
@@ -28,8 +27,9 @@ pub(super) struct ImportTarget {
     client: Client,
     ns: String,
     env: Env,
-    data_type: OnceCell<Result<Option<String>, String>>,
-    has_waited: AtomicBool,
+    data_type: OnceCell<Result<Option<String>, ClientError>>,
+    /// Whether the cluster may have nodes that ignore the deadline of a batch, once that has mattered.
+    ignores_deadlines: OnceCell<bool>,
 }
 
 impl ImportTarget {
@@ -39,28 +39,36 @@ impl ImportTarget {
             ns,
             env: env.clone(),
             data_type: OnceCell::new(),
-            has_waited: AtomicBool::new(false),
+            ignores_deadlines: OnceCell::new(),
         }
     }
 
     /// Returns the type of an eventual namespace, `None` for a linearizable one, or why the type is unknown.
-    pub(super) async fn data_type(&self) -> Result<Option<&str>, &str> {
-        let ask = async || match self.client.namespace(&self.ns).await {
-            Ok(namespace) => Ok(namespace.data_type),
-            Err(error) => Err(format!("the type of the namespace cannot be read: {error}")),
+    pub(super) async fn data_type(&self) -> Result<Option<&str>, &ClientError> {
+        let ask = async || match self.client.vector(&self.ns).await {
+            Ok(view) => Ok(Some(view.data_type)),
+            Err(error) if error.code() == Some("mode_unsupported") => Ok(None),
+            Err(error) => Err(error),
         };
-        self.data_type.get_or_init(ask).await.as_ref().map(Option::as_deref).map_err(String::as_str)
+        self.data_type.get_or_init(ask).await.as_ref().map(Option::as_deref)
     }
 
-    /// Whether the import has ever waited for earlier writes. It does so before each addition, so until then it has
-    /// added to no counter.
-    pub(super) fn has_waited(&self) -> bool {
-        self.has_waited.load(Ordering::Relaxed)
+    /// Finds out whether all nodes honour the deadline of a batch, on which the import is about to rely.
+    pub(super) async fn check_deadlines(&self) {
+        let ask = async || match self.client.cluster_time().await {
+            Ok(Some(time)) => !time.has_batch_deadlines(),
+            Ok(None) | Err(_) => true,
+        };
+        self.ignores_deadlines.get_or_init(ask).await;
     }
 
-    /// Waits until every node has the writes that any node has now.
-    pub(super) async fn wait_for_earlier_writes(&self) -> Result<(), String> {
-        self.has_waited.store(true, Ordering::Relaxed);
+    /// Whether the import has relied on a deadline that a node may ignore.
+    pub(super) fn may_ignore_deadlines(&self) -> bool {
+        self.ignores_deadlines.get() == Some(&true)
+    }
+
+    /// Waits until every node has the writes that any node has now. The error begins with the `risk` of going on.
+    pub(super) async fn wait_for_earlier_writes(&self, risk: &str) -> Result<(), String> {
         let mut backoff =
             Backoff::new(IMPORT_CONVERGENCE_PAUSE_FIRST, IMPORT_CONVERGENCE_PAUSE_MAX);
         let deadline = self.env.clock.now() + IMPORT_CONVERGENCE_WAIT_MAX;
@@ -73,8 +81,7 @@ impl ImportTarget {
             let Err(reason) = checked else { return Ok(()) };
             if self.env.clock.now() >= deadline {
                 return Err(format!(
-                    "counters could be added twice, since {reason}; wait until `tetrarch ns convergence {}` \
-                     succeeds, or {USE_NS_EXPORT}",
+                    "{risk}, since {reason}; wait until `tetrarch ns convergence {}` succeeds, or {USE_NS_EXPORT}",
                     self.ns
                 ));
             }

@@ -7,17 +7,21 @@
 //! journal is opened again. A line is the xxh3-64 of the value in 16 hex digits, a tab, and the percent-encoded key. If
 //! a record has attributes, such as a deadline, a line with `+` and their hash comes first; older releases take it for
 //! an earlier value. The journal ends with [`COMPLETE`] only while it lists every write that may have taken effect.
+//! While an import runs, and after it was killed, the journal ends with [`OPEN`] instead.
 
 use std::collections::HashMap;
-use std::fs::OpenOptions;
-use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
+use std::fs::{File, OpenOptions};
+use std::io::{Read, Write};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::records::Record;
+use crate::limits::IMPORT_JOURNAL_BUFFER_BYTES;
 
 /// The newest acknowledged record of each key.
 pub(super) type Acked = HashMap<Vec<u8>, RecordHash>;
@@ -50,6 +54,10 @@ pub(super) const NO_VALUE: RecordHash = RecordHash { value: 0, attributes: None 
 /// The end of a complete journal. It has no line end, so every release skips it, and removes it before it appends.
 const COMPLETE: &str = "# complete";
 
+/// The end of a journal whose import may have requests without a response, followed by the seconds for which those can
+/// take effect. It has no line end either.
+const OPEN: &str = "# requests can take effect for seconds: ";
+
 pub(super) fn hash(value: &[u8]) -> u64 {
     xxh3_64(value)
 }
@@ -57,7 +65,13 @@ pub(super) fn hash(value: &[u8]) -> u64 {
 /// A journal open for appending.
 #[derive(Debug)]
 pub(super) struct Journal {
-    file: BufWriter<std::fs::File>,
+    file: File,
+    /// The length of the complete lines in the file.
+    length: u64,
+    /// The lines that are not in the file yet.
+    unwritten: Vec<u8>,
+    /// The most seconds for which a request can take effect after it was sent.
+    open_seconds: u64,
     /// Whether it lists all writes of the earlier imports.
     pub(super) was_complete: bool,
 }
@@ -71,35 +85,74 @@ impl Journal {
         file.read_to_end(&mut bytes)?;
         // The length up to the end of the last complete line.
         let whole = bytes.iter().rposition(|b| matches!(b, b'\n' | b'\r')).map_or(0, |at| at + 1);
-        let whole = u64::try_from(whole).unwrap_or(u64::MAX);
-        file.set_len(whole)?;
-        file.seek(SeekFrom::Start(whole))?;
+        let length = u64::try_from(whole).unwrap_or(u64::MAX);
         let has_end = bytes.ends_with(COMPLETE.as_bytes());
+        let open_seconds = open_seconds(&bytes).unwrap_or(0);
+        let was_complete = has_end || bytes.is_empty();
+        let mut journal = Self { file, length, unwritten: Vec::new(), open_seconds, was_complete };
+        journal.write_with_end(&journal.open_mark())?;
         if has_end {
-            file.sync_all()?;
+            journal.file.sync_all()?;
         }
-        Ok(Self { file: BufWriter::new(file), was_complete: has_end || bytes.is_empty() })
+        Ok(journal)
+    }
+
+    /// Returns for how long the requests so far, also those of an import that was killed, can still take effect.
+    pub(super) const fn open_for(&self) -> Duration {
+        Duration::from_secs(self.open_seconds)
+    }
+
+    /// Stores that a request is about to be sent which can take effect for this long.
+    pub(super) fn note_request(&mut self, open_for: Duration) -> std::io::Result<()> {
+        if open_for <= self.open_for() {
+            return Ok(());
+        }
+        self.open_seconds = open_for.as_secs() + 1;
+        self.flush()?;
+        self.file.sync_data()
+    }
+
+    fn open_mark(&self) -> String {
+        match self.open_seconds {
+            0 => String::new(),
+            seconds => format!("{OPEN}{seconds}"),
+        }
+    }
+
+    /// Writes the new lines over the old end, together with the new one, so that a kill leaves one of the two.
+    fn write_with_end(&mut self, end: &str) -> std::io::Result<()> {
+        let text = [&self.unwritten, end.as_bytes()].concat();
+        self.file.write_all_at(&text, self.length)?;
+        self.file.set_len(self.length + text.len() as u64)?;
+        self.length += self.unwritten.len() as u64;
+        self.unwritten.clear();
+        Ok(())
     }
 
     pub(super) fn append(&mut self, key: &[u8], hash: RecordHash) -> std::io::Result<()> {
         let key = percent_encode(key, NON_ALPHANUMERIC);
         if let Some(attributes) = hash.attributes {
-            writeln!(self.file, "+{attributes:016x}\t{key}")?;
+            writeln!(self.unwritten, "+{attributes:016x}\t{key}")?;
         }
-        writeln!(self.file, "{:016x}\t{key}", hash.value)
+        writeln!(self.unwritten, "{:016x}\t{key}", hash.value)?;
+        if self.unwritten.len() >= IMPORT_JOURNAL_BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
     pub(super) fn flush(&mut self) -> std::io::Result<()> {
-        self.file.flush()
+        self.write_with_end(&self.open_mark())
     }
 
-    /// Ends the journal of an import. `is_certain` says whether the outcome of each of its writes is known.
+    /// Ends the journal of an import whose requests can take no effect any more. `is_certain` says whether the outcome
+    /// of each of its writes is known.
     pub(super) fn close(&mut self, is_certain: bool) -> std::io::Result<()> {
-        if self.was_complete && is_certain {
-            self.file.write_all(COMPLETE.as_bytes())?;
-        }
-        self.flush()
+        self.write_with_end(if self.was_complete && is_certain { COMPLETE } else { "" })
     }
+}
+
+/// Returns the number after [`OPEN`] in the last line of a journal, to which an editor may have added a line end.
+fn open_seconds(journal: &[u8]) -> Option<u64> {
+    let last_line = journal.trim_ascii_end().rsplit(|byte| matches!(byte, b'\n' | b'\r')).next()?;
+    std::str::from_utf8(last_line).ok()?.strip_prefix(OPEN)?.parse().ok()
 }
 
 /// Reads a journal. An incomplete last line is skipped; any other damage is an error.
@@ -117,7 +170,7 @@ pub(super) fn load(path: &Path) -> std::io::Result<Acked> {
     for (number, line) in whole.lines().enumerate() {
         // An editor has added a line end, or journals were concatenated.
         let line = line.trim_start_matches(COMPLETE).trim();
-        if line.is_empty() {
+        if line.is_empty() || line.starts_with(OPEN) {
             continue;
         }
         let parsed = line
@@ -165,6 +218,26 @@ mod tests {
         let acked = load(&path).unwrap();
         assert_eq!(acked.get(&b"a\t\n"[..]), Some(&plain(3)));
         assert_eq!(acked.get(&b"b"[..]), Some(&plain(2)));
+    }
+
+    #[test]
+    fn open_requests_are_remembered_until_an_import_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("acked");
+        let mut killed = Journal::open(&path).unwrap();
+        killed.note_request(Duration::from_millis(1_600)).unwrap();
+        killed.append(b"a", plain(1)).unwrap();
+        killed.flush().unwrap();
+        killed.note_request(Duration::from_secs(1)).unwrap();
+        // The second import is killed while it waits.
+        for _ in 0..2 {
+            let resumed = Journal::open(&path).unwrap();
+            assert_eq!(resumed.open_for(), Duration::from_secs(2));
+            assert!(!resumed.was_complete);
+        }
+        assert_eq!(load(&path).unwrap(), Acked::from([(b"a".to_vec(), plain(1))]));
+        Journal::open(&path).unwrap().close(true).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "0000000000000001\ta\n");
     }
 
     #[test]

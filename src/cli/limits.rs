@@ -26,11 +26,14 @@ pub const IMPORT_REQUEST_BYTES: usize = 128 * 1024;
 /// The requests of an import grow while they take less time than this, and otherwise shrink.
 pub const IMPORT_REQUEST_TIME: Duration = Duration::from_millis(500);
 
-/// How long an import reads its input before it prints that nothing is written yet.
+/// How long an import reads its input or waits before it prints that nothing is written yet.
 pub const IMPORT_SURVEY_QUIET: Duration = Duration::from_secs(2);
 
 /// How long a stopped import waits for more of its input, to count the remaining records.
 pub const IMPORT_END_MAX: Duration = Duration::from_millis(500);
+
+/// Bytes of a journal's lines that are written together. An import that is killed loses them.
+pub(crate) const IMPORT_JOURNAL_BUFFER_BYTES: usize = 8 * 1024;
 
 /// Failed lines that an import lists; the others are only counted.
 pub const IMPORT_FAILURES_SHOWN: usize = 20;
@@ -50,7 +53,7 @@ pub(crate) const IMPORT_PATCH_CELLS_MAX: usize = 256;
 /// Longest text of a set or a map that certainly has fewer cells than one put can change.
 pub(crate) const IMPORT_PUT_CELLS_BYTES_MAX: usize = 32 * 1024;
 
-/// How long an import of counters waits until all nodes have the earlier writes.
+/// How long an import waits until all nodes have the earlier writes.
 pub(crate) const IMPORT_CONVERGENCE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The first pause between its comparisons of the nodes.

@@ -4,6 +4,8 @@
 //! written, and deletes its key if that has earlier records. When that time is unknown, no node answers, the cluster
 //! takes no writes, or the namespace does not exist, the remaining records are not sent.
 
+mod contexts;
+mod order;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -25,6 +27,8 @@ use super::{CommandError, print, quote};
 use crate::limits::IMPORT_FAILURES_SHOWN;
 use tetrarch_client::{BatchResult, Client, ClientError};
 use tetrarch_runtime::{Env, limits};
+
+pub(super) use order::WriteOrder;
 
 #[derive(Debug, Default)]
 pub(super) struct Counts {
@@ -172,6 +176,11 @@ impl Import {
         }
     }
 
+    /// Notes in the journal that a request is about to be sent which can take effect for this long.
+    pub(super) fn note_request(&self, open_for: Duration) {
+        self.with_journal(|journal| journal.note_request(open_for));
+    }
+
     /// Counts a write that failed. The note names the key, since a line may have many records.
     fn fail_write(&self, count: &AtomicU64, record: &Record, reason: &str) {
         self.fail(count, record.line, &format!("key \"{}\": {reason}", quote::key(&record.key)));
@@ -245,6 +254,13 @@ impl Import {
                 "warning: {shortened} records have an expires_at_ms beyond the longest TTL, so their keys expire early, \
                  in 366 days: check that it is in milliseconds, or import them again without it"
             ));
+        }
+        if self.target.may_ignore_deadlines() {
+            print::note(
+                "warning: keys have several records, and a request for an earlier one may have had no response. Until \
+                 the cluster's upgrade is finalized, a node may still execute it: check the keys with `tetrarch kv \
+                 verify` once all nodes respond",
+            );
         }
         if not_text > 0 {
             print::note(format!(

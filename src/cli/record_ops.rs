@@ -85,10 +85,6 @@ fn within_ttl_limits(ms: u64) -> u128 {
     Duration::from_millis(ms).clamp(limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX).as_millis()
 }
 
-fn integer(record: &Record) -> Option<i128> {
-    std::str::from_utf8(&record.value).ok()?.parse().ok()
-}
-
 /// Whether a set or a map may have more cells than one put can write or replace. Its put is still tried, unless it is a
 /// set above [`VALUE_BYTES_MAX`]. If the put is refused, [`fallback_ops_of`] gives the operations to send instead.
 pub(super) fn is_large(record: &Record) -> bool {
@@ -97,11 +93,6 @@ pub(super) fn is_large(record: &Record) -> bool {
 
 fn is_large_array(record: &Record) -> bool {
     is_large(record) && record.value.starts_with(b"[")
-}
-
-/// Whether the operations of a record depend on the type of the namespace.
-pub(super) fn depends_on_type(record: &Record) -> bool {
-    record.field_types.is_some() || integer(record).is_some() || is_large_array(record)
 }
 
 /// Whether an operation adds to a counter.

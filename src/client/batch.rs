@@ -26,45 +26,39 @@
 //! # Ok(()) }
 //! ```
 
+mod attempts;
 mod failed_keys;
 mod missing;
+mod node_clocks;
+mod sequence;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_stream::try_stream;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use reqwest::Method;
-use serde::Deserialize;
 
 use super::call::{Call, Idempotency, Repeat, random_key};
 use super::encoding::space_path;
-use super::error::{OVERLOADED, STORED_REFUSALS, may_be_unstored};
+use super::error::OVERLOADED;
 use super::retry::Answer;
 use super::retry_state::BACKOFF;
-use super::session::Session;
 use super::txn::key_of;
 use super::{Client, ClientError};
 use crate::limits;
+use attempts::{Attempts, Summary, take};
 use failed_keys::FailedKeys;
 use missing::Missing;
-use tetrarch_wire::{BatchEnd, NDJSON, Outcome};
+use tetrarch_wire::{NDJSON, Outcome};
 
+pub(crate) use node_clocks::NodeClocks;
+pub(crate) use sequence::InSequence;
+pub use sequence::{BatchOrder, BatchSequence};
 pub use tetrarch_wire::{BatchLine as BatchOp, BatchResult};
-
-/// A line of a batch response.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Line {
-    End {
-        #[serde(flatten)]
-        end: BatchEnd,
-        session: Option<String>,
-    },
-    Result(BatchResult),
-}
 
 /// The operations of one request.
 #[derive(Debug, Default)]
@@ -234,6 +228,7 @@ impl Client {
         let (began, timeout) = (clock.now(), self.bulk_timeout());
         let deadline = began + timeout;
         let mut backoff = BACKOFF;
+        let mut first_endpoint = self.in_sequence.as_ref().and_then(InSequence::endpoint);
         loop {
             let path = format!("{}/batch", space_path(ns));
             let mut call = Call::new(Method::POST, path, batch.repeat.clone());
@@ -241,7 +236,9 @@ impl Client {
             call.timeout = Some(deadline.since(clock.now()));
             call.has_patch = batch.has_patch(part);
             call.tried_at.clone_from(&batch.tried_at);
-            let answer = self.call_within_timeout(self.prefer_minimal(call)).await?;
+            call.first_endpoint = first_endpoint.take();
+            let answer = self.call_within_timeout(self.prefer_minimal(call)).await;
+            let answer = answer.inspect_err(|error| self.note_outcome(error.outcome()))?;
             if answer.is_after_unknown {
                 batch.record_unknown(part);
             }
@@ -249,7 +246,9 @@ impl Client {
             let sent_again =
                 if batch.unknown_at.is_empty() { Vec::new() } else { batch.open_writes(part) };
             let mut unanswered = part.clone().filter(|at| batch.is_open(*at)).collect();
-            let end = take(&answer, &self.inner.session, &mut batch.results, &mut unanswered);
+            let summary = take(&answer, &mut batch.results, &mut unanswered);
+            let is_new_clock = self.take_summary(&answer, summary.as_ref());
+            batch.outcomes(part).for_each(|outcome| self.note_outcome(outcome));
             for at in unanswered {
                 batch.record_unknown(&(at..at + 1));
             }
@@ -263,7 +262,7 @@ impl Client {
                 batch.tried_at.get_or_insert_with(|| first.clone());
                 batch.unknown_at.insert(answer.endpoint.clone());
             }
-            let refused = end.and_then(|end| batch.take_end(part, end));
+            let refused = summary.and_then(|summary| batch.take_end(part, summary.end));
             let causes = Vec::from_iter(batch.causes(part));
             if refused.is_none()
                 && let Some(ClientError::Refused { problem, .. }) =
@@ -272,11 +271,12 @@ impl Client {
                 // Each operation has its own outcome already.
                 return Err(ClientError::not_applied(problem.status, OVERLOADED, &problem.detail));
             }
-            let is_overloaded = |cause: &Option<ClientError>| {
-                cause.as_ref().and_then(ClientError::code) == Some(OVERLOADED)
-            };
             let pause = if !causes.is_empty() && causes.iter().all(is_overloaded) {
                 self.with_jitter(limits::CLIENT_OVERLOAD_PAUSE)
+            } else if is_new_clock {
+                // The node has refused a deadline that was not stated in its clock.
+                first_endpoint = Some(answer.endpoint);
+                Duration::ZERO
             } else {
                 backoff.pause()
             };
@@ -288,9 +288,43 @@ impl Client {
             }
             self.notify_slow_call(began, causes.iter().flatten().next());
             tokio::time::sleep(pause).await;
-            backoff.grow();
+            if !pause.is_zero() {
+                backoff.grow();
+            }
         }
     }
+
+    /// Stores what the last line of a response tells. Returns whether it has a clock of which the client had no recent
+    /// reading.
+    fn take_summary(&self, answer: &Answer, summary: Option<&Summary>) -> bool {
+        // Without that line, the session lacks the writes of the response.
+        if answer.is_after_unknown || summary.is_none() {
+            self.note_outcome(Outcome::Unknown);
+        }
+        let Some(Summary { session, clock, .. }) = summary else { return false };
+        if let Some(session) = session {
+            self.inner.session.take(session);
+        }
+        if let Some(in_sequence) = &self.in_sequence {
+            in_sequence.sequence.note_response(&answer.endpoint, session.as_deref());
+        }
+        let now = self.inner.env.clock.now();
+        clock.as_ref().is_some_and(|clock| self.inner.node_clocks.record(clock, now))
+    }
+
+    /// Tells the sequence of the batch if a try may have had an effect that its response does not show.
+    fn note_outcome(&self, outcome: Outcome) {
+        if let Some(in_sequence) = &self.in_sequence
+            && outcome == Outcome::Unknown
+        {
+            in_sequence.sequence.note_unknown();
+        }
+    }
+}
+
+/// Whether a node has refused an operation for overload.
+fn is_overloaded(cause: &Option<ClientError>) -> bool {
+    cause.as_ref().and_then(ClientError::code) == Some(OVERLOADED)
 }
 
 /// Whether a proxy has refused the last try for the length of its body.
@@ -299,189 +333,4 @@ fn is_too_large(error: &ClientError) -> bool {
         ClientError::Unsure { last } => is_too_large(last),
         error => matches!(error, ClientError::Strange { status: 413, .. }),
     }
-}
-
-/// The operations that share an idempotency key, and their results so far.
-struct Attempts<'a> {
-    ops: &'a [BatchOp],
-    /// The operations as JSON.
-    lines: Vec<Vec<u8>>,
-    results: Vec<Option<BatchResult>>,
-    repeat: Repeat,
-    /// The first endpoint at which an operation without a final result may have taken effect; empty if it is
-    /// not known which one.
-    tried_at: Option<String>,
-    /// All such endpoints that are known.
-    unknown_at: BTreeSet<String>,
-}
-
-impl<'a> Attempts<'a> {
-    fn new(ops: &'a [BatchOp], repeat: Repeat) -> Self {
-        let line = |op| serde_json::to_vec(op).expect("operations are plain JSON");
-        let (lines, results) = ops.iter().map(|op| (line(op), None)).unzip();
-        Self { ops, lines, results, repeat, tried_at: None, unknown_at: BTreeSet::new() }
-    }
-
-    /// Returns the operations from `start` on that fit into `bytes_max`, at least one, and their bytes. Those with
-    /// a final result are not sent, and have none.
-    fn part(&self, start: usize, bytes_max: usize) -> (Range<usize>, usize) {
-        let (mut part, mut bytes) = (start..start, 0);
-        for line in self.lines.iter().skip(start) {
-            if self.is_open(part.end) {
-                if bytes > 0 && bytes + line.len() > bytes_max {
-                    break;
-                }
-                bytes += line.len();
-            }
-            part.end += 1;
-        }
-        (part, bytes)
-    }
-
-    /// Whether an operation has no final result yet.
-    fn is_open(&self, at: usize) -> bool {
-        let result = self.results.get(at).and_then(Option::as_ref);
-        result.is_none_or(|result| !is_final(result, &self.repeat))
-    }
-
-    /// Returns for each operation of a part that must be sent again its error, if it has one.
-    fn causes(&self, part: &Range<usize>) -> impl Iterator<Item = Option<ClientError>> {
-        let open = part.clone().filter(|at| self.is_open(*at));
-        open.map(|at| ClientError::of_line(self.results.get(at)?.as_ref()?))
-    }
-
-    /// Whether an operation from `start` on must be sent again, and has an unknown outcome.
-    fn has_unknown(&self, start: usize) -> bool {
-        let mut results = self.results.iter().skip(start).flatten();
-        results.any(|it| it.outcome == Outcome::Unknown && !is_final(it, &self.repeat))
-    }
-
-    /// Records the last line of a response. Returns the reason if the server stopped reading for a cause that a retry
-    /// does not change.
-    fn take_end(&mut self, part: &Range<usize>, end: BatchEnd) -> Option<String> {
-        let code = end.code?;
-        let detail = end.detail.unwrap_or_else(|| code.clone());
-        if code == OVERLOADED {
-            self.fill(part, &Missing::not_applied(&ClientError::not_applied(503, &code, &detail)));
-        }
-        (!matches!(&*code, "unavailable" | OVERLOADED | "undetermined" | "internal"))
-            .then_some(detail)
-    }
-
-    /// Returns the writes of a part that have no final result yet.
-    fn open_writes(&self, part: &Range<usize>) -> Vec<usize> {
-        let is_write = |line: &BatchOp| line.op.get.is_none() && line.op.get64.is_none();
-        part.clone()
-            .filter(|at| self.is_open(*at) && self.ops.get(*at).is_some_and(is_write))
-            .collect()
-    }
-
-    /// Whether a patch of a part has no final result yet.
-    fn has_patch(&self, part: &Range<usize>) -> bool {
-        let is_patch = |line: &BatchOp| line.op.patch.is_some() || line.op.patch64.is_some();
-        part.clone().any(|at| self.is_open(at) && self.ops.get(at).is_some_and(is_patch))
-    }
-
-    /// Whether an operation of a part has no final result, and may have taken effect.
-    fn is_unsettled(&self, part: &Range<usize>) -> bool {
-        let is_refused = |result: &BatchResult| result.outcome == Outcome::NotApplied;
-        let result = |at: usize| self.results.get(at).and_then(Option::as_ref);
-        part.clone().any(|at| self.is_open(at) && !result(at).is_some_and(is_refused))
-    }
-
-    /// The body with the operations of a part that have no final result yet. An empty line stands for
-    /// every other one, since the server identifies an operation by its line number.
-    fn body(&self, part: &Range<usize>) -> Bytes {
-        let mut body = Vec::new();
-        for (at, line) in self.lines.iter().enumerate() {
-            if part.contains(&at) && self.is_open(at) {
-                body.extend_from_slice(line);
-            }
-            body.push(b'\n');
-        }
-        body.into()
-    }
-
-    /// Records that the request with a part has failed. Unless it certainly had no effect, it may
-    /// have made the operations that it had, whatever their earlier results say.
-    fn record_failure(&mut self, part: &Range<usize>, error: &ClientError) {
-        if error.outcome() != Outcome::NotApplied {
-            self.record_unknown(part);
-            self.tried_at.get_or_insert_default();
-        }
-    }
-
-    /// Records that a request may have made the operations of a part that have no final result.
-    fn record_unknown(&mut self, part: &Range<usize>) {
-        for result in self.results.get_mut(part.clone()).unwrap_or_default() {
-            result.take_if(|result| !is_final(result, &self.repeat));
-        }
-        self.fill(part, &Missing::UNKNOWN);
-    }
-
-    /// Gives the operations of a part that have no result this one.
-    fn fill(&mut self, part: &Range<usize>, missing: &Missing) {
-        let numbered = (1_u64..).zip(self.ops).zip(&mut self.results);
-        for ((n, op), result) in numbered.take(part.end).skip(part.start) {
-            result.get_or_insert_with(|| missing.result(n, op));
-        }
-    }
-}
-
-/// Whether a result is final: a retry would not change it, or might make the operation twice.
-fn is_final(result: &BatchResult, repeat: &Repeat) -> bool {
-    let is_risky = *repeat == Repeat::IfSure && result.outcome != Outcome::NotApplied;
-    !is_transient(result.status) || is_risky
-}
-
-fn is_transient(status: u16) -> bool {
-    status != 408 && ClientError::is_retryable_status(status)
-}
-
-/// Whether an operation was refused before its group decided. That proves nothing about an earlier try.
-fn is_turned_away(result: &BatchResult) -> bool {
-    let is_not_stored = result.code.as_deref().is_some_and(|code| {
-        !STORED_REFUSALS.contains(&code) || (!result.replayed && may_be_unstored(code, "", false))
-    });
-    result.outcome == Outcome::NotApplied && (is_transient(result.status) || is_not_stored)
-}
-
-/// Copies the results of a response. Returns its last line.
-/// Operations stay in `unanswered` only if the response was cut short, as a
-/// proxy may do without an error: they may have taken effect.
-fn take(
-    answer: &Answer,
-    session: &Session,
-    results: &mut [Option<BatchResult>],
-    unanswered: &mut BTreeSet<usize>,
-) -> Option<BatchEnd> {
-    let mut last = None;
-    for line in answer.body.split(|byte| *byte == b'\n') {
-        match serde_json::from_slice::<Line>(line) {
-            Ok(Line::Result(result)) => {
-                let at = result.n.checked_sub(1).and_then(|at| usize::try_from(at).ok());
-                let Some((at, slot)) = at.and_then(|at| Some((at, results.get_mut(at)?))) else {
-                    continue;
-                };
-                unanswered.remove(&at);
-                let was_unknown = slot.as_ref().is_some_and(|old| old.outcome == Outcome::Unknown);
-                let outcome = if was_unknown && is_turned_away(&result) {
-                    Outcome::Unknown
-                } else {
-                    result.outcome
-                };
-                *slot = Some(BatchResult { outcome, ..result });
-            }
-            Ok(Line::End { end, session: seen }) => {
-                if let Some(seen) = seen {
-                    session.take(&seen);
-                }
-                unanswered.clear();
-                last = Some(end);
-            }
-            // The last line, or a line type of a later release.
-            Err(_) => {}
-        }
-    }
-    last
 }

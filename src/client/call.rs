@@ -129,6 +129,8 @@ pub(super) struct Call<'a> {
     pub(super) is_weak_read: bool,
     /// Whether the call is a bulk write, which its caller sends in smaller parts after `overloaded`.
     pub(super) is_divisible: bool,
+    /// The endpoint of the first try, if it matters.
+    pub(super) first_endpoint: Option<String>,
 }
 
 impl<'a> Call<'a> {
@@ -170,6 +172,7 @@ impl<'a> Call<'a> {
             is_tried_at_one_node: None,
             is_weak_read: false,
             is_divisible: false,
+            first_endpoint: None,
         }
     }
 
@@ -235,6 +238,10 @@ impl<'a> Call<'a> {
 
     fn segment_after(&self, prefix: &str) -> Option<&str> {
         self.path.strip_prefix(prefix)?.split(['/', '?']).next()
+    }
+
+    pub(super) fn is_batch(&self) -> bool {
+        self.route() == Some("batch")
     }
 
     /// Whether a retry gets the result of a try that took effect without one.

@@ -124,7 +124,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub use batch::{BatchOp, BatchResult};
+pub use batch::{BatchOp, BatchOrder, BatchResult, BatchSequence};
 pub use call::Idempotency;
 pub use encoding::{from_base64, from_text, to_base64, to_text};
 use endpoints::EndpointSelector;
@@ -230,6 +230,7 @@ pub struct Client {
     scans_siblings: bool,
     has_minimal_patches: bool,
     throttle: Option<Arc<overload::Throttle>>,
+    in_sequence: Option<batch::InSequence>,
 }
 
 #[derive(Debug)]
@@ -248,6 +249,7 @@ struct Inner {
     has_answered: AtomicBool,
     /// Longest request of a batch: half of the last one that a proxy has refused as too large.
     batch_bytes_max: AtomicUsize,
+    node_clocks: batch::NodeClocks,
     /// When [`RetryPolicy::notify`] was called last.
     notified_at: Mutex<Option<Instant>>,
 }
@@ -332,6 +334,7 @@ impl Client {
             env: env.clone(),
             has_answered: AtomicBool::new(false),
             batch_bytes_max: AtomicUsize::new(usize::MAX),
+            node_clocks: batch::NodeClocks::default(),
             notified_at: Mutex::default(),
         };
         Ok(Self {
@@ -346,6 +349,7 @@ impl Client {
             scans_siblings: false,
             has_minimal_patches: false,
             throttle: None,
+            in_sequence: None,
         })
     }
 

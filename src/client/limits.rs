@@ -56,6 +56,15 @@ pub const CLIENT_SUCCESSES_PER_RETRY: usize = 10;
 /// Pause after `overloaded` in a line of a batch, which has no `Retry-After`, and of a throttled client.
 pub const CLIENT_OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 
+/// Processes whose clocks the client remembers, for the deadlines of batches: the most nodes of a cluster.
+pub(crate) const CLIENT_NODE_CLOCKS_MAX: usize = 64;
+
+/// The share of the elapsed time by which a node's monotonic clock may fall behind the client's.
+pub(crate) const CLIENT_CLOCK_DRIFT_MAX: f64 = 0.001;
+
+/// The age up to which the reading of a node's clock gives a deadline that leaves a batch nearly all of its time.
+pub(crate) const CLIENT_NODE_CLOCK_FRESH: Duration = Duration::from_secs(10);
+
 /// Bytes down to which a throttled client shrinks its requests.
 pub const CLIENT_THROTTLE_BYTES_MIN: usize = 8 * 1024;
 

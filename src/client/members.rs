@@ -47,6 +47,7 @@ async fn follow(inner: Weak<Inner>) {
             scans_siblings: false,
             has_minimal_patches: false,
             throttle: None,
+            in_sequence: None,
             inner,
             policy,
             http_version,

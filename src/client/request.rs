@@ -42,6 +42,12 @@ impl Client {
         {
             request = request.header(KV_SESSION, session);
         }
+        if let Some(in_sequence) = &self.in_sequence
+            && call.is_batch()
+        {
+            let now = inner.env.clock.now();
+            request = in_sequence.begin_try(request, &inner.node_clocks, now, timeout);
+        }
         for (name, value) in &call.headers {
             request = request.header(*name, value);
         }

@@ -111,6 +111,7 @@ impl Client {
         let deadline = clock.now() + call.timeout.unwrap_or(inner.options.timeout);
         self.refresh_routes(&call, deadline).await;
         let mut state = RetryState::new(clock.now(), deadline);
+        state.hint = call.first_endpoint.take();
         loop {
             let now = clock.now();
             let remaining = state.deadline.since(now);

@@ -56,6 +56,10 @@ impl Session {
         self.take(seen);
     }
 
+    pub(super) fn clear(&self) {
+        *self.token.lock() = None;
+    }
+
     /// Merges the session of a response.
     pub(super) fn take(&self, seen: &str) {
         let mut token = self.token.lock();
@@ -71,7 +75,7 @@ impl Client {
     /// Begins a new session: later reads may be older than what the client has seen. A cluster refuses the
     /// old session after a recovery, and so does a namespace after its restore.
     pub fn reset_session(&self) {
-        *self.inner.session.token.lock() = None;
+        self.inner.session.clear();
     }
 }
 

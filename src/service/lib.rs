@@ -113,6 +113,7 @@ pub use scan::{
     CountResult, CursorCapacity, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
 };
 pub use session::{Session, SessionError, SessionOrigin};
+pub use strict_deadline::ProcessTime;
 pub use usage::Usage;
 pub use watch::limits::WATCH_UNCONFIRMED_MAX;
 pub use watch::{

@@ -1,4 +1,5 @@
-//! Deadlines after which a request has no effect: for changes of the catalog and the deletion of a prefix.
+//! Deadlines after which a request has no effect: for changes of the catalog, the deletion of a prefix, and a batch
+//! whose client states a deadline in this node's clock.
 //!
 //! ```text
 //!   client --(1)--> this node --(2)--> leader --> queue --> log
@@ -14,6 +15,7 @@
 
 mod limits;
 
+use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,6 +28,8 @@ use super::request::{Context, Lateness};
 use super::{Coordinator, Service};
 use tetrarch_runtime::{Env, Instant, boxed};
 
+const NANOS_PER_MS: u64 = 1_000_000;
+
 /// A time of the monotonic clock of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessTime {
@@ -36,7 +40,32 @@ pub struct ProcessTime {
 
 impl ProcessTime {
     pub(crate) fn plus(self, time: Duration) -> Self {
-        Self { nanos: (Instant(self.nanos) + time).0, ..self }
+        self.at(Instant(self.nanos) + time)
+    }
+
+    /// Returns another time of the same process.
+    #[must_use]
+    pub const fn at(self, instant: Instant) -> Self {
+        Self { nanos: instant.0, ..self }
+    }
+
+    /// Returns the instant if this is a time of the same process as `clock`.
+    pub fn in_process_of(self, clock: Self) -> Option<Instant> {
+        (self.process == clock.process).then_some(Instant(self.nanos))
+    }
+
+    /// Parses the text that clients see: the process in hex, a colon, and milliseconds.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (process, ms) = text.split_once(':')?;
+        let process = u64::from_str_radix(process, 16).ok()?;
+        let nanos = ms.parse::<u64>().ok()?.checked_mul(NANOS_PER_MS)?;
+        Some(Self { process, nanos })
+    }
+}
+
+impl fmt::Display for ProcessTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}:{}", self.process, self.nanos / NANOS_PER_MS)
     }
 }
 
@@ -53,7 +82,8 @@ pub struct ProcessClock {
 }
 
 impl ProcessClock {
-    pub(crate) fn now(&self, env: &Env) -> ProcessTime {
+    /// Reads the clock in which other nodes and clients state strict deadlines.
+    pub fn now(&self, env: &Env) -> ProcessTime {
         let process = *self.process.get_or_init(|| env.rng.next());
         ProcessTime { process, nanos: env.clock.now().0 }
     }
@@ -62,7 +92,7 @@ impl ProcessClock {
     /// machine that is resumed from a snapshot has another one than its original.
     pub fn continuity_id(&self, env: &Env) -> u64 {
         let ProcessTime { process, nanos } = self.now(env);
-        let started_s = env.clock.wall_ms().wrapping_sub(nanos / 1_000_000) / 1_000;
+        let started_s = env.clock.wall_ms().wrapping_sub(nanos / NANOS_PER_MS) / 1_000;
         process ^ started_s ^ self.thawed_at.load(Ordering::Acquire).rotate_left(32)
     }
 
@@ -162,6 +192,16 @@ mod tests {
             clock.check(now, &mut freezes);
             assert_eq!(clock.frozen_for(now), expected);
             now = now + FREEZE_CHECK_EVERY;
+        }
+    }
+
+    #[test]
+    fn text_of_a_time_is_parsed_and_nothing_else() {
+        let time = ProcessTime { process: 0xab, nanos: 12 * NANOS_PER_MS };
+        assert_eq!(time.to_string(), "ab:12");
+        assert_eq!(ProcessTime::parse("ab:12"), Some(time));
+        for malformed in ["", "ab", "ab:", ":1", "x:1", "1:-1", "1:1.5", "1:18446744073709551615"] {
+            assert_eq!(ProcessTime::parse(malformed), None, "{malformed}");
         }
     }
 

@@ -169,6 +169,8 @@ pub const KV_CONFIRM: &str = "kv-confirm";
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// In a request: an earlier try at another node may have taken effect.
 pub const KV_TRIED_ELSEWHERE: &str = "kv-tried-elsewhere";
+/// In a batch request: the times of the nodes' monotonic clocks after which it must have no effect.
+pub const KV_BATCH_DEADLINE: &str = "kv-batch-deadline";
 /// The client's timeout: `500ms`, `5s`, or a plain number of seconds.
 pub const REQUEST_TIMEOUT: &str = "request-timeout";
 /// Identifies the request in logs; the node creates one if the client sends none.

@@ -49,6 +49,11 @@ impl TimeView {
         self.format >= LEASE_LOG_FORMAT
     }
 
+    /// Returns whether every node honours `KV-Batch-Deadline`.
+    pub const fn has_batch_deadlines(&self) -> bool {
+        self.has_lease_log()
+    }
+
     /// Returns whether exports of eventual namespaces can have the lengths of TTLs and the records of counter resets.
     pub const fn has_extended_exports(&self) -> bool {
         self.has_lease_log()

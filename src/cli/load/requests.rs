@@ -7,7 +7,7 @@
 //! Promises:
 //!
 //! * A record is sent only when the earlier records of its key have their outcome, and an operation only when the one
-//!   before it in its record was acknowledged.
+//!   before it in its record was acknowledged. Either is executed only by a node that has the earlier ones.
 //! * An addition is never repeated, since it could count twice.
 //! * While a record has additions left, its next operation waits until every node has the earlier writes. A node
 //!   replaces only the additions that it has received, so the others would count on top of the new value.
@@ -18,31 +18,51 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 
-use super::{Import, add, of, overload};
+use super::contexts::{KeyContext, read_contexts};
+use super::{Import, WriteOrder, add, is_missing_response, of, overload};
 use crate::journal::{self, RecordHash};
 use crate::record_ops::{
-    Action, USE_NS_EXPORT, action, delete_of, depends_on_type, fallback_ops_of, is_addition,
-    is_large, ops_of, put_of,
+    Action, USE_NS_EXPORT, action, delete_of, fallback_ops_of, is_addition, is_large, ops_of,
+    put_of,
 };
 use crate::records::Record;
-use tetrarch_client::{BatchOp, BatchResult, ClientError};
+use tetrarch_client::{BatchOp, BatchOrder, BatchResult, Client, ClientError};
 use tetrarch_wire::Outcome;
 
 /// Tries of a write with an unknown outcome, with `--repeat-unknown`.
 const UNKNOWN_TRIES_MAX: u32 = 20;
+
+/// The error code of a node that lacks the earlier writes.
+const SESSION_BEHIND: &str = "session_behind";
 
 /// A record that is being written.
 #[derive(Debug)]
 struct RecordWrite {
     record: Record,
     action: Action,
-    /// The operations that were not sent yet.
+    /// The operations that were not acknowledged yet.
     ops: VecDeque<BatchOp>,
     has_several_ops: bool,
     /// Whether an operation was acknowledged.
     has_begun: bool,
     /// Whether its operations replace a put that was too large.
     is_fallback: bool,
+    /// Whether it was begun again, because only a failed node had the earlier writes.
+    is_restarted: bool,
+}
+
+impl RecordWrite {
+    /// Whether the import has written its key before.
+    const fn follows_write(&self) -> bool {
+        self.record.has_earlier || self.has_begun
+    }
+
+    /// Whether it may be begun again after an operation has failed with this code.
+    fn may_restart(&self, code: Option<&str>, outcome: Outcome) -> bool {
+        let may_count_twice =
+            outcome == Outcome::Unknown && self.ops.front().is_some_and(is_addition);
+        code == Some(SESSION_BEHIND) && !self.is_restarted && !may_count_twice
+    }
 }
 
 /// Returns the outcome of an operation. Only a deletion can get `key_not_found`, and the key is then gone as wanted.
@@ -62,7 +82,7 @@ fn reason_of(result: BatchResult, record: &Record) -> String {
 
 impl Import {
     /// Writes records in their order.
-    pub(crate) async fn write(&self, records: Vec<Record>) {
+    pub(crate) async fn write(&self, records: Vec<Record>, order: &mut WriteOrder) {
         let mut records = records.into_iter().peekable();
         while records.peek().is_some() {
             let mut keys = HashSet::new();
@@ -72,10 +92,87 @@ impl Import {
             }
             let mut writes = self.prepare(distinct).await;
             while !writes.is_empty() {
-                let ready = self.guard_next_ops(writes).await;
-                writes = self.send_next_ops(ready).await;
+                let ready = self.guard_next_ops(writes, order).await;
+                writes = self.write_round(ready, order).await;
             }
         }
+    }
+
+    /// Executes the next operation of each write. Returns the writes that continue.
+    async fn write_round(
+        &self,
+        mut writes: Vec<RecordWrite>,
+        order: &WriteOrder,
+    ) -> Vec<RecordWrite> {
+        if writes.is_empty() {
+            return writes;
+        }
+        let data_type = self.target.data_type().await;
+        let has_siblings = matches!(data_type, Ok(Some("mv")));
+        let is_linearizable = matches!(data_type, Ok(None));
+        let needs_earlier =
+            has_siblings || (!is_linearizable && writes.iter().any(RecordWrite::follows_write));
+        let batch_order =
+            if needs_earlier { BatchOrder::AfterEarlier } else { BatchOrder::Independent };
+        let client = order.client(&self.client, batch_order);
+        let mut restarted = Vec::new();
+        if has_siblings {
+            writes = self.add_contexts(&client, writes, &mut restarted).await;
+        }
+        let mut continued = self.send_next_ops(&client, writes, &mut restarted).await;
+        if !restarted.is_empty() {
+            order.forget_writes();
+        }
+        continued
+            .extend(restarted.into_iter().map(|write| RecordWrite { is_restarted: true, ..write }));
+        continued
+    }
+
+    /// Makes each write of an `mv` key replace its values. Returns those that can be sent.
+    async fn add_contexts(
+        &self,
+        client: &Client,
+        writes: Vec<RecordWrite>,
+        restarted: &mut Vec<RecordWrite>,
+    ) -> Vec<RecordWrite> {
+        let keys: Vec<&[u8]> = writes.iter().map(|write| &write.record.key[..]).collect();
+        let contexts = match read_contexts(client, &self.ns, &keys).await {
+            Ok(contexts) => contexts,
+            Err(error) => {
+                self.stop_without_namespace(error.code());
+                self.stop_if_silent(&error);
+                for write in &writes {
+                    self.failed(&self.counts.not_applied, write, &error.to_string());
+                }
+                return Vec::new();
+            }
+        };
+        let mut ready = Vec::new();
+        for (mut write, context) in writes.into_iter().zip(contexts) {
+            match context {
+                KeyContext::Read(context) => {
+                    write.ops.front_mut().expect("a write has an operation left").context = context;
+                    ready.push(write);
+                }
+                // A user who may only write can still fill an empty namespace.
+                KeyContext::Refused { code, .. }
+                    if code == "forbidden" && !write.record.has_earlier =>
+                {
+                    ready.push(write);
+                }
+                KeyContext::Refused { code, .. }
+                    if write.may_restart(Some(&code), Outcome::NotApplied) =>
+                {
+                    restarted.push(write);
+                }
+                KeyContext::Refused { detail, .. } => {
+                    let reason =
+                        format!("the values that it must replace cannot be read: {detail}");
+                    self.failed(&self.counts.not_applied, &write, &reason);
+                }
+            }
+        }
+        ready
     }
 
     /// Returns the writes of records with different keys, and counts the records that are not sent.
@@ -109,6 +206,7 @@ impl Import {
                         has_several_ops,
                         has_begun: false,
                         is_fallback: false,
+                        is_restarted: false,
                     });
                 }
                 Err(reason) => self.fail_write(&self.counts.not_applied, &record, &reason),
@@ -117,27 +215,35 @@ impl Import {
         writes
     }
 
-    /// Returns the type of an eventual namespace, if a record depends on it. Without the type a record is put, which a
-    /// counter refuses. A map would accept it and lose the types of its fields, so that stops the import.
+    /// Returns the type of an eventual namespace. If a proxy does not pass that request, records are put, which a counter
+    /// refuses. A map would accept that and lose the types of its fields, so such a record stops the import.
     async fn data_type_for(&self, records: &[Record]) -> Option<&str> {
-        if self.is_stopped() || !records.iter().any(depends_on_type) {
+        if self.is_stopped() {
             return None;
         }
-        let data_type = self.target.data_type().await;
-        if let Err(reason) = data_type
-            && records.iter().any(|record| record.field_types.is_some())
-        {
-            self.stop(format!("the import was stopped, since {reason}"));
+        let error = match self.target.data_type().await {
+            Ok(data_type) => return data_type,
+            Err(error) => error,
+        };
+        self.stop_without_namespace(error.code());
+        self.stop_if_silent(error);
+        let is_from_proxy = error.code().is_none() && !is_missing_response(error);
+        if !is_from_proxy || records.iter().any(|record| record.field_types.is_some()) {
+            self.stop(format!(
+                "the import was stopped, since the namespace cannot be read: {error}"
+            ));
         }
-        data_type.ok().flatten()
+        None
     }
 
-    /// Makes sure that no addition counts twice, and that no resumed import skips a key that was written in part.
-    /// Returns the writes whose next operation may be sent.
-    async fn guard_next_ops(&self, mut writes: Vec<RecordWrite>) -> Vec<RecordWrite> {
-        if writes.iter().any(|write| self.needs_earlier_writes(write))
-            && let Err(reason) = self.target.wait_for_earlier_writes().await
-        {
+    /// Makes sure that no earlier write overtakes these, that no addition counts twice, and that no resumed import skips
+    /// a key that was written in part. Returns the writes whose next operation may be sent.
+    async fn guard_next_ops(
+        &self,
+        mut writes: Vec<RecordWrite>,
+        order: &mut WriteOrder,
+    ) -> Vec<RecordWrite> {
+        if let Err(reason) = self.wait_for_earlier_writes(&writes, order).await {
             let (begun, untouched): (Vec<_>, Vec<_>) =
                 writes.iter().partition(|write| write.has_begun);
             for write in begun {
@@ -169,23 +275,36 @@ impl Import {
         }
     }
 
-    /// Whether a write has additions left, or may have to replace those of an earlier record.
-    fn needs_earlier_writes(&self, write: &RecordWrite) -> bool {
-        let follows_additions = write.record.has_earlier && self.target.has_waited();
-        write.ops.iter().any(is_addition) || (follows_additions && !write.has_begun)
+    async fn wait_for_earlier_writes(
+        &self,
+        writes: &[RecordWrite],
+        order: &mut WriteOrder,
+    ) -> Result<(), String> {
+        if writes.iter().any(RecordWrite::follows_write) {
+            order.settle(&self.target).await?;
+        }
+        if writes.iter().any(|write| write.ops.iter().any(is_addition)) {
+            self.target.wait_for_earlier_writes("counters could be added twice").await?;
+        }
+        Ok(())
     }
 
-    /// Sends the next operation of each write. Returns the writes that continue.
-    async fn send_next_ops(&self, mut writes: Vec<RecordWrite>) -> Vec<RecordWrite> {
-        let ops: Vec<_> = writes.iter_mut().filter_map(|write| write.ops.pop_front()).collect();
+    /// Sends the next operation of each write. Returns the writes that continue, apart from those that must be restarted.
+    async fn send_next_ops(
+        &self,
+        client: &Client,
+        writes: Vec<RecordWrite>,
+        restarted: &mut Vec<RecordWrite>,
+    ) -> Vec<RecordWrite> {
+        let ops: Vec<_> = writes.iter().filter_map(|write| write.ops.front().cloned()).collect();
         // All concurrent requests share these counts. If they grow meanwhile, the cluster still works.
         let answers_before = of(&self.counts.answers);
         let acknowledged_before = of(&self.counts.acknowledged);
         let mut refusal = None;
-        let mut results = std::pin::pin!(self.client.batch(&self.ns, stream::iter(ops)));
+        let mut results = std::pin::pin!(client.batch(&self.ns, stream::iter(ops)));
         let mut batch_error: Option<ClientError> = None;
         let mut continued = Vec::new();
-        for write in writes {
+        for mut write in writes {
             let result = match &batch_error {
                 None => results.next().await,
                 Some(_) => None,
@@ -195,6 +314,10 @@ impl Import {
                     add(&self.counts.answers, 1);
                     self.stop_without_namespace(result.code.as_deref());
                     refusal = refusal.or_else(|| overload(&result));
+                    if write.may_restart(result.code.as_deref(), result.outcome) {
+                        restarted.push(write);
+                        continue;
+                    }
                     if let Some(ops) = self.fallback_ops(&write, &result).await {
                         continued.push(RecordWrite {
                             ops,
@@ -224,10 +347,13 @@ impl Import {
                 },
             };
             match outcome {
-                Outcome::Applied if write.ops.is_empty() => self.acknowledged(&write),
-                Outcome::Applied => continued.push(RecordWrite { has_begun: true, ..write }),
+                Outcome::Applied if write.ops.len() == 1 => self.acknowledged(&write),
+                Outcome::Applied => {
+                    write.ops.pop_front();
+                    continued.push(RecordWrite { has_begun: true, ..write });
+                }
                 _ if self.may_repeat(&write, outcome) && !self.is_stopped() => {
-                    self.write_again(&write).await;
+                    self.write_again(client, &write).await;
                 }
                 Outcome::Unknown => self.failed(&self.counts.unknown, &write, &reason),
                 Outcome::NotApplied => self.failed(&self.counts.not_applied, &write, &reason),
@@ -257,7 +383,7 @@ impl Import {
     }
 
     /// Sends the only operation of a record again, which may already have taken effect.
-    async fn write_again(&self, write: &RecordWrite) {
+    async fn write_again(&self, client: &Client, write: &RecordWrite) {
         let record = &write.record;
         let mut last_error = None;
         for _ in 0..UNKNOWN_TRIES_MAX {
@@ -266,11 +392,12 @@ impl Import {
                 break;
             }
             add(&self.counts.repeated, 1);
-            let op = match write.action {
+            let mut op = match write.action {
                 Action::Delete => delete_of(record),
                 Action::Write | Action::Skip => put_of(record, time),
             };
-            match std::pin::pin!(self.client.batch(&self.ns, stream::iter([op]))).next().await {
+            op.context = write.ops.front().and_then(|first_try| first_try.context.clone());
+            match std::pin::pin!(client.batch(&self.ns, stream::iter([op]))).next().await {
                 Some(Ok(result)) if outcome_of(&result) == Outcome::Applied => {
                     return self.acknowledged(write);
                 }

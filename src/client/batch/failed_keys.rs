@@ -7,7 +7,8 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 
-use super::{BatchOp, BatchResult, ClientError, Outcome, is_transient, key_of};
+use super::attempts::is_transient;
+use super::{BatchOp, BatchResult, ClientError, Outcome, key_of};
 use crate::limits::CLIENT_BATCH_FAILED_KEYS_MAX;
 
 /// The keys with an operation that a repeated run may still make.

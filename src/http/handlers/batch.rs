@@ -12,6 +12,7 @@
 //! lines without a result were not executed.
 
 mod chunk;
+mod deadline;
 mod execute;
 mod inherited;
 mod lines;
@@ -54,6 +55,7 @@ use crate::request::parse::accept::Prefer;
 use crate::request::parse::{content_type, namespace_path, refuse_query};
 use crate::request::response_headers::KvHeaders;
 use chunk::{BatchChunk, ChunkLimits};
+use deadline::BatchDeadline;
 use execute::{BatchBackend, BatchRun};
 use lines::{BodyEnd, LineReader, NextChunk};
 use result::Totals;
@@ -91,6 +93,8 @@ pub(crate) async fn batch(
     lines_or_nothing(&parts.headers)?;
     let namespace = namespace_path(parts.uri.path())?;
     check_known(&request_ctx.access, &namespace)?;
+    let clock = state.service.coordinator.process_clock.now(state.service.env());
+    let deadline = BatchDeadline::of(&parts.headers, clock)?;
     // An error here concerns the whole batch, so it is reported once and not for each line.
     let backend = match eventual::eventual_request(state, request_ctx, &parts.uri).await? {
         Some(eventual) => {
@@ -110,6 +114,7 @@ pub(crate) async fn batch(
     let run = BatchRun {
         blocked_keys: Default::default(),
         clock: Arc::clone(&env.clock),
+        deadline,
         request_ctx: request_ctx.clone(),
         idempotency_key,
         namespace,
@@ -178,8 +183,10 @@ impl BatchRun {
             lines.discard().await;
         }
         let session = self.session.text(&self.backend);
+        let clock = self.deadline.map(|deadline| deadline.clock_text(self.clock.now()));
+        let Totals { ops, failed, .. } = totals;
         let mut text = JsonText::default();
-        text.line(&BatchEnd { end, ops: totals.ops, failed: totals.failed, code, detail, session });
+        text.line(&BatchEnd { end, ops, failed, code, detail, session, clock });
         results.add(text.held(&mut self.budget.charge(0)));
     }
 }

@@ -1,18 +1,24 @@
 //! `kv import` restores what `kv export` writes: through files and pipes, in every format.
 
 mod exact_copies;
+mod late_requests;
 
 use std::io::Write;
 use std::process::{Output, Stdio};
 
 use bytes::Bytes;
 use serde_json::Value;
+use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::node::binary;
 use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
+
+fn ndjson(records: &[Value]) -> Vec<u8> {
+    records.iter().flat_map(|record| format!("{record}\n").into_bytes()).collect()
+}
 
 /// Runs a command with this input until it ends.
 async fn run(url: &str, line: &str, input: &[u8]) -> Output {
@@ -229,18 +235,39 @@ async fn import_writes_endless_input_as_it_arrives() {
     assert_eq!(done(&url, "kv get b", b"").await, b"y\"");
 }
 
-#[tokio::test]
+/// A link that passes nothing on a connection from the first batch on.
+struct LosesBatches {
+    has_begun: bool,
+}
+
+impl Filter for LosesBatches {
+    async fn filter(&mut self, _: Side, chunk: Vec<u8>) -> Action {
+        self.has_begun |= chunk.starts_with(b"POST");
+        Action::Forward(if self.has_begun { Vec::new() } else { chunk })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn import_stops_when_no_node_answers() {
-    // It accepts connections, and never reads from them.
+    // It accepts connections, and never reads from them. So no write is sent.
     let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", socket.local_addr().unwrap());
+    let silent = format!("http://{}", socket.local_addr().unwrap());
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let address = cluster.url(1).trim_start_matches("http://").to_owned();
+    let route = move |_| (address.clone(), LosesBatches { has_begun: false });
+    let proxy = FaultProxy::start(route).await.unwrap();
     let text: String =
         (0..100_000).map(|n| format!("{{\"key\":\"{n}\",\"value\":\"\"}}\n")).collect();
-    let ran = run(&url, "kv import --timeout 1s --json", text.as_bytes()).await;
-    let errors = String::from_utf8_lossy(&ran.stderr).into_owned();
-    assert_eq!(ran.status.code(), Some(3), "{errors}");
-    assert!(errors.contains("no node responds"), "{errors}");
-    let counts: Value = serde_json::from_slice(&ran.stdout).unwrap();
-    let read = counts["not_applied"].as_u64().unwrap() + counts["unknown"].as_u64().unwrap();
-    assert!((1..10_000).contains(&read), "most of the file was not read: {counts}");
+    for (url, flags, exit_code) in
+        [(silent, "--timeout 1s", 1), (proxy.url(), "--endpoints-only", 3)]
+    {
+        let ran = run(&url, &format!("kv import --json {flags}"), text.as_bytes()).await;
+        let errors = String::from_utf8_lossy(&ran.stderr).into_owned();
+        assert_eq!(ran.status.code(), Some(exit_code), "{errors}");
+        assert!(errors.contains("no node responds"), "{errors}");
+        let counts: Value = serde_json::from_slice(&ran.stdout).unwrap();
+        let read = counts["not_applied"].as_u64().unwrap() + counts["unknown"].as_u64().unwrap();
+        assert!((1..10_000).contains(&read), "most of the file was not read: {counts}");
+    }
 }

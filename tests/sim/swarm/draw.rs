@@ -25,6 +25,7 @@ const DRAWN_LAST: &[&str] = &[
     features::EVENTUAL_TTLS,
     features::feeds::NAME,
     features::siblings::NAME,
+    features::late_batches::NAME,
     features::DRAINS,
     features::OVERLOAD,
     features::COPIES,
@@ -187,6 +188,7 @@ fn add_companions(plan: &mut Plan) {
         ("scans", features::HISTORY),
         ("watches", features::feeds::NAME),
         ("eventual", features::siblings::NAME),
+        (BATCHES, features::late_batches::NAME),
     ] {
         if plan.features.contains(&feature) {
             plan.features.push(companion);

@@ -78,8 +78,18 @@ impl User {
 
     /// Returns a client with these nodes as its endpoints.
     pub fn client_of(&self, nodes: &[u64], pinned: bool) -> Client {
+        self.client_through(self.transport(), nodes, pinned)
+    }
+
+    /// Returns the link from a client to the nodes.
+    pub fn transport(&self) -> Arc<dyn Transport> {
+        Arc::new(Routers(Arc::clone(&self.world)))
+    }
+
+    /// Returns a client that reaches these nodes through a link of its own.
+    pub fn client_through(&self, link: Arc<dyn Transport>, nodes: &[u64], pinned: bool) -> Client {
         let mut connections = ConnectionOptions::default();
-        connections.transport = Some(Arc::new(Routers(Arc::clone(&self.world))));
+        connections.transport = Some(link);
         let endpoints = nodes.iter().map(|node| address(*node)).collect();
         let options = ClientOptions { endpoints, timeout: CALL_MAX, pinned };
         Client::with_connections(connections, options, &self.env()).unwrap()

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::chunk::BatchChunk;
+use super::deadline::BatchDeadline;
 use super::lines::{NamespaceMode, ParsedLine, ParsedOp};
 use super::result::{self, ChunkResults, DroppedRead, Part, Totals};
 use super::results::Results;
@@ -26,7 +27,7 @@ use crate::request::memory::text_bytes;
 use crate::request::trace::TraceRecorder;
 use tetrarch_model::eventual::DataType;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
-use tetrarch_runtime::Clock;
+use tetrarch_runtime::{Clock, Instant};
 use tetrarch_service::eventual::{EventualBatchOp, EventualBatchResult, EventualNamespace};
 use tetrarch_service::memory::{MemoryBudget, Purpose, ReadAllowance, Reservation};
 use tetrarch_service::{Batch, BatchOp, BlockedKeys, Context, ErrorKind, IdempotencyKey};
@@ -35,6 +36,7 @@ use tetrarch_wire::BatchResult;
 /// The state of a running batch.
 pub(super) struct BatchRun {
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) deadline: Option<BatchDeadline>,
     pub(super) request_ctx: RequestContext,
     pub(super) idempotency_key: Option<IdempotencyKey>,
     pub(super) namespace: String,
@@ -194,6 +196,15 @@ impl BatchRun {
         audit.started_lines(allowed.map(|op| (op.rights(), &op.key()[..])));
     }
 
+    /// Refuses all lines if they would begin after the deadline of the batch.
+    fn refuse_late(&self, lines: &mut [ParsedLine], now: Instant) {
+        let Some(deadline) = &self.deadline else { return };
+        for line in lines {
+            let Some(refusal) = deadline.refusal(now) else { return };
+            line.step = Err(refusal);
+        }
+    }
+
     /// Executes lines; their results take their memory from the reservation.
     async fn run(
         &self,
@@ -201,13 +212,17 @@ impl BatchRun {
         allowance: ReadAllowance,
         memory: &mut Reservation,
     ) -> ChunkResults {
-        self.refuse_forbidden(&mut lines);
         let began = self.clock.now();
-        let context = Context {
+        self.refuse_late(&mut lines, began);
+        self.refuse_forbidden(&mut lines);
+        let mut context = Context {
             // Each chunk has the timeout of a request; the batch as a whole has none.
             deadline: began + self.request_ctx.timeout,
             ..self.request_ctx.context_with_idempotency(self.idempotency_key.clone())
         };
+        if let Some(deadline) = &self.deadline {
+            context = deadline.restrict(context);
+        }
         let mut done = match &self.backend {
             BatchBackend::Linearizable(batch) => {
                 run_linearizable(batch, &self.session, lines, Arc::new(allowance), memory, context)

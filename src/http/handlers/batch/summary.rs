@@ -32,6 +32,8 @@ pub(crate) struct BatchEnd {
     pub(super) detail: Option<String>,
     /// The `KV-Session` of the request, extended by what the batch has read and written.
     pub(super) session: Option<String>,
+    /// If the request has `KV-Batch-Deadline`: the node's monotonic clock, as `PROCESS:MILLISECONDS`.
+    pub(super) clock: Option<String>,
 }
 
 /// The client's session, extended by the results so far.

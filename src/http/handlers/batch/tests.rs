@@ -301,6 +301,7 @@ async fn unread_results_limit_stops_execution() {
     let run = BatchRun {
         blocked_keys: Default::default(),
         clock: Arc::clone(&env.clock),
+        deadline: None,
         request_ctx,
         idempotency_key: None,
         namespace: "default".to_owned(),

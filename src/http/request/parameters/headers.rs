@@ -33,6 +33,9 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
 pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere").describe(
     "`?1`: another node may have executed it; eventual namespaces replay a PATCH, or return 504.",
 );
+pub(super) const BATCH_DEADLINE: Parameter = header("KV-Batch-Deadline")
+    .describe("Times of the nodes' monotonic clocks, after which no operation takes effect.")
+    .pattern("^[0-9a-f]{1,16}:[0-9]{1,13}(, ?[0-9a-f]{1,16}:[0-9]{1,13})*$");
 pub(super) const CONTEXT: Parameter = header("KV-Context")
     .describe(
         "Eventual namespaces: the context of a read; the write replaces what that read showed.",

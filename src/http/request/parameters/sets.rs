@@ -60,7 +60,7 @@ sets! {
         headers::CONTEXT,
         headers::PREFER_MINIMAL,
     ];
-    BATCH for "batch" => [headers::IDEMPOTENCY_KEY, headers::PREFER_MINIMAL];
+    BATCH for "batch" => [headers::IDEMPOTENCY_KEY, headers::BATCH_DEADLINE, headers::PREFER_MINIMAL];
     TXN for "txn" => [query::SINGLE_GROUP, headers::IDEMPOTENCY_KEY];
     SCAN for "scan" => [
         query::PREFIX,

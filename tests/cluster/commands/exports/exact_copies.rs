@@ -5,14 +5,10 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
-use super::{done, run};
+use super::{done, ndjson, run};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::node::binary;
 use crate::support::wait::wait_until;
-
-fn ndjson(records: &[Value]) -> Vec<u8> {
-    records.iter().flat_map(|record| format!("{record}\n").into_bytes()).collect()
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_key_ends_as_its_last_record_says() {

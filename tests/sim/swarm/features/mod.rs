@@ -17,6 +17,7 @@ mod history;
 pub mod homes;
 mod hot_keys;
 mod large_keys;
+pub mod late_batches;
 mod locks;
 mod overload;
 mod quotas;
@@ -117,7 +118,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     copies,
     copy_oracle,
     quotas,
-    homes
+    homes,
+    late_batches
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.
