@@ -31,7 +31,7 @@ use super::{CommandError, ConnectionArgs, print};
 use crate::limits;
 use tetrarch_client::BatchSequence;
 use tetrarch_client::limits::{CLIENT_BATCH_BYTES_MAX, CLIENT_BATCH_OPS_MAX};
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -88,7 +88,10 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     };
     let client = args.connection.client(env)?.with_throttle().with_minimal_patches(true);
     let input = args.source.open(args.file, env).await?;
-    let journal = match args.resume.as_ref().or(args.acked.as_ref()) {
+    let journal_path = args.resume.as_ref().or(args.acked.as_ref());
+    // Even an empty journal may be that of an import whose first writes had an unknown outcome.
+    let has_earlier_run = journal_path.is_some_and(|path| path.exists());
+    let journal = match journal_path {
         Some(path) => {
             let opened = Journal::open(path);
             let opened = opened.map_err(|error| CommandError::file("written", path, &error))?;
@@ -98,7 +101,8 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     };
     let is_complete = journal.as_ref().is_some_and(|(_, journal)| journal.lock().was_complete);
     let open_for = journal.as_ref().map(|(_, journal)| journal.lock().open_for());
-    let earlier_run = wait_for_earlier_run(open_for.unwrap_or_default(), &done, env).await;
+    wait_for_earlier_run(open_for.unwrap_or_default()).await;
+    let earlier_run = has_earlier_run.then(|| env.clock.now());
     let (records, resume) = env.tasks.blocking(move || resume(input, done, is_complete)).await?;
     let import = Arc::new(Import {
         clock: DeadlineClock::new(client.clone(), env),
@@ -142,16 +146,13 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     import.finish(env.clock.now().since(started), args.json)
 }
 
-/// Waits until the requests of an import that was killed can take no effect. Returns that instant, if an earlier import
-/// may have written anything.
-async fn wait_for_earlier_run(open_for: Duration, done: &Acked, env: &Env) -> Option<Instant> {
+/// Waits until the requests of an import that was killed can take no effect.
+async fn wait_for_earlier_run(open_for: Duration) {
     if open_for > limits::IMPORT_SURVEY_QUIET {
         let seconds = open_for.as_secs();
         print::note(format!("waiting {seconds} s for the last requests of the interrupted import"));
     }
     tokio::time::sleep(open_for).await;
-    let has_run = !open_for.is_zero() || !done.is_empty();
-    has_run.then(|| env.clock.now())
 }
 
 /// Returns the records of an input, and which of them the journal makes needless.

@@ -41,7 +41,8 @@ pub(super) enum CopyCommand {
         /// ids if theirs are taken.
         #[arg(long)]
         as_new: bool,
-        /// Confirms that the source was merged with this namespace before, if the node cannot verify that.
+        /// Confirms that the source was merged with this namespace before, if the node cannot verify that. Also
+        /// accepts an addition that would bring back the deleted part of a counter.
         #[arg(long, conflicts_with = "as_new")]
         same_source: bool,
         /// Confirms that the source was never merged with this namespace, so its writes get new ids.

@@ -67,6 +67,8 @@ pub(super) struct Record {
     pub(super) field_types: Option<Value>,
     /// Whether an import has read an earlier record of the key.
     pub(super) has_earlier: bool,
+    /// Whether the import that is being resumed has written the key.
+    pub(super) is_in_journal: bool,
     /// Whether the key had a lease whose end is not recorded.
     pub(super) is_leased: bool,
     /// Whether the bytes are not text and may have been read wrongly.

@@ -78,6 +78,10 @@ impl Resume {
     /// Takes the next record of the input, and returns it unless it is skipped.
     pub(super) fn select(&mut self, record: Record) -> Option<Record> {
         let has_earlier = !self.seen.insert(journal::hash(&record.key));
+        let is_in_journal = match &self.skips {
+            Skips::FirstRecords(acked) => acked.contains_key(&record.key[..]),
+            Skips::Counted(counts) => counts.contains_key(&record.key[..]),
+        };
         let is_skipped = match &mut self.skips {
             Skips::FirstRecords(acked) => {
                 acked.remove(&record.key[..]) == Some(RecordHash::of(&record))
@@ -90,7 +94,7 @@ impl Resume {
                 }
             },
         };
-        (!is_skipped).then_some(Record { has_earlier, ..record })
+        (!is_skipped).then_some(Record { has_earlier, is_in_journal, ..record })
     }
 }
 

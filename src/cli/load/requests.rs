@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 
 use super::contexts::{KeyContext, read_contexts};
-use super::{Import, WriteOrder, add, is_missing_response, of, overload};
+use super::{Import, WriteOrder, add, of, overload};
 use crate::journal::{self, RecordHash};
 use crate::record_ops::{
     Action, USE_NS_EXPORT, action, delete_of, fallback_ops_of, is_addition, is_large, ops_of,
@@ -54,7 +54,7 @@ struct RecordWrite {
 impl RecordWrite {
     /// Whether the import has written its key before.
     const fn follows_write(&self) -> bool {
-        self.record.has_earlier || self.has_begun
+        self.record.has_earlier || self.record.is_in_journal || self.has_begun
     }
 
     /// Whether it may be begun again after an operation has failed with this code.
@@ -215,8 +215,8 @@ impl Import {
         writes
     }
 
-    /// Returns the type of an eventual namespace. If a proxy does not pass that request, records are put, which a counter
-    /// refuses. A map would accept that and lose the types of its fields, so such a record stops the import.
+    /// Returns the type of an eventual namespace. If a proxy forbids that request, records are put, which a counter
+    /// refuses. The import then stops at a record that would lose the types of its fields, or may not replace an earlier one.
     async fn data_type_for(&self, records: &[Record]) -> Option<&str> {
         if self.is_stopped() {
             return None;
@@ -227,10 +227,12 @@ impl Import {
         };
         self.stop_without_namespace(error.code());
         self.stop_if_silent(error);
-        let is_from_proxy = error.code().is_none() && !is_missing_response(error);
-        if !is_from_proxy || records.iter().any(|record| record.field_types.is_some()) {
+        let ns = &self.ns;
+        let is_forbidden_by_proxy = matches!(error, ClientError::Strange { status: 403..=405, .. });
+        let needs_type = |record: &Record| record.field_types.is_some() || record.has_earlier;
+        if !is_forbidden_by_proxy || records.iter().any(needs_type) {
             self.stop(format!(
-                "the import was stopped, since the namespace cannot be read: {error}"
+                "the import was stopped, since the type of the namespace cannot be read from /v1/ns/{ns}/vector: {error}"
             ));
         }
         None

@@ -1,4 +1,4 @@
-//! `KV-Batch-Deadline`: the time after which no operation of a batch takes effect.
+//! `KV-Batch-Deadline`: the time after which no write of a batch enters a log.
 //!
 //! A timeout begins only when a node reads the request. So a batch that has waited in a proxy, on a slow link or in the
 //! socket of a frozen node can overwrite what its client has written since. A deadline prevents that. It is a time of

@@ -34,7 +34,7 @@ pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere").descr
     "`?1`: another node may have executed it; eventual namespaces replay a PATCH, or return 504.",
 );
 pub(super) const BATCH_DEADLINE: Parameter = header("KV-Batch-Deadline")
-    .describe("Times of the nodes' monotonic clocks, after which no operation takes effect.")
+    .describe("Times of the nodes' monotonic clocks, after which no write enters a log.")
     .pattern("^[0-9a-f]{1,16}:[0-9]{1,13}(, ?[0-9a-f]{1,16}:[0-9]{1,13})*$");
 pub(super) const CONTEXT: Parameter = header("KV-Context")
     .describe(

@@ -1,5 +1,6 @@
 //! No record of an import overtakes a later one of its key: not by a late request, and not at another node.
 
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,6 +125,37 @@ async fn a_request_of_a_killed_import_does_not_undo_its_resume() {
         deliver(&address, &kept).await;
         assert_value(&cluster, name, "late", new).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resume_merges_no_set_with_one_that_a_stopped_node_may_have() {
+    let mut cluster = cluster_with_namespaces().await;
+    let dir = tempfile::tempdir().unwrap();
+    let old = json!({"key": "k", "value": r#"["old"]"#});
+    let new = json!({"key": "k", "value": r#"["new"]"#});
+    // An import whose only write has an unknown outcome leaves an empty journal.
+    let empty = dir.path().join("empty");
+    std::fs::write(&empty, "").unwrap();
+    let complete = dir.path().join("complete");
+    let import = |journal: &Path| format!("kv import --ns set --resume {}", journal.display());
+    done(&cluster.url(3), &import(&complete), &ndjson(std::slice::from_ref(&old))).await;
+    cluster.kill(3);
+    let url = cluster.url(1);
+    let (both, corrected) = (ndjson(&[old, new.clone()]), ndjson(&[new]));
+    let (after_empty, after_complete) = (import(&empty), import(&complete));
+    let refusals =
+        tokio::join!(run(&url, &after_empty, &both), run(&url, &after_complete, &corrected));
+    for refused in [refusals.0, refusals.1] {
+        let errors = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && errors.contains("node 3 does not respond"),
+            "{errors}"
+        );
+    }
+    cluster.restart(3);
+    cluster.wait_all_ready().await;
+    done(&url, &after_empty, &both).await;
+    assert_value(&cluster, "set", "k", r#"["new"]"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
