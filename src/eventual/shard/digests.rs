@@ -22,6 +22,8 @@ pub struct ShardStats {
     pub bytes: u64,
     /// The part of these bytes in rows without a live version, which wait for the acks of all members.
     pub marker_bytes: u64,
+    /// The part of those bytes in rows with the record of a counter's reset, which may have to stay for good.
+    pub reset_bytes: u64,
     /// Registers with several concurrent versions.
     pub siblings: u64,
     /// Registers with a version that has a deadline.
@@ -43,10 +45,12 @@ pub struct ShardStats {
 impl ShardStats {
     fn of_cell(row_bytes: usize, field: &Field, cell: &Cell) -> Self {
         let is_register = field.kind == FieldKind::Register;
+        let marker_bytes = if cell.live.is_empty() { row_bytes as u64 } else { 0 };
         Self {
             cells: 1,
             bytes: row_bytes as u64,
-            marker_bytes: if cell.live.is_empty() { row_bytes as u64 } else { 0 },
+            marker_bytes,
+            reset_bytes: if cell.resets().next().is_some() { marker_bytes } else { 0 },
             siblings: u64::from(is_register && cell.live.len() > 1),
             marks: cell.removed_unseen.iter().filter(|(dot, mark)| mark.by != **dot).count() as u64,
             open_removals: 0,
@@ -62,6 +66,7 @@ impl ShardStats {
         self.cells = f(self.cells, other.cells);
         self.bytes = f(self.bytes, other.bytes);
         self.marker_bytes = f(self.marker_bytes, other.marker_bytes);
+        self.reset_bytes = f(self.reset_bytes, other.reset_bytes);
         self.siblings = f(self.siblings, other.siblings);
         self.expiring = f(self.expiring, other.expiring);
         self.marks = f(self.marks, other.marks);

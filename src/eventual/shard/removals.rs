@@ -25,10 +25,9 @@ impl ShardWorker {
     fn may_store_markers(&self, quota: Option<u64>) -> bool {
         let stats = self.inner.live.read().digests.stats;
         let disk = self.inner.shard_rows.state.disk_pressure(&self.inner.log);
+        let marker_bytes = stats.marker_bytes - stats.reset_bytes;
         stats.open_removals < OPEN_REMOVALS_MAX
-            && quota.is_none_or(|quota| {
-                stats.marker_bytes < overhead_limit(quota) / MARKER_SHARE_DIVISOR
-            })
+            && quota.is_none_or(|quota| marker_bytes < overhead_limit(quota) / MARKER_SHARE_DIVISOR)
             && disk < DiskPressure::Full
     }
 

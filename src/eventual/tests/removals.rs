@@ -161,6 +161,25 @@ async fn markers_fill_no_quota_while_a_member_is_away() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn records_of_resets_leave_the_markers_their_share_of_a_quota() {
+    let replica = TestNode::new(1, DataType::Map, 3).open();
+    let write = async |key: &str, edit| {
+        let change = KeyChange::Fields(vec![FieldChange { path: vec![text("field")], edit }]);
+        let request = WriteRequest { quota: Some(1 << 22), ..replica.request(key, change) };
+        replica.shard.write(request).await.unwrap();
+    };
+    for number in 0..150 {
+        let key = format!("{number}{}", "k".repeat(4_000));
+        write(&key, FieldEdit::Add(1)).await;
+        write(&key, FieldEdit::Delete).await;
+    }
+    assert!(replica.shard.stats().reset_bytes > 512 * 1024);
+    write("k", FieldEdit::Put(text("1"))).await;
+    write("k", FieldEdit::Delete).await;
+    assert_eq!(replica.shard.stats().open_removals, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn reset_holds_beside_an_addition_and_leaves_no_row_in_the_end() {
     for by_rows in [false, true] {
         let all = three_with(DataType::Counter, KeyChange::Add(1_000)).await;
