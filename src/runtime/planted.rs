@@ -244,6 +244,8 @@ pub enum Bug {
     ScanIncludesHomes,
     /// A backup leaves out a home that it cannot reach, and does not say so.
     BackupOmitsHome,
+    /// A node executes a batch after its deadline.
+    BatchDeadlineIgnored,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -355,6 +355,11 @@ fn swarm_finds_a_clock_that_stays_ahead() {
 }
 
 #[test]
+fn swarm_finds_a_batch_that_is_executed_late() {
+    feature_finds("late_batches", "batch-deadline-ignored", |_| true, "a late batch");
+}
+
+#[test]
 fn swarm_finds_an_event_that_is_lost_in_a_joined_frame() {
     feature_finds("watches", "watch-frame-overwritten", |_| true, "a stream");
 }

@@ -11,6 +11,7 @@ use axum::http::HeaderMap;
 
 use crate::request::error::HttpError;
 use tetrarch_runtime::Instant;
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_service::{Context, ErrorCode, Lateness, ProcessTime};
 use tetrarch_wire::KV_BATCH_DEADLINE;
 
@@ -26,7 +27,7 @@ pub(super) struct BatchDeadline {
 impl BatchDeadline {
     /// Parses the header, if the request has it.
     pub(super) fn of(headers: &HeaderMap, clock: ProcessTime) -> Result<Option<Self>, HttpError> {
-        if !headers.contains_key(KV_BATCH_DEADLINE) {
+        if !headers.contains_key(KV_BATCH_DEADLINE) || planted::active(Bug::BatchDeadlineIgnored) {
             return Ok(None);
         }
         let malformed = || {
