@@ -53,6 +53,11 @@ impl ImportTarget {
         self.data_type.get_or_init(ask).await.as_ref().map(Option::as_deref)
     }
 
+    /// Whether concurrent puts of a key stay as siblings.
+    pub(super) async fn has_siblings(&self) -> bool {
+        matches!(self.data_type().await, Ok(Some("mv")))
+    }
+
     /// Finds out whether all nodes honour the deadline of a batch, on which the import is about to rely.
     pub(super) async fn check_deadlines(&self) {
         let ask = async || match self.client.cluster_time().await {

@@ -81,6 +81,11 @@ impl Journal {
     pub(super) fn open(path: &Path) -> std::io::Result<Self> {
         let mut options = OpenOptions::new();
         let mut file = options.create(true).truncate(false).read(true).write(true).open(path)?;
+        if !file.metadata()?.is_file() {
+            return Err(std::io::Error::other(
+                "a journal must be a regular file, not a pipe or a device",
+            ));
+        }
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         // The length up to the end of the last complete line.

@@ -35,6 +35,9 @@ pub const IMPORT_END_MAX: Duration = Duration::from_millis(500);
 /// Bytes of a journal's lines that are written together. An import that is killed loses them.
 pub(crate) const IMPORT_JOURNAL_BUFFER_BYTES: usize = 8 * 1024;
 
+/// How often an import puts a record back after a node has failed, to write it again.
+pub(crate) const IMPORT_RESTARTS_MAX: u32 = 3;
+
 /// Failed lines that an import lists; the others are only counted.
 pub const IMPORT_FAILURES_SHOWN: usize = 20;
 

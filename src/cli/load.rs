@@ -6,6 +6,7 @@
 
 mod contexts;
 mod order;
+mod record_write;
 mod requests;
 
 use std::collections::BTreeMap;

@@ -35,7 +35,6 @@ mod sequence;
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use async_stream::try_stream;
 use bytes::Bytes;
@@ -53,6 +52,7 @@ use crate::limits;
 use attempts::{Attempts, Summary, take};
 use failed_keys::FailedKeys;
 use missing::Missing;
+use node_clocks::BatchTimes;
 use tetrarch_wire::{NDJSON, Outcome};
 
 pub(crate) use node_clocks::NodeClocks;
@@ -226,7 +226,7 @@ impl Client {
     ) -> Result<Missing, ClientError> {
         let clock = &self.inner.env.clock;
         let (began, timeout) = (clock.now(), self.bulk_timeout());
-        let deadline = began + timeout;
+        let mut deadline = began + timeout;
         let mut backoff = BACKOFF;
         let mut first_endpoint = self.in_sequence.as_ref().and_then(InSequence::endpoint);
         loop {
@@ -237,6 +237,7 @@ impl Client {
             call.has_patch = batch.has_patch(part);
             call.tried_at.clone_from(&batch.tried_at);
             call.first_endpoint = first_endpoint.take();
+            let times = BatchTimes { began, sent_at: clock.now() };
             let answer = self.call_within_timeout(self.prefer_minimal(call)).await;
             let answer = answer.inspect_err(|error| self.note_outcome(error.outcome()))?;
             if answer.is_after_unknown {
@@ -247,7 +248,7 @@ impl Client {
                 if batch.unknown_at.is_empty() { Vec::new() } else { batch.open_writes(part) };
             let mut unanswered = part.clone().filter(|at| batch.is_open(*at)).collect();
             let summary = take(&answer, &mut batch.results, &mut unanswered);
-            let is_new_clock = self.take_summary(&answer, summary.as_ref());
+            let lacked_clock = self.take_summary(&answer, summary.as_ref(), times);
             batch.outcomes(part).for_each(|outcome| self.note_outcome(outcome));
             for at in unanswered {
                 batch.record_unknown(&(at..at + 1));
@@ -271,12 +272,14 @@ impl Client {
                 // Each operation has its own outcome already.
                 return Err(ClientError::not_applied(problem.status, OVERLOADED, &problem.detail));
             }
+            if lacked_clock && refused.is_none() && !causes.is_empty() {
+                // The request has only served to learn the node's clock, which does not count against the timeout.
+                deadline = deadline + clock.now().since(times.sent_at);
+                first_endpoint = Some(answer.endpoint);
+                continue;
+            }
             let pause = if !causes.is_empty() && causes.iter().all(is_overloaded) {
                 self.with_jitter(limits::CLIENT_OVERLOAD_PAUSE)
-            } else if is_new_clock {
-                // The node has refused a deadline that was not stated in its clock.
-                first_endpoint = Some(answer.endpoint);
-                Duration::ZERO
             } else {
                 backoff.pause()
             };
@@ -288,15 +291,13 @@ impl Client {
             }
             self.notify_slow_call(began, causes.iter().flatten().next());
             tokio::time::sleep(pause).await;
-            if !pause.is_zero() {
-                backoff.grow();
-            }
+            backoff.grow();
         }
     }
 
-    /// Stores what the last line of a response tells. Returns whether it has a clock of which the client had no recent
-    /// reading.
-    fn take_summary(&self, answer: &Answer, summary: Option<&Summary>) -> bool {
+    /// Stores what the last line of a response tells. Returns whether the request lacked a recent reading of that
+    /// node's clock.
+    fn take_summary(&self, answer: &Answer, summary: Option<&Summary>, times: BatchTimes) -> bool {
         // Without that line, the session lacks the writes of the response.
         if answer.is_after_unknown || summary.is_none() {
             self.note_outcome(Outcome::Unknown);
@@ -309,7 +310,7 @@ impl Client {
             in_sequence.sequence.note_response(&answer.endpoint, session.as_deref());
         }
         let now = self.inner.env.clock.now();
-        clock.as_ref().is_some_and(|clock| self.inner.node_clocks.record(clock, now))
+        clock.as_ref().is_some_and(|clock| self.inner.node_clocks.record(clock, times, now))
     }
 
     /// Tells the sequence of the batch if a try may have had an effect that its response does not show.

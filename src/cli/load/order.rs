@@ -7,8 +7,8 @@
 //! | namespace | the next record waits until |
 //! |---|---|
 //! | linearizable | the deadline has passed |
-//! | `lww` | every clock has passed the deadline too, so that the next record has the later timestamp |
-//! | other eventual types, which would merge the two records | every node has all earlier writes too |
+//! | `lww`, for a put | every clock has passed the deadline too, so that the put has the later timestamp |
+//! | `lww` for a deletion, and the other eventual types | every node has all earlier writes too: a concurrent one would stay |
 //!
 //! The requests of an earlier run count as unsettled when an import resumes.
 
@@ -22,6 +22,16 @@ use tetrarch_runtime::{Env, Instant};
 
 /// The most by which the timestamps of two nodes differ at one instant.
 const TIMESTAMP_SKEW_MAX: Duration = Duration::from_millis(2 * MAX_DRIFT_MS);
+
+/// What follows the earlier writes of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replacement {
+    Put,
+    Deletion,
+}
+
+/// What could happen without the wait for all nodes.
+const MERGED_RECORDS: &str = "a key could keep an earlier write beside its last record";
 
 /// The requests of one worker.
 #[derive(Debug)]
@@ -48,23 +58,36 @@ impl WriteOrder {
         self.sequence.forget_writes();
     }
 
+    /// Returns the deadline of the unsettled requests, if there are any.
+    pub(super) fn unsettled(&mut self) -> Option<Instant> {
+        self.unsettled = self.unsettled.max(self.sequence.take_unsettled());
+        self.unsettled
+    }
+
     /// Waits until no request can take effect any more. Returns the deadline of the unsettled ones, if there are any.
     pub(crate) async fn wait_for_deadline(&mut self) -> Option<Instant> {
-        self.unsettled = self.unsettled.max(self.sequence.take_unsettled());
-        let deadline = self.unsettled?;
+        let deadline = self.unsettled()?;
         self.sleep_until(deadline).await;
         Some(deadline)
     }
 
     /// Waits until a write is certain to replace all earlier ones. Fails, with advice, if a node may lack some.
-    pub(super) async fn settle(&mut self, target: &ImportTarget) -> Result<(), String> {
+    pub(super) async fn settle(
+        &mut self,
+        target: &ImportTarget,
+        replacement: Replacement,
+    ) -> Result<(), String> {
         let Some(deadline) = self.wait_for_deadline().await else { return Ok(()) };
-        match target.data_type().await {
-            Ok(None) => {}
-            Ok(Some("lww")) | Err(_) => self.sleep_until(deadline + TIMESTAMP_SKEW_MAX).await,
-            Ok(Some(_)) => target.wait_for_earlier_writes(MERGED_RECORDS).await?,
-        }
         target.check_deadlines().await;
+        match (target.data_type().await, replacement) {
+            (Ok(None), _) => {}
+            (Ok(Some("lww")) | Err(_), Replacement::Put) => {
+                // The requests stay unsettled for a later deletion.
+                self.sleep_until(deadline + TIMESTAMP_SKEW_MAX).await;
+                return Ok(());
+            }
+            _ => target.wait_for_earlier_writes(MERGED_RECORDS).await?,
+        }
         self.unsettled = None;
         Ok(())
     }
@@ -73,6 +96,3 @@ impl WriteOrder {
         tokio::time::sleep(instant.since(self.env.clock.now())).await;
     }
 }
-
-/// What could happen without the wait for all nodes.
-const MERGED_RECORDS: &str = "a key could keep an earlier record beside its last one";

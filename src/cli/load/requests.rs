@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 
-use super::contexts::{KeyContext, read_contexts};
+use super::order::Replacement;
+use super::record_write::RecordWrite;
 use super::{Import, WriteOrder, add, of, overload};
 use crate::journal::{self, RecordHash};
 use crate::record_ops::{
@@ -31,39 +32,6 @@ use tetrarch_wire::Outcome;
 
 /// Tries of a write with an unknown outcome, with `--repeat-unknown`.
 const UNKNOWN_TRIES_MAX: u32 = 20;
-
-/// The error code of a node that lacks the earlier writes.
-const SESSION_BEHIND: &str = "session_behind";
-
-/// A record that is being written.
-#[derive(Debug)]
-struct RecordWrite {
-    record: Record,
-    action: Action,
-    /// The operations that were not acknowledged yet.
-    ops: VecDeque<BatchOp>,
-    has_several_ops: bool,
-    /// Whether an operation was acknowledged.
-    has_begun: bool,
-    /// Whether its operations replace a put that was too large.
-    is_fallback: bool,
-    /// Whether it was begun again, because only a failed node had the earlier writes.
-    is_restarted: bool,
-}
-
-impl RecordWrite {
-    /// Whether the import has written its key before.
-    const fn follows_write(&self) -> bool {
-        self.record.has_earlier || self.record.is_in_journal || self.has_begun
-    }
-
-    /// Whether it may be begun again after an operation has failed with this code.
-    fn may_restart(&self, code: Option<&str>, outcome: Outcome) -> bool {
-        let may_count_twice =
-            outcome == Outcome::Unknown && self.ops.front().is_some_and(is_addition);
-        code == Some(SESSION_BEHIND) && !self.is_restarted && !may_count_twice
-    }
-}
 
 /// Returns the outcome of an operation. Only a deletion can get `key_not_found`, and the key is then gone as wanted.
 fn outcome_of(result: &BatchResult) -> Outcome {
@@ -102,13 +70,13 @@ impl Import {
     async fn write_round(
         &self,
         mut writes: Vec<RecordWrite>,
-        order: &WriteOrder,
+        order: &mut WriteOrder,
     ) -> Vec<RecordWrite> {
         if writes.is_empty() {
             return writes;
         }
         let data_type = self.target.data_type().await;
-        let has_siblings = matches!(data_type, Ok(Some("mv")));
+        let has_siblings = self.target.has_siblings().await;
         let is_linearizable = matches!(data_type, Ok(None));
         let needs_earlier =
             has_siblings || (!is_linearizable && writes.iter().any(RecordWrite::follows_write));
@@ -119,60 +87,14 @@ impl Import {
         if has_siblings {
             writes = self.add_contexts(&client, writes, &mut restarted).await;
         }
-        let mut continued = self.send_next_ops(&client, writes, &mut restarted).await;
+        let mut continued = self.send_next_ops(&client, writes, &mut restarted, order).await;
         if !restarted.is_empty() {
             order.forget_writes();
         }
-        continued
-            .extend(restarted.into_iter().map(|write| RecordWrite { is_restarted: true, ..write }));
-        continued
-    }
-
-    /// Makes each write of an `mv` key replace its values. Returns those that can be sent.
-    async fn add_contexts(
-        &self,
-        client: &Client,
-        writes: Vec<RecordWrite>,
-        restarted: &mut Vec<RecordWrite>,
-    ) -> Vec<RecordWrite> {
-        let keys: Vec<&[u8]> = writes.iter().map(|write| &write.record.key[..]).collect();
-        let contexts = match read_contexts(client, &self.ns, &keys).await {
-            Ok(contexts) => contexts,
-            Err(error) => {
-                self.stop_without_namespace(error.code());
-                self.stop_if_silent(&error);
-                for write in &writes {
-                    self.failed(&self.counts.not_applied, write, &error.to_string());
-                }
-                return Vec::new();
-            }
-        };
-        let mut ready = Vec::new();
-        for (mut write, context) in writes.into_iter().zip(contexts) {
-            match context {
-                KeyContext::Read(context) => {
-                    write.ops.front_mut().expect("a write has an operation left").context = context;
-                    ready.push(write);
-                }
-                // A user who may only write can still fill an empty namespace.
-                KeyContext::Refused { code, .. }
-                    if code == "forbidden" && !write.record.has_earlier =>
-                {
-                    ready.push(write);
-                }
-                KeyContext::Refused { code, .. }
-                    if write.may_restart(Some(&code), Outcome::NotApplied) =>
-                {
-                    restarted.push(write);
-                }
-                KeyContext::Refused { detail, .. } => {
-                    let reason =
-                        format!("the values that it must replace cannot be read: {detail}");
-                    self.failed(&self.counts.not_applied, &write, &reason);
-                }
-            }
+        for write in restarted {
+            continued.push(RecordWrite { restarts: write.restarts + 1, ..write });
         }
-        ready
+        continued
     }
 
     /// Returns the writes of records with different keys, and counts the records that are not sent.
@@ -196,19 +118,7 @@ impl Import {
                 }
             };
             match ops {
-                Ok(ops) => {
-                    let has_several_ops = ops.len() > 1;
-                    let ops = ops.into();
-                    writes.push(RecordWrite {
-                        record,
-                        action,
-                        ops,
-                        has_several_ops,
-                        has_begun: false,
-                        is_fallback: false,
-                        is_restarted: false,
-                    });
-                }
+                Ok(ops) => writes.push(RecordWrite::new(record, action, ops)),
                 Err(reason) => self.fail_write(&self.counts.not_applied, &record, &reason),
             }
         }
@@ -246,8 +156,8 @@ impl Import {
         order: &mut WriteOrder,
     ) -> Vec<RecordWrite> {
         if let Err(reason) = self.wait_for_earlier_writes(&writes, order).await {
-            let (begun, untouched): (Vec<_>, Vec<_>) =
-                writes.iter().partition(|write| write.has_begun);
+            let (untouched, begun): (Vec<_>, Vec<_>) =
+                writes.iter().partition(|write| write.is_untouched());
             for write in begun {
                 self.failed(&self.counts.not_applied, write, "the import was stopped");
             }
@@ -258,7 +168,7 @@ impl Import {
         self.journal_as_incomplete(&writes);
         // A stopped import still completes the records that it has begun: their earlier values are gone.
         if self.is_stopped() {
-            let untouched = writes.extract_if(.., |write| !write.has_begun);
+            let untouched = writes.extract_if(.., |write| write.is_untouched());
             add(&self.counts.not_applied, untouched.count() as u64);
         }
         writes
@@ -282,8 +192,11 @@ impl Import {
         writes: &[RecordWrite],
         order: &mut WriteOrder,
     ) -> Result<(), String> {
-        if writes.iter().any(RecordWrite::follows_write) {
-            order.settle(&self.target).await?;
+        // In an `mv` namespace, even an earlier try of the same record would stay as a sibling.
+        if writes.iter().any(RecordWrite::follows_write) || self.target.has_siblings().await {
+            let has_deletion = writes.iter().any(|write| write.action == Action::Delete);
+            let replacement = if has_deletion { Replacement::Deletion } else { Replacement::Put };
+            order.settle(&self.target, replacement).await?;
         }
         if writes.iter().any(|write| write.ops.iter().any(is_addition)) {
             self.target.wait_for_earlier_writes("counters could be added twice").await?;
@@ -297,7 +210,9 @@ impl Import {
         client: &Client,
         writes: Vec<RecordWrite>,
         restarted: &mut Vec<RecordWrite>,
+        order: &mut WriteOrder,
     ) -> Vec<RecordWrite> {
+        let has_siblings = self.target.has_siblings().await;
         let ops: Vec<_> = writes.iter().filter_map(|write| write.ops.front().cloned()).collect();
         // All concurrent requests share these counts. If they grow meanwhile, the cluster still works.
         let answers_before = of(&self.counts.answers);
@@ -316,7 +231,7 @@ impl Import {
                     add(&self.counts.answers, 1);
                     self.stop_without_namespace(result.code.as_deref());
                     refusal = refusal.or_else(|| overload(&result));
-                    if write.may_restart(result.code.as_deref(), result.outcome) {
+                    if write.restarts_after(result.code.as_deref(), result.outcome) {
                         restarted.push(write);
                         continue;
                     }
@@ -348,7 +263,11 @@ impl Import {
                     None => (Outcome::Unknown, "the response has no result for it".to_owned()),
                 },
             };
+            // Two tries of a put may have made two siblings, which only another put replaces.
+            let may_be_doubled = has_siblings && order.unsettled().is_some();
+            let is_wanted = outcome == Outcome::Applied || self.may_repeat(&write, outcome);
             match outcome {
+                _ if may_be_doubled && is_wanted => self.restart(write, restarted),
                 Outcome::Applied if write.ops.len() == 1 => self.acknowledged(&write),
                 Outcome::Applied => {
                     write.ops.pop_front();
@@ -363,6 +282,20 @@ impl Import {
         }
         self.stop_if_refused(refusal, acknowledged_before);
         continued
+    }
+
+    /// Puts back a write that may have taken effect twice, unless that has happened too often.
+    fn restart(&self, write: RecordWrite, restarted: &mut Vec<RecordWrite>) {
+        if write.may_restart() {
+            add(&self.counts.repeated, 1);
+            restarted.push(write);
+        } else {
+            self.failed(
+                &self.counts.unknown,
+                &write,
+                "responses were lost, so it may have equal siblings",
+            );
+        }
     }
 
     /// Returns the operations that replace a put, if a node has refused it as too large for one operation.
@@ -394,11 +327,10 @@ impl Import {
                 break;
             }
             add(&self.counts.repeated, 1);
-            let mut op = match write.action {
+            let op = match write.action {
                 Action::Delete => delete_of(record),
                 Action::Write | Action::Skip => put_of(record, time),
             };
-            op.context = write.ops.front().and_then(|first_try| first_try.context.clone());
             match std::pin::pin!(client.batch(&self.ns, stream::iter([op]))).next().await {
                 Some(Ok(result)) if outcome_of(&result) == Outcome::Applied => {
                     return self.acknowledged(write);
@@ -436,8 +368,9 @@ impl Import {
         self.bar.inc(1);
     }
 
-    /// Reports a record as failed, and adds it to `count`.
-    fn failed(&self, count: &AtomicU64, write: &RecordWrite, reason: &str) {
+    /// Reports a record as failed. Adds it to `count`, unless a try before a restart may have taken effect.
+    pub(super) fn failed(&self, count: &AtomicU64, write: &RecordWrite, reason: &str) {
+        let count = if write.restarts > 0 { &self.counts.unknown } else { count };
         let state = if write.has_begun {
             "its earlier value is gone, and the new one is incomplete: "
         } else {

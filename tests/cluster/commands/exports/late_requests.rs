@@ -1,10 +1,10 @@
 //! No record of an import overtakes a later one of its key: not by a late request, and not at another node.
 
-use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::json;
 use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
@@ -128,24 +128,34 @@ async fn a_request_of_a_killed_import_does_not_undo_its_resume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resume_merges_no_set_with_one_that_a_stopped_node_may_have() {
+async fn a_resume_waits_for_a_stopped_node_whose_writes_could_stay() {
     let mut cluster = cluster_with_namespaces().await;
     let dir = tempfile::tempdir().unwrap();
     let old = json!({"key": "k", "value": r#"["old"]"#});
     let new = json!({"key": "k", "value": r#"["new"]"#});
-    // An import whose only write has an unknown outcome leaves an empty journal.
-    let empty = dir.path().join("empty");
-    std::fs::write(&empty, "").unwrap();
-    let complete = dir.path().join("complete");
-    let import = |journal: &Path| format!("kv import --ns set --resume {}", journal.display());
-    done(&cluster.url(3), &import(&complete), &ndjson(std::slice::from_ref(&old))).await;
+    let expired = json!({"key": "k", "value": "", "expires_at_ms": 1_000_000_000_000_u64});
+    // The namespace, the records in the journal, and the input of the resume. An import whose only write has an unknown
+    // outcome leaves an empty journal.
+    let cases = [
+        ("set", vec![], vec![old.clone(), new.clone()]),
+        ("set", vec![old.clone()], vec![new.clone()]),
+        ("lww", vec![old.clone()], vec![old, expired]),
+        ("mv", vec![], vec![new]),
+    ];
+    let mut resumes = Vec::new();
+    for (number, (name, journaled, input)) in cases.into_iter().enumerate() {
+        let journal = dir.path().join(number.to_string());
+        let import = format!("kv import --ns {name} --resume {}", journal.display());
+        if journaled.is_empty() {
+            std::fs::write(journal, "").unwrap();
+        } else {
+            done(&cluster.url(3), &import, &ndjson(&journaled)).await;
+        }
+        resumes.push((import, ndjson(&input)));
+    }
     cluster.kill(3);
     let url = cluster.url(1);
-    let (both, corrected) = (ndjson(&[old, new.clone()]), ndjson(&[new]));
-    let (after_empty, after_complete) = (import(&empty), import(&complete));
-    let refusals =
-        tokio::join!(run(&url, &after_empty, &both), run(&url, &after_complete, &corrected));
-    for refused in [refusals.0, refusals.1] {
+    for refused in join_all(resumes.iter().map(|(import, input)| run(&url, import, input))).await {
         let errors = String::from_utf8_lossy(&refused.stderr);
         assert!(
             !refused.status.success() && errors.contains("node 3 does not respond"),
@@ -154,8 +164,12 @@ async fn a_resume_merges_no_set_with_one_that_a_stopped_node_may_have() {
     }
     cluster.restart(3);
     cluster.wait_all_ready().await;
-    done(&url, &after_empty, &both).await;
-    assert_value(&cluster, "set", "k", r#"["new"]"#).await;
+    for (import, input) in &resumes {
+        done(&url, import, input).await;
+    }
+    for (name, value) in [("set", r#"["new"]"#), ("lww", ""), ("mv", r#"["new"]"#)] {
+        assert_value(&cluster, name, "k", value).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
