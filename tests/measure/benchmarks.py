@@ -5,8 +5,8 @@ It replaces the text between `<!-- measured: NAME -->` and `<!-- end -->`, and t
 etcd 3.5 in PATH, and an otherwise idle machine for about 45 minutes. Finished measurements stay in --out, so an
 interrupted run continues; delete one's directory to repeat it.
 
-To publish the figures of the packages, pass the binary of `src/packaging/build.sh --require-profile`, and that of
-`cargo build --release` as --ordinary. Without --ordinary, the pages say that the binary was built without a profile.
+To publish the figures of the packages, pass the binary of `src/packaging/build.sh --require-profile` with
+--profile-guided. Without that flag, the pages say that the binary was built without a profile.
 """
 
 import argparse
@@ -42,9 +42,6 @@ COMMANDS = {
     "growth": "growth --by groups,values,connections --duration 2s --keys-max 100000",
     "security": "security --rounds 3 --duration 2s",
 }
-
-# The loads of compare_builds.py that compare the ordinary build with the profile-guided one.
-BUILD_LOADS = {"PUT": "PUT, plain clients", "GET": "GET, plain clients"}
 
 # The tables beside etcd: the name of each row in the report, and its label on the page.
 ETCD_TABLES = {
@@ -189,19 +186,6 @@ BARS = {
 
 def digest(binary: Path) -> str:
     return hashlib.sha256(binary.read_bytes()).hexdigest()[:12]
-
-
-def measure_ordinary(ordinary: Path, guided: Path, out: Path) -> dict[str, float]:
-    """Returns the ordinary build's CPU per operation, relative to that of the profile-guided build."""
-    result = out / digest(guided) / f"ordinary-{digest(ordinary)}" / "result.txt"
-    if not result.exists():
-        print(f"{time.strftime('%H:%M:%S')} {result.parent}: compare_builds.py", file=sys.stderr)
-        result.parent.mkdir(parents=True, exist_ok=True)
-        words = [sys.executable, str(ROOT / "tests/measure/compare_builds.py"), str(ordinary), f"--other={guided}"]
-        loads = [f"--load={load}" for load in BUILD_LOADS.values()]
-        result.write_bytes(subprocess.run([*words, *loads], stdout=subprocess.PIPE, check=True).stdout)
-    ratios = dict(re.findall(r"^(.+): .* ratio ([\d.]+)", result.read_text(), re.MULTILINE))
-    return {operation: float(ratios[load]) for operation, load in BUILD_LOADS.items()}
 
 
 def measure(binary: Path, out: Path) -> dict[str, Json]:
@@ -386,23 +370,17 @@ def security(report: Json) -> str:
     return table(["", "PUT/s, relative", "CPU per PUT, µs", "GET/s, relative", "CPU per GET, µs"], rows)
 
 
-def build_method(ordinary_cpu: dict[str, float] | None) -> str:
-    """Returns the commands that write the pages, and how the measured build differs from the other one."""
+def build_method(is_guided: bool) -> str:
+    """Returns the commands that write the pages, and says which build they measure."""
     build = "TETRARCH_COMMIT=$(git rev-parse --short HEAD) src/packaging/build.sh"
     script = "tests/measure/benchmarks.py target/static/*/release/tetrarch"
-    link = "[profile-guided optimization](packages.md#package-contents)"
-    if ordinary_cpu is None:
+    link = "[profile-guided optimization](#profile-guided-optimization)"
+    if is_guided:
+        commands = [f"{build} --require-profile", f"{script} --profile-guided"]
+        text = f"The build is that of the packages, with {link}."
+    else:
         commands = [f"{build} --quick", script]
         text = f"The build is the static one of the packages, but without their\n{link}."
-    else:
-        commands = [
-            f"{build} --require-profile", "cargo build --release", f"{script} --ordinary target/release/tetrarch",
-        ]
-        text = (
-            f"The build is that of the packages, with {link}.\n"
-            f"With 256 plain clients, the binary of `cargo build --release` needs {ordinary_cpu['PUT']:.2f} times as "
-            f"much CPU per PUT, and\n{ordinary_cpu['GET']:.2f} times as much per GET."
-        )
     return "\n".join(["```sh", *commands, "```", "", text])
 
 
@@ -418,7 +396,7 @@ def conditions(report: Json, is_guided: bool) -> str:
     return textwrap.fill(text.replace("of an ", "of an " if machine["cpu"][:1] in "AEIOU" else "of a "), 120)
 
 
-def blocks(reports: dict[str, Json], ordinary_cpu: dict[str, float] | None) -> dict[str, str]:
+def blocks(reports: dict[str, Json], is_guided: bool) -> dict[str, str]:
     """Returns the text of each block of the pages."""
     commands = {name: f"```sh\ntetrarch bench {command}\n```" for name, command in COMMANDS.items()}
     tables: dict[str, Callable[[Json], str]] = {
@@ -429,22 +407,21 @@ def blocks(reports: dict[str, Json], ordinary_cpu: dict[str, float] | None) -> d
         **{name: f"{commands[name]}\n\n{render(reports[name])}" for name, render in tables.items()},
         **etcd_tables(reports["etcd"]),
         "etcd": commands["etcd"],
-        "conditions": conditions(reports["etcd"], is_guided=ordinary_cpu is not None),
-        "build": build_method(ordinary_cpu),
+        "conditions": conditions(reports["etcd"], is_guided),
+        "build": build_method(is_guided),
     }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path, help="an optimized tetrarch")
-    parser.add_argument("--ordinary", type=Path, help="the same commit without profile-guided optimization")
+    parser.add_argument("--profile-guided", action="store_true", help="it was built with a profile")
     parser.add_argument("--out", type=Path, default=ROOT / "target/benchmarks", help="on the disk to be measured")
     arguments = parser.parse_args()
     binary = arguments.binary.resolve()
     out = arguments.out.resolve()
-    ordinary_cpu = measure_ordinary(arguments.ordinary.resolve(), binary, out) if arguments.ordinary else None
     reports = measure(binary, out)
-    texts = blocks(reports, ordinary_cpu)
+    texts = blocks(reports, arguments.profile_guided)
     for page in PAGES:
         page.write_text(BLOCK.sub(lambda found: f"{found[1]}{texts[found[2]]}\n{found[3]}", page.read_text()))
     CHART.write_text(chart(reports["etcd"]))

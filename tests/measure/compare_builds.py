@@ -44,12 +44,16 @@ class Build:
         self.directory.mkdir()
         self.cluster = Cluster(Servers(self.directory, servers.cleanup), binary, [], port)
 
-    def cpu_us(self) -> float:
-        ticks = 0
+    def user_and_system_ticks(self) -> tuple[int, int]:
+        user_ticks = system_ticks = 0
         for process in self.cluster.processes.values():
             user, system = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-            ticks += int(user) + int(system)
-        return ticks * 1e6 / os.sysconf("SC_CLK_TCK")
+            user_ticks += int(user)
+            system_ticks += int(system)
+        return user_ticks, system_ticks
+
+    def cpu_us(self) -> float:
+        return sum(self.user_and_system_ticks()) * 1e6 / os.sysconf("SC_CLK_TCK")
 
     def file_of(self, lines: Iterable[Json]) -> str:
         path = self.directory / "input.ndjson"
@@ -77,6 +81,15 @@ class Build:
         if result.returncode != 0:
             raise Failure(f"bench kv: {result.stderr}")
         return [json.loads(line)["cpu_us_per_op"] for line in result.stdout.splitlines()]
+
+    def bench_in_user_space(self, flags: str, clients: int) -> list[float]:
+        """Returns the figures of `bench` without the kernel's share, which no compiler changes."""
+        user_before, system_before = self.user_and_system_ticks()
+        figures = self.bench(flags, clients)
+        user_after, system_after = self.user_and_system_ticks()
+        user = user_after - user_before
+        system = system_after - system_before
+        return [figure * user / (user + system) for figure in figures]
 
     def cost_per_request(self, method: str, path_of: Callable[[int], str]) -> list[float]:
         """Returns a figure for each round, in which clients at all nodes send the same number of requests."""
@@ -159,14 +172,22 @@ def bench(flags: str, connections: int = 256) -> Steps:
     return [partial(Build.bench, flags=flags, clients=connections)]
 
 
+def in_user_space(flags: str) -> Steps:
+    return [partial(Build.bench_in_user_space, flags=flags, clients=256)]
+
+
+PLAIN_PUTS = "--keys=2000 --puts=100 --pinned"
+PLAIN_GETS = "--keys=2000 --puts=0 --pinned"
 FAST_PATH_LOADS = {
-    "PUT, plain clients": bench("--keys=2000 --puts=100 --pinned"),
+    "PUT, plain clients": bench(PLAIN_PUTS),
     "PUT, routing clients": bench("--keys=2000 --puts=100 --http2"),
-    "GET, plain clients": bench("--keys=2000 --puts=0 --pinned"),
+    "GET, plain clients": bench(PLAIN_GETS),
     "GET, routing clients": bench("--keys=2000 --puts=0 --http2"),
 }
 LOADS: dict[str, Steps] = {
     **FAST_PATH_LOADS,
+    "PUT, plain clients, user space": in_user_space(PLAIN_PUTS),
+    "GET, plain clients, user space": in_user_space(PLAIN_GETS),
     "PUT, no idempotency key": bench("--keys=2000 --puts=100 --pinned --no-idempotency"),
     "PUT with a TTL": [Build.puts_with_ttl],
     "renewal": [Build.renewals],
