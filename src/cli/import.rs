@@ -7,7 +7,9 @@
 //! and recorded in the journal; all others are counted by outcome and listed with their line.
 //! Writes are sent in batches, each with an idempotency key, so that retries have no second effect.
 //! A write whose outcome is still unknown at the timeout is repeated, under another idempotency
-//! key, only with `--repeat-unknown`. The import stops when no node answers, and slows down under overload.
+//! key, with `--repeat-unknown`. In an eventual namespace, a put or deletion is also repeated if its
+//! retry reaches only nodes that lack the earlier writes. The import stops when no node answers, and
+//! slows down under overload.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! What an import must know about its namespace and its cluster.
 //!
-//! It needs the type of an eventual namespace, which decides the operations for a record. At times it also needs to know
-//! that all nodes have the earlier writes. To set a counter, an import replaces its old value and then adds the new one.
-//! But a node replaces only the additions that it has received, and any node may get the request. If that node lacked an
-//! earlier addition of 5, a counter that is imported as 7 would end as 12.
+//! It needs the type of an eventual namespace, which decides the operations for a record. At times it also needs to
+//! know that all nodes have the earlier writes. To set a counter, an import replaces its old value and then adds the
+//! new one. But a node replaces only the additions that it has received, and any node may get the request. If that node
+//! lacked an earlier addition of 5, a counter that is imported as 7 would end as 12.
 //!
 //! Promises: the type is asked for once, by a request that a node can answer while it is cut off.
 

@@ -5,6 +5,7 @@
 //! takes no writes, or the namespace does not exist, the remaining records are not sent.
 
 mod contexts;
+mod guards;
 mod order;
 mod record_write;
 mod requests;

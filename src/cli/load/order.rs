@@ -1,14 +1,14 @@
 //! Keeps one worker of an import from writing a key's next record while an earlier one can still overtake it.
 //!
 //! A request is *unsettled* if it may have had an effect that no response has shown. Until its deadline it can still be
-//! executed. In an eventual namespace it may also have been executed at a node that has not passed it on yet, so the next
-//! write would be concurrent with it. What that takes depends on the namespace:
+//! executed. In an eventual namespace it may also have been executed at a node that has not passed it on yet, so the
+//! next write would be concurrent with it. What that takes depends on the namespace:
 //!
 //! | namespace | the next record waits until |
 //! |---|---|
 //! | linearizable | the deadline has passed |
 //! | `lww`, for a put | every clock has passed the deadline too, so that the put has the later timestamp |
-//! | `lww` for a deletion, and the other eventual types | every node has all earlier writes too: a concurrent one would stay |
+//! | any other eventual write | every node has all earlier writes too: a concurrent one would stay |
 //!
 //! The requests of an earlier run count as unsettled when an import resumes.
 

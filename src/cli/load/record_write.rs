@@ -42,6 +42,11 @@ impl RecordWrite {
         }
     }
 
+    /// Replaces its put, which was too large, by these operations.
+    pub(super) fn with_fallback(self, ops: VecDeque<BatchOp>) -> Self {
+        Self { ops, has_several_ops: true, is_fallback: true, ..self }
+    }
+
     /// Whether none of its operations can have had an effect.
     pub(super) const fn is_untouched(&self) -> bool {
         !self.has_begun && self.restarts == 0

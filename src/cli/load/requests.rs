@@ -9,8 +9,6 @@
 //! * A record is sent only when the earlier records of its key have their outcome, and an operation only when the one
 //!   before it in its record was acknowledged. Either is executed only by a node that has the earlier ones.
 //! * An addition is never repeated, since it could count twice.
-//! * While a record has additions left, its next operation waits until every node has the earlier writes. A node
-//!   replaces only the additions that it has received, so the others would count on top of the new value.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::AtomicU64;
@@ -18,13 +16,11 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 
-use super::order::Replacement;
 use super::record_write::RecordWrite;
 use super::{Import, WriteOrder, add, of, overload};
 use crate::journal::{self, RecordHash};
 use crate::record_ops::{
-    Action, USE_NS_EXPORT, action, delete_of, fallback_ops_of, is_addition, is_large, ops_of,
-    put_of,
+    Action, USE_NS_EXPORT, action, delete_of, fallback_ops_of, is_large, ops_of, put_of,
 };
 use crate::records::Record;
 use tetrarch_client::{BatchOp, BatchOrder, BatchResult, Client, ClientError};
@@ -32,6 +28,15 @@ use tetrarch_wire::Outcome;
 
 /// Tries of a write with an unknown outcome, with `--repeat-unknown`.
 const UNKNOWN_TRIES_MAX: u32 = 20;
+
+/// The writes that a round has not finished.
+#[derive(Debug, Default)]
+struct NextRound {
+    /// Those with operations that were not sent yet.
+    continued: Vec<RecordWrite>,
+    /// Those whose operation is sent again, once the earlier requests can no longer take effect.
+    restarted: Vec<RecordWrite>,
+}
 
 /// Returns the outcome of an operation. Only a deletion can get `key_not_found`, and the key is then gone as wanted.
 fn outcome_of(result: &BatchResult) -> Outcome {
@@ -83,18 +88,18 @@ impl Import {
         let batch_order =
             if needs_earlier { BatchOrder::AfterEarlier } else { BatchOrder::Independent };
         let client = order.client(&self.client, batch_order);
-        let mut restarted = Vec::new();
+        let mut next = NextRound::default();
         if has_siblings {
-            writes = self.add_contexts(&client, writes, &mut restarted).await;
+            writes = self.add_contexts(&client, writes, &mut next.restarted).await;
         }
-        let mut continued = self.send_next_ops(&client, writes, &mut restarted, order).await;
-        if !restarted.is_empty() {
+        self.send_next_ops(&client, writes, &mut next, order).await;
+        if !next.restarted.is_empty() {
             order.forget_writes();
         }
-        for write in restarted {
-            continued.push(RecordWrite { restarts: write.restarts + 1, ..write });
+        for write in next.restarted {
+            next.continued.push(RecordWrite { restarts: write.restarts + 1, ..write });
         }
-        continued
+        next.continued
     }
 
     /// Returns the writes of records with different keys, and counts the records that are not sent.
@@ -126,7 +131,8 @@ impl Import {
     }
 
     /// Returns the type of an eventual namespace. If a proxy forbids that request, records are put, which a counter
-    /// refuses. The import then stops at a record that would lose the types of its fields, or may not replace an earlier one.
+    /// refuses. The import then stops at a record that would lose the types of its fields, or may not replace an
+    /// earlier one.
     async fn data_type_for(&self, records: &[Record]) -> Option<&str> {
         if self.is_stopped() {
             return None;
@@ -148,70 +154,14 @@ impl Import {
         None
     }
 
-    /// Makes sure that no earlier write overtakes these, that no addition counts twice, and that no resumed import skips
-    /// a key that was written in part. Returns the writes whose next operation may be sent.
-    async fn guard_next_ops(
-        &self,
-        mut writes: Vec<RecordWrite>,
-        order: &mut WriteOrder,
-    ) -> Vec<RecordWrite> {
-        if let Err(reason) = self.wait_for_earlier_writes(&writes, order).await {
-            let (untouched, begun): (Vec<_>, Vec<_>) =
-                writes.iter().partition(|write| write.is_untouched());
-            for write in begun {
-                self.failed(&self.counts.not_applied, write, "the import was stopped");
-            }
-            add(&self.counts.not_applied, untouched.len() as u64);
-            self.stop(format!("the import was stopped: {reason}"));
-            return Vec::new();
-        }
-        self.journal_as_incomplete(&writes);
-        // A stopped import still completes the records that it has begun: their earlier values are gone.
-        if self.is_stopped() {
-            let untouched = writes.extract_if(.., |write| write.is_untouched());
-            add(&self.counts.not_applied, untouched.count() as u64);
-        }
-        writes
-    }
-
-    /// Notes in the journal that the keys which are about to get the first of several operations have no known value.
-    fn journal_as_incomplete(&self, writes: &[RecordWrite]) {
-        let mut beginning =
-            writes.iter().filter(|write| write.has_several_ops && !write.has_begun).peekable();
-        if beginning.peek().is_some() {
-            self.with_journal(|journal| {
-                beginning
-                    .try_for_each(|write| journal.append(&write.record.key, journal::NO_VALUE))?;
-                journal.flush()
-            });
-        }
-    }
-
-    async fn wait_for_earlier_writes(
-        &self,
-        writes: &[RecordWrite],
-        order: &mut WriteOrder,
-    ) -> Result<(), String> {
-        // In an `mv` namespace, even an earlier try of the same record would stay as a sibling.
-        if writes.iter().any(RecordWrite::follows_write) || self.target.has_siblings().await {
-            let has_deletion = writes.iter().any(|write| write.action == Action::Delete);
-            let replacement = if has_deletion { Replacement::Deletion } else { Replacement::Put };
-            order.settle(&self.target, replacement).await?;
-        }
-        if writes.iter().any(|write| write.ops.iter().any(is_addition)) {
-            self.target.wait_for_earlier_writes("counters could be added twice").await?;
-        }
-        Ok(())
-    }
-
-    /// Sends the next operation of each write. Returns the writes that continue, apart from those that must be restarted.
+    /// Sends the next operation of each write, and adds those that are not finished to `next`.
     async fn send_next_ops(
         &self,
         client: &Client,
         writes: Vec<RecordWrite>,
-        restarted: &mut Vec<RecordWrite>,
+        next: &mut NextRound,
         order: &mut WriteOrder,
-    ) -> Vec<RecordWrite> {
+    ) {
         let has_siblings = self.target.has_siblings().await;
         let ops: Vec<_> = writes.iter().filter_map(|write| write.ops.front().cloned()).collect();
         // All concurrent requests share these counts. If they grow meanwhile, the cluster still works.
@@ -220,8 +170,7 @@ impl Import {
         let mut refusal = None;
         let mut results = std::pin::pin!(client.batch(&self.ns, stream::iter(ops)));
         let mut batch_error: Option<ClientError> = None;
-        let mut continued = Vec::new();
-        for mut write in writes {
+        for write in writes {
             let result = match &batch_error {
                 None => results.next().await,
                 Some(_) => None,
@@ -232,28 +181,18 @@ impl Import {
                     self.stop_without_namespace(result.code.as_deref());
                     refusal = refusal.or_else(|| overload(&result));
                     if write.restarts_after(result.code.as_deref(), result.outcome) {
-                        restarted.push(write);
+                        next.restarted.push(write);
                         continue;
                     }
                     if let Some(ops) = self.fallback_ops(&write, &result).await {
-                        continued.push(RecordWrite {
-                            ops,
-                            has_several_ops: true,
-                            is_fallback: true,
-                            ..write
-                        });
+                        next.continued.push(write.with_fallback(ops));
                         continue;
                     }
                     (outcome_of(&result), reason_of(result, &write.record))
                 }
                 Some(Err(error)) => {
-                    self.stop_without_namespace(error.code());
+                    self.stop_after_batch_error(&error, &write, answers_before);
                     let failure = (error.outcome(), error.to_string());
-                    // If other requests were answered meanwhile, only this one was slow.
-                    let is_silent = of(&self.counts.answers) == answers_before;
-                    if is_silent && !self.may_repeat(&write, error.outcome()) {
-                        self.stop_if_silent(&error);
-                    }
                     batch_error = Some(error);
                     failure
                 }
@@ -266,22 +205,51 @@ impl Import {
             // Two tries of a put may have made two siblings, which only another put replaces.
             let may_be_doubled = has_siblings && order.unsettled().is_some();
             let is_wanted = outcome == Outcome::Applied || self.may_repeat(&write, outcome);
-            match outcome {
-                _ if may_be_doubled && is_wanted => self.restart(write, restarted),
-                Outcome::Applied if write.ops.len() == 1 => self.acknowledged(&write),
-                Outcome::Applied => {
-                    write.ops.pop_front();
-                    continued.push(RecordWrite { has_begun: true, ..write });
-                }
-                _ if self.may_repeat(&write, outcome) && !self.is_stopped() => {
-                    self.write_again(client, &write).await;
-                }
-                Outcome::Unknown => self.failed(&self.counts.unknown, &write, &reason),
-                Outcome::NotApplied => self.failed(&self.counts.not_applied, &write, &reason),
+            if may_be_doubled && is_wanted {
+                self.restart(write, &mut next.restarted);
+            } else {
+                next.continued.extend(self.apply_outcome(client, write, outcome, &reason).await);
             }
         }
         self.stop_if_refused(refusal, acknowledged_before);
-        continued
+    }
+
+    /// Stops the import if the namespace is gone, or if no node has responded since there were `answers_before`.
+    fn stop_after_batch_error(
+        &self,
+        error: &ClientError,
+        write: &RecordWrite,
+        answers_before: u64,
+    ) {
+        self.stop_without_namespace(error.code());
+        // If other requests were answered meanwhile, only this one was slow.
+        let is_silent = of(&self.counts.answers) == answers_before;
+        if is_silent && !self.may_repeat(write, error.outcome()) {
+            self.stop_if_silent(error);
+        }
+    }
+
+    /// Finishes a write by the outcome of its next operation, or returns it if it has more operations to send.
+    async fn apply_outcome(
+        &self,
+        client: &Client,
+        mut write: RecordWrite,
+        outcome: Outcome,
+        reason: &str,
+    ) -> Option<RecordWrite> {
+        match outcome {
+            Outcome::Applied if write.ops.len() == 1 => self.acknowledged(&write),
+            Outcome::Applied => {
+                write.ops.pop_front();
+                return Some(RecordWrite { has_begun: true, ..write });
+            }
+            _ if self.may_repeat(&write, outcome) && !self.is_stopped() => {
+                self.write_again(client, &write).await;
+            }
+            Outcome::Unknown => self.failed(&self.counts.unknown, &write, reason),
+            Outcome::NotApplied => self.failed(&self.counts.not_applied, &write, reason),
+        }
+        None
     }
 
     /// Puts back a write that may have taken effect twice, unless that has happened too often.

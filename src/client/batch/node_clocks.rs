@@ -1,7 +1,7 @@
 //! What the client knows of the monotonic clocks of the nodes, in which it states the deadline of a batch.
 //!
-//! The summary of a batch shows the clock of the process that has executed it, as `PROCESS:MILLISECONDS`. That clock has
-//! gone on while the response travelled, so the reading plus the time since its arrival is early rather than late.
+//! The summary of a batch shows the clock of the process that has executed it, as `PROCESS:MILLISECONDS`. That clock
+//! has gone on while the response travelled, so the reading plus the time since its arrival is early rather than late.
 //!
 //! Promises: no deadline is later than the client's own timeout, unless the rates of the two clocks differ by more than
 //! [`CLIENT_CLOCK_DRIFT_MAX`].

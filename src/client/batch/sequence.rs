@@ -43,8 +43,8 @@ impl fmt::Debug for BatchSequence {
 }
 
 impl BatchSequence {
-    /// Creates a sequence. `before_try` learns for how long each try can take effect, before that is sent. A sender that
-    /// stores the longest time knows how long to wait after a crash.
+    /// Creates a sequence. `before_try` learns for how long each try can take effect, before that is sent. A sender
+    /// that stores the longest time knows how long to wait after a crash.
     pub fn new(before_try: impl Fn(Duration) + Send + Sync + 'static) -> Self {
         Self {
             state: Mutex::default(),

@@ -1,8 +1,8 @@
 //! Decides whether an addition that includes deleted ones can still arrive, from whichever cluster or export file.
 //!
-//! An addition carries the whole subtotal of its *actor*, one run of a node. The *record* of a counter's reset lets reads
-//! subtract what was deleted; see [`counter`](super::counter). A *stability ack* is an operation in which a node says
-//! what it has received. Imports carry the acks of other clusters along.
+//! An addition carries the whole subtotal of its *actor*, one run of a node. The *record* of a counter's reset lets
+//! reads subtract what was deleted; see [`counter`](super::counter). A *stability ack* is an operation in which a node
+//! says what it has received. Imports carry the acks of other clusters along.
 //!
 //! Promises: a record counts as needless only on the word of the data directories whose additions it names, never by
 //! its age or size. A directory that has gone back to a copy can break that word, which is detected at an import.
@@ -41,7 +41,8 @@ pub struct ForgottenAddition {
 }
 
 impl ForgottenAddition {
-    /// Returns the version with this dot as such an addition, if a later run has acknowledged only the start of its series.
+    /// Returns the version with this dot as such an addition, if a later run has acknowledged only the start of its
+    /// series.
     pub fn detect(
         dot: Dot,
         content: &Content,
@@ -56,8 +57,8 @@ impl ForgottenAddition {
         is_forgotten.then_some(Self { first })
     }
 
-    /// Returns whether it includes additions that were deleted from a cell. The record of that reset is no help: it may be
-    /// gone, or another node may be removing it.
+    /// Returns whether it includes additions that were deleted from a cell. The record of that reset is no help: it may
+    /// be gone, or another node may be removing it.
     pub fn includes_deleted(self, cell: &Cell) -> bool {
         !cell.live.keys().any(|live| live.actor == self.first.actor && *live >= self.first)
     }
