@@ -2,7 +2,7 @@
 """Measures all published figures with one binary, and writes them into the README and docs/reference/benchmarks.md.
 
 It replaces the text between `<!-- measured: NAME -->` and `<!-- end -->`, and the chart docs/images/etcd.svg. It needs
-etcd 3.5 in PATH, and an otherwise idle machine for about 45 minutes. Finished measurements stay in --out, so an
+etcd 3.5 in PATH, and an otherwise idle machine for about 50 minutes. Finished measurements stay in --out, so an
 interrupted run continues; delete one's directory to repeat it.
 
 To publish the figures of the packages, pass the binary of `src/packaging/build.sh --require-profile` with
