@@ -26,7 +26,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Literal
+from typing import Literal, TypeVar
 
 TESTS = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(TESTS / "kit"))
@@ -79,6 +79,7 @@ createInterface({ input: process.stdin }).on("line", async (line) => {
 Verb = Literal["get", "put", "add"]
 # Sends a request with a key and a number. A get returns the key's number, or 0.
 Client = Callable[[Verb, str, float], float]
+Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -93,6 +94,12 @@ class Workload:
     routes_to_leaders: bool = False
     is_in_one_region: bool = False
     amount: float = 1
+
+    @property
+    def runs_alone(self) -> bool:
+        """Whether it starts a process for each request. That takes so much CPU that it would delay other runs, which
+        then lose more updates."""
+        return self.client == "rust"
 
 
 USE_PATCH = "Take linearizable, and send a patch"
@@ -371,7 +378,7 @@ def check(testbed: Testbed, workload: Workload, recorded_ms: float, report: Json
     # An `lww` namespace has no additions.
     lww_workload = replace(workload, update="rewrite") if workload.update == "add" else workload
     plans = {mode: (advised_workload, settings), "lww": (lww_workload, eventual("lww"))}
-    with ThreadPoolExecutor(len(plans)) as pool:
+    with ThreadPoolExecutor(1 if workload.runs_alone else len(plans)) as pool:
         runs = {name: pool.submit(testbed.run, plan[0], name, plan[1]) for name, plan in plans.items()}
     outcomes = {name: run.result() for name, run in runs.items()}
     advised = outcomes[mode]
@@ -391,19 +398,29 @@ def check(testbed: Testbed, workload: Workload, recorded_ms: float, report: Json
     return [f"{workload.name}: {'; '.join(faults)}\n  {' '.join(report['advice'])}"] if faults else []
 
 
+def run_each(run: Callable[[Workload], Result], workloads: list[Workload], at_once: int) -> dict[Workload, Result]:
+    """Runs several workloads at a time, and then those that must run alone."""
+    together = [workload for workload in workloads if not workload.runs_alone]
+    with ThreadPoolExecutor(at_once) as pool:
+        results = dict(zip(together, pool.map(run, together)))
+    return results | {workload: run(workload) for workload in workloads if workload.runs_alone}
+
+
 def measure(servers: Servers, arguments: argparse.Namespace) -> None:
     installed = Path(run_command([str(TESTS / "clients/install.sh")]).splitlines()[-1])
     workloads = [workload for workload in WORKLOADS if not arguments.only or workload.name in arguments.only]
     with start(servers, arguments, RTT_MS) as regions:
         testbed = Testbed(arguments.binary, regions.urls, installed, servers, arguments.seed)
-        with ThreadPoolExecutor(CONCURRENT_RECORDINGS) as pool:
-            medians_ms = list(pool.map(testbed.record, workloads))
+        medians_ms = run_each(testbed.record, workloads, CONCURRENT_RECORDINGS)
         with ThreadPoolExecutor(CONCURRENT_REPLAYS) as pool:
-            reports = list(pool.map(testbed.replay, workloads))
+            reports = dict(zip(workloads, pool.map(testbed.replay, workloads)))
         print("workload client     update    advised         lost p50 recorded   advised  lww predicted      real")
-        with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:
-            checked = pool.map(check, itertools.repeat(testbed), workloads, medians_ms, reports)
-            faults = list(itertools.chain.from_iterable(checked))
+
+        def check_workload(workload: Workload) -> list[str]:
+            return check(testbed, workload, medians_ms[workload], reports[workload])
+
+        checked = run_each(check_workload, workloads, CONCURRENT_CHECKS)
+    faults = list(itertools.chain.from_iterable(checked.values()))
     if faults:
         raise Failure("\n".join(faults))
 
