@@ -20,7 +20,7 @@ use super::namespaces::ClusterArgs;
 use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, bridge, print};
 use tetrarch_client::{Client, ClientError, Copy};
-use tetrarch_eventual::export::{ExportDowngrade, ExportFormatError};
+use tetrarch_eventual::export::{CounterCheck, ExportDowngrade, ExportFormatError};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_wire::ImportView;
@@ -68,7 +68,7 @@ pub(super) struct ExportArgs {
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
     /// Writes a file that `ns import` of an older release can read. A TTL that `ttl=keep` has kept is then
-    /// shorter in the copy. Fails while a counter that was reset during an addition would get a wrong value.
+    /// shorter in the copy. Fails while a counter could get a wrong value in that format.
     #[arg(long)]
     old_format: bool,
     #[command(flatten)]
@@ -182,7 +182,7 @@ fn downgraded(
     chunks: impl Stream<Item = std::io::Result<Bytes>>,
     damage: Arc<OnceLock<ExportFormatError>>,
 ) -> impl Stream<Item = std::io::Result<Bytes>> {
-    chunks.scan(ExportDowngrade::default(), move |downgrade, chunk| {
+    chunks.scan(ExportDowngrade::new(CounterCheck::WhileImported), move |downgrade, chunk| {
         let converted = match chunk.map(|chunk| downgrade.push(&chunk)) {
             Ok(Ok(converted)) => Some(Ok(converted)),
             Ok(Err(error)) => {

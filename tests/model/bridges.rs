@@ -2,7 +2,8 @@
 //!
 //! A history adds to and deletes a counter and a counter in a map. Clusters exchange operations or rows, nodes restart,
 //! and a removed node's last writes are imported only at the end. A restored cluster is the same as a link whose first
-//! import in one direction is late.
+//! import in one direction is late. In every other history, some imports are in the old format, which has no records
+//! of resets.
 //!
 //! Promises: the same seed gives the same history. The oracle uses only what each client's node knew.
 
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tetrarch::model::eventual::{
-    Dot, FieldChange, FieldEdit, FieldKind, KeyChange, KeyWrite, Member, Members, Vector,
+    Cell, Dot, FieldChange, FieldEdit, FieldKind, KeyChange, KeyWrite, Member, Members, Op, Vector,
 };
 
 use super::counters::Writes;
@@ -31,6 +32,12 @@ struct Chain {
     writes: BTreeMap<&'static [u8], Writes>,
     /// The records of resets that have been removed.
     reclaimed: u64,
+    /// Whether imports may be in the old format.
+    has_old_tools: bool,
+    old_imports: u64,
+    /// Whether a node has imported writes of its own cluster after an import in the old format. Its copy of a reset may
+    /// then lack the record, and replace the original by a state sync. The replicas must still agree.
+    may_lack_records: bool,
     now: u64,
     rng: fastrand::Rng,
 }
@@ -53,6 +60,9 @@ impl Chain {
             replicas: (0..NODES).map(replica).collect(),
             writes: BTreeMap::new(),
             reclaimed: 0,
+            has_old_tools: seed % 2 == 1,
+            old_imports: 0,
+            may_lack_records: false,
             now: 0,
             rng: fastrand::Rng::with_seed(seed),
         }
@@ -132,6 +142,15 @@ impl Chain {
     /// Gives a replica all that another has: as operations if the log reaches back, and otherwise as rows.
     fn transfer(&mut self, from: usize, to: usize, is_import: bool) {
         let mut source = self.replicas[from].state.clone();
+        if is_import && self.has_old_tools && self.rng.bool() {
+            if !downgrade(&mut source) {
+                return;
+            }
+            self.old_imports += 1;
+        }
+        if is_import && self.old_imports > 0 {
+            self.may_lack_records |= self.lacks_own_writes(to, &source.head.vector);
+        }
         let reader = &mut self.replicas[to];
         if reader.state.head.vector.includes(&source.base) {
             for op in &source.ops {
@@ -144,6 +163,17 @@ impl Chain {
         }
         reader.begin_sync(from, &source, true);
         reader.continue_sync(&source, usize::MAX, self.now);
+    }
+
+    /// Returns whether a vector has writes of a replica's cluster that the replica lacks.
+    fn lacks_own_writes(&self, at: usize, vector: &Vector) -> bool {
+        let known = &self.replicas[at].state.head.vector;
+        let own_nodes: Vec<u64> =
+            nodes_of(at / CLUSTER_NODES).map(|at| self.replicas[at].actor.node).collect();
+        vector
+            .0
+            .iter()
+            .any(|(actor, last)| own_nodes.contains(&actor.node) && known.of(*actor) < *last)
     }
 
     fn replicate(&mut self, cluster: usize) {
@@ -161,12 +191,14 @@ impl Chain {
         }
         self.replicate(cluster);
         for at in self.staying(cluster) {
-            self.reclaimed += self.replicas[at].remove_markers(self.now).len() as u64;
+            let ops = self.replicas[at].remove_markers(self.now);
+            self.reclaimed += ops.iter().filter(|op| !op.has_reset()).count() as u64;
         }
     }
 
     /// Imports the writes of removed nodes, and bridges the clusters until all have everything.
     fn heal(&mut self) {
+        self.has_old_tools = false;
         for at in 0..NODES {
             if self.replicas[at].retired {
                 self.transfer(at, self.staying(at / CLUSTER_NODES)[0], true);
@@ -193,16 +225,19 @@ impl Chain {
         let removed: BTreeSet<u64> = removed.iter().map(|replica| replica.actor.node).collect();
         for replica in &staying {
             let (node, state) = (replica.actor.node, &replica.state);
-            if state.sums != staying[0].state.sums {
+            // The digests of losses include unused records, which the old format drops for good.
+            if self.old_imports == 0 && state.sums != staying[0].state.sums {
                 return Err(format!("the digests of node {node} differ from those of the first"));
             }
             for (key, writes) in &self.writes {
-                let mut cells = state.fields(key).into_iter();
-                let counter = cells.find(|(field, _)| field.kind == FieldKind::Counter);
-                let cell = counter.map(|(_, cell)| cell).unwrap_or_default();
-                let exact = writes.value().map(i128::from);
-                if cell.sum() != exact {
-                    return Err(format!("node {node} has {:?}, not {exact:?}", cell.sum()));
+                let cell = counter_of(state, key);
+                let expected = if self.may_lack_records {
+                    counter_of(&staying[0].state, key).sum()
+                } else {
+                    writes.value().map(i128::from)
+                };
+                if cell.sum() != expected {
+                    return Err(format!("node {node} has {:?}, not {expected:?}", cell.sum()));
                 }
                 let is_removed = |(seen, _): &(Dot, i64)| removed.contains(&seen.actor.node);
                 if cell.unused_resets().any(|(_, reset)| !reset.subtotals.iter().any(is_removed)) {
@@ -217,6 +252,24 @@ impl Chain {
     }
 }
 
+fn counter_of(state: &State, key: &[u8]) -> Cell {
+    let counter = state.fields(key).into_iter().find(|(field, _)| field.kind == FieldKind::Counter);
+    counter.map(|(_, cell)| cell).unwrap_or_default()
+}
+
+/// Converts a state as an export in the old format does. Returns `false` if that export is refused.
+fn downgrade(state: &mut State) -> bool {
+    if !state.cells.values().flat_map(BTreeMap::values).all(Cell::can_downgrade) {
+        return false;
+    }
+    state.ops.iter_mut().for_each(Op::downgrade);
+    for fields in state.cells.values_mut() {
+        fields.values_mut().for_each(Cell::downgrade);
+        fields.retain(|_, cell| *cell != Cell::default());
+    }
+    true
+}
+
 /// Prepares the rows of an import as a shard does.
 fn lend_resets(mine: &State, imported: &mut State) {
     for (key, fields) in &mine.cells {
@@ -228,22 +281,26 @@ fn lend_resets(mine: &State, imported: &mut State) {
     }
 }
 
-/// Runs a history. Returns the number of records that were removed before the end.
-fn run(seed: u64) -> Result<u64, String> {
+/// Runs a history. Returns the numbers of records that were removed before the end, and of imports in the old format.
+fn run(seed: u64) -> Result<(u64, u64), String> {
     let mut chain = Chain::new(seed);
     for _ in 0..STEPS {
         chain.step();
     }
     let reclaimed = chain.reclaimed;
     chain.heal();
-    chain.check().map(|()| reclaimed)
+    chain.check().map(|()| (reclaimed, chain.old_imports))
 }
 
 #[test]
 fn counters_are_exact_however_late_an_import_is() {
     let mut reclaimed = 0;
+    let mut old_imports = 0;
     for seed in 0..tetrarch_testkit::number(super::HISTORIES, HISTORIES) {
-        reclaimed += run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        let counts = run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        reclaimed += counts.0;
+        old_imports += counts.1;
     }
+    assert!(old_imports > 0, "no import was in the old format");
     assert!(reclaimed > 0, "no record was removed while writes were on their way");
 }

@@ -253,7 +253,7 @@ fn leftovers(state: &State, members: &Members, verdict: &mut Verdict) {
             // The marker of a lost removal stays until the next write, like an outranked value.
             let lost = cell.open_removals().filter(|dot| state.record(key, field, *dot).is_some());
             let awaiting = cell.unused_resets().filter(|(_, reset)| awaits_import(reset));
-            let needed_resets = cell.used_resets() + awaiting.count();
+            let needed_resets = cell.used_resets().count() + awaiting.count();
             if cell.removed_unseen.len() > lost.count() + needed_resets {
                 verdict.wrong_fates = true;
                 verdict

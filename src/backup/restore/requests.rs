@@ -3,7 +3,6 @@
 //! Promises: the caller learns of each failed try whose write may still arrive.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
-use tetrarch_eventual::export::{ExportDowngrade, ExportFormatError};
+use tetrarch_eventual::export::{CounterCheck, ExportDowngrade, ExportFormatError};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::{CollectBTree, Env};
@@ -24,7 +23,7 @@ use super::targets::Target;
 use crate::apply::{change_ops, key_ops};
 use crate::error::{BackupError, failed};
 use crate::limits::{IMPORT_CHECK_EVERY, RESTORE_BATCH_OPS_MAX, RESTORE_RESUMED_LEASES_MAX};
-use crate::manifest::{Chunk, Manifest};
+use crate::manifest::{Chunk, EventualExport, Manifest};
 use crate::repository::Repository;
 use crate::retry::RetryBudget;
 
@@ -267,6 +266,33 @@ impl Requests<'_> {
         Ok(skipped)
     }
 
+    /// Fails if the cluster is too old for a counter that the exports of an eventual namespace give together.
+    pub(super) async fn check_counters(
+        &self,
+        exports: &[&EventualExport],
+    ) -> Result<(), BackupError> {
+        if self.resumes_ttls {
+            return Ok(());
+        }
+        let mut downgrade = ExportDowngrade::new(CounterCheck::BeforeImport);
+        for export in exports {
+            downgrade.begin_file();
+            for part in &export.parts {
+                // The import reports a damaged export.
+                let Err(error) = downgrade.push(&self.repository.chunk(part).await?) else {
+                    continue;
+                };
+                let ExportFormatError::NeedsReset(key) = &error else { return Ok(()) };
+                return Err(BackupError::Refused {
+                    namespace: export.namespace.clone(),
+                    key: key.clone(),
+                    reason: error.to_string(),
+                });
+            }
+        }
+        Ok(())
+    }
+
     /// Imports an export of an eventual namespace.
     pub(super) async fn import(
         &self,
@@ -281,13 +307,11 @@ impl Requests<'_> {
                 let repository = repository.clone();
                 async move { repository.chunk(&part).await }
             });
-            let mut downgrade = (!self.resumes_ttls).then(ExportDowngrade::default);
-            let refusal: Arc<OnceLock<ExportFormatError>> = Arc::default();
-            let first_refusal = Arc::clone(&refusal);
+            let mut downgrade =
+                (!self.resumes_ttls).then(|| ExportDowngrade::new(CounterCheck::Done));
             let content = content.map(move |piece| -> Result<Bytes, BoxError> {
                 let Some(downgrade) = &mut downgrade else { return Ok(piece?) };
-                let converted = downgrade.push(&piece?);
-                converted.map_err(|error| first_refusal.get_or_init(|| error).clone().into())
+                Ok(downgrade.push(&piece?)?)
             });
             // A closed namespace is a new one: it knows only what an earlier run has imported.
             let must_be_new = is_first && !budget.has_failed_try() && self.run.is_none();
@@ -299,11 +323,6 @@ impl Requests<'_> {
                 Ok(summary) => return Ok(summary),
                 Err(source) => source,
             };
-            if let Some(error @ ExportFormatError::NeedsReset(key)) = refusal.get() {
-                let namespace = name_of(target).to_owned();
-                let reason = error.to_string();
-                return Err(BackupError::Refused { namespace, key: key.clone(), reason });
-            }
             // The node may not have received the export before this one from another node yet.
             let is_early = !is_first && source.code() == Some("copy_gap");
             // An import may be repeated: what is there already changes nothing.

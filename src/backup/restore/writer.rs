@@ -161,6 +161,11 @@ impl<'a> Writer<'a> {
         let exports =
             Vec::from_iter(manifest.eventual.iter().filter(|export| export.namespace == *name));
         let mut is_recorded = target.progress.steps == target.source.steps;
+        let may_have_counters =
+            matches!(target.namespace.data_type.as_deref(), Some("counter" | "map"));
+        if may_have_counters && !is_recorded {
+            self.requests.check_counters(&exports).await?;
+        }
         let mut budget = RetryBudget::for_write();
         while !is_recorded {
             let mut vectors = Vec::new();

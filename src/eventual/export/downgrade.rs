@@ -7,8 +7,8 @@
 //! adding to its old subtotal, and reads subtract the recorded part from that. Without the record such a counter would
 //! be wrong, so the conversion fails then.
 //!
-//! Promises: nothing else changes. The output gets its end mark only if the input was complete and undamaged, and no
-//! counter in it depends on a dropped reset record. So a failed conversion leaves no file that looks complete.
+//! Promises: nothing else changes. The output gets its end mark only if the input was complete and undamaged, and
+//! has passed its [`CounterCheck`]. So a failed conversion leaves no file that looks complete.
 
 use std::collections::BTreeMap;
 
@@ -17,15 +17,29 @@ use bytes::Bytes;
 use super::format::{
     ExportFormatError, ExportReader, ExportSection, ExportWriter, check_downgrade,
 };
+use crate::shard::types::SnapshotPage;
 use tetrarch_model::eventual::{Cell, Field, FieldKind, Op, OpKind, apply, encode_op};
 
-/// Converts an export file from pieces of any length. It holds one section in memory, and the counters that
-/// operations change.
+/// How a conversion makes sure that no counter needs a dropped record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CounterCheck {
+    /// For one file that is imported while it is converted. The conversion fails before a section with a record that
+    /// the receiver could never get again. It holds the counters that operations change in memory.
+    WhileImported,
+    /// For files that are imported only after all of them have passed. One may have a reset, and another the addition
+    /// that needs its record. The conversion holds all counters in memory.
+    BeforeImport,
+    /// For a file that has passed [`Self::BeforeImport`].
+    Done,
+}
+
+/// Converts export files from pieces of any length. It holds one section in memory.
 pub struct ExportDowngrade {
     reader: ExportReader,
     /// `None` before the header and after the end.
     writer: Option<ExportWriter>,
-    /// The counters as the operations so far leave them.
+    check: CounterCheck,
+    /// The counters as the sections so far leave them.
     counters: BTreeMap<(Bytes, Field), Cell>,
 }
 
@@ -35,13 +49,18 @@ impl std::fmt::Debug for ExportDowngrade {
     }
 }
 
-impl Default for ExportDowngrade {
-    fn default() -> Self {
-        Self { reader: ExportReader::new(), writer: None, counters: BTreeMap::new() }
-    }
-}
-
 impl ExportDowngrade {
+    /// Creates a conversion that expects the start of a file.
+    pub fn new(check: CounterCheck) -> Self {
+        Self { reader: ExportReader::new(), writer: None, check, counters: BTreeMap::new() }
+    }
+
+    /// Expects the start of another file, which is imported after the earlier ones.
+    pub fn begin_file(&mut self) {
+        self.reader = ExportReader::new();
+        self.writer = None;
+    }
+
     /// Adds the next piece. Returns the sections that it completes, converted.
     ///
     /// # Errors
@@ -58,28 +77,47 @@ impl ExportDowngrade {
         Ok(converted.into())
     }
 
-    /// Fails if a counter needs a reset record. A page has final values, and is checked at once. Operations are applied
-    /// to `counters`, which are checked at the end: a later reset can make the record of an earlier one needless.
+    /// Fails if a counter needs a reset record. `counters` are checked only at the end of a file: a later reset can
+    /// make the record of an earlier one needless.
     fn check_counters(&mut self, section: &ExportSection) -> Result<(), ExportFormatError> {
-        match section {
-            ExportSection::Head(_) => {}
-            ExportSection::Ops(ops) => ops.iter().for_each(|op| self.apply_to_counters(op)),
-            ExportSection::Page(page) => page.check_downgrade()?,
-            ExportSection::End => {
+        match (section, self.check) {
+            (ExportSection::Head(_), _) | (_, CounterCheck::Done) => {}
+            (ExportSection::Ops(ops), _) => {
+                ops.iter().try_for_each(|op| self.apply_to_counters(op))?
+            }
+            (ExportSection::Page(page), CounterCheck::WhileImported) => page.check_downgrade()?,
+            (ExportSection::Page(page), CounterCheck::BeforeImport) => self.add_to_counters(page),
+            (ExportSection::End, _) => {
                 self.counters.iter().try_for_each(|((key, _), cell)| check_downgrade(key, cell))?;
             }
         }
         Ok(())
     }
 
-    fn apply_to_counters(&mut self, op: &Op) {
-        let OpKind::Write { key, changes, .. } = &op.kind else { return };
+    /// Adds the versions and records of a page to those of earlier files. Those that the page lacks stay, which can
+    /// only make the check stricter.
+    fn add_to_counters(&mut self, page: &SnapshotPage) {
+        for (key, field, cell) in &page.entries {
+            if field.kind == FieldKind::Counter {
+                let known = self.counters.entry((key.clone(), field.clone())).or_default();
+                known.live.extend(cell.live.clone());
+                known.removed_unseen.extend(cell.removed_unseen.clone());
+            }
+        }
+    }
+
+    fn apply_to_counters(&mut self, op: &Op) -> Result<(), ExportFormatError> {
+        let OpKind::Write { key, changes, .. } = &op.kind else { return Ok(()) };
+        if self.check == CounterCheck::WhileImported && !op.can_downgrade() {
+            return Err(ExportFormatError::needs_reset(key));
+        }
         for change in changes.iter().filter(|change| change.field.kind == FieldKind::Counter) {
             let counter = (key.clone(), change.field.clone());
             if let Some(cell) = apply(self.counters.remove(&counter), op.dot, op.hlc, change) {
                 self.counters.insert(counter, cell);
             }
         }
+        Ok(())
     }
 
     /// Encodes a converted section.

@@ -91,6 +91,17 @@ impl ExportSection {
         }
     }
 
+    /// Returns whether it has the record of a counter's reset, which release 0.5.0 cannot decode.
+    pub(super) fn has_reset(&self) -> bool {
+        match self {
+            Self::Ops(ops) => ops.iter().any(Op::has_reset),
+            Self::Page(page) => {
+                page.entries.iter().any(|(_, _, cell)| cell.resets().next().is_some())
+            }
+            Self::Head(_) | Self::End => false,
+        }
+    }
+
     /// Drops the lengths of TTLs and the records of counter resets, which release 0.5.0 cannot decode.
     pub(super) fn downgrade(&mut self) {
         match self {
@@ -101,16 +112,16 @@ impl ExportSection {
     }
 }
 
-/// Fails if the value of a counter depends on a record that a downgrade drops.
+/// Fails if a counter needs a record that a downgrade drops.
 pub(super) fn check_downgrade(key: &[u8], cell: &Cell) -> Result<(), ExportFormatError> {
-    if cell.used_resets() == 0 {
+    if cell.can_downgrade() {
         return Ok(());
     }
-    Err(ExportFormatError::NeedsReset(String::from_utf8_lossy(key).into_owned()))
+    Err(ExportFormatError::needs_reset(key))
 }
 
 impl SnapshotPage {
-    /// Fails if [`Self::downgrade`] would change the value of a counter.
+    /// Fails if [`Self::downgrade`] could change the value of a counter.
     pub(super) fn check_downgrade(&self) -> Result<(), ExportFormatError> {
         self.entries.iter().try_for_each(|(key, _, cell)| check_downgrade(key, cell))
     }
@@ -145,9 +156,9 @@ pub enum ExportFormatError {
     NeedsMemory,
     /// It cannot be converted for an older cluster, since a counter of this key depends on the record of a reset.
     #[error(
-        "a counter in the key {0:?} was reset during an addition, and would get a wrong value in the old format: \
-         upgrade and finalize the receiving cluster and repeat this with an empty namespace, or copy the values with \
-         `tetrarch kv export` and `tetrarch kv import`"
+        "a counter in the key {0:?} was deleted during an addition or replaced by an integer, and could get a wrong \
+         value in the old format: upgrade and finalize the receiving cluster, and restore again or import a new \
+         export. Or copy the values with `tetrarch kv export` and `tetrarch kv import`"
     )]
     NeedsReset(String),
     /// It ends too early.
@@ -156,6 +167,12 @@ pub enum ExportFormatError {
     /// A section is undamaged, but this release does not know its format.
     #[error(transparent)]
     Unknown(#[from] CodecError),
+}
+
+impl ExportFormatError {
+    pub(super) fn needs_reset(key: &[u8]) -> Self {
+        Self::NeedsReset(String::from_utf8_lossy(key).into_owned())
+    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -36,7 +36,7 @@ pub(crate) use crate::compat::export_naming::MergedSources;
 pub use crate::compat::export_naming::{ImportOptions, NameConflict};
 pub use checks::ImportRules;
 pub use contents::{ExportCheck, ExportContents};
-pub use downgrade::ExportDowngrade;
+pub use downgrade::{CounterCheck, ExportDowngrade};
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
 pub use reader::{
     ImportClient, ImportError, ImportErrorKind, ImportSummary, import, import_within,

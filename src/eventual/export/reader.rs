@@ -73,6 +73,12 @@ pub enum ImportErrorKind {
         "it has keys with a ttl, which need a finalized upgrade here: run `tetrarch cluster finalize`"
     )]
     TtlNotFinalized,
+    /// Some nodes of this cluster may not know the records of counter resets.
+    #[error(
+        "it has deletes of counters, which need a finalized upgrade here: run `tetrarch cluster finalize`, or use the \
+         `tetrarch` of this node's release, which converts the file"
+    )]
+    ResetNotFinalized,
     /// A merge would drop or double writes.
     #[error(transparent)]
     Names(#[from] NameConflict),
@@ -324,7 +330,10 @@ impl Importer<'_> {
         if !shard.settings().allows_ttls && section.has_deadline() {
             return Err(ImportErrorKind::TtlNotFinalized);
         }
-        if !(shard.settings().stores_ttl_lengths && shard.settings().records_resets) {
+        if !shard.settings().records_resets && section.has_reset() {
+            return Err(ImportErrorKind::ResetNotFinalized);
+        }
+        if !shard.settings().stores_ttl_lengths {
             section.downgrade();
         }
         if let Some(head) = self.undecided.take() {

@@ -85,10 +85,9 @@ impl WriteBatch {
         if let Some(cell) = &mut cell {
             cell.drop_values(REMOVED_UNSEEN_VALUE_BYTES);
         }
-        let has_unused_reset = |cell: &Cell| cell.unused_resets().next().is_some();
-        is_open |= cell.as_ref().is_some_and(has_unused_reset);
+        is_open |= cell.as_ref().is_some_and(has_open_reset);
         let was_open = old.is_some_and(|old| {
-            possible_losses(ranked, old).next().is_some() || has_unused_reset(old)
+            possible_losses(ranked, old).next().is_some() || has_open_reset(old)
         });
         if is_open || was_open {
             self.put_row(own_rows::open_key(&row), is_open.then(Bytes::new));
@@ -210,4 +209,9 @@ impl WriteBatch {
         }
         Ok(())
     }
+}
+
+/// Returns whether the record of a counter's reset may have to be removed or reissued.
+fn has_open_reset(cell: &Cell) -> bool {
+    cell.unused_resets().chain(cell.resets_to_reissue()).next().is_some()
 }

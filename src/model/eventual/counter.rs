@@ -13,8 +13,9 @@
 //! exist. It stays until the next reset takes it over, or until no version needs it and [none that would can
 //! arrive](super::late_additions).
 //!
-//! Promises: the value depends on the cell alone. A version that does not say where its series began is never reduced, so
-//! the operations of releases up to 0.5.0 keep their meaning. Those releases can store every addition, but no record.
+//! Promises: the value depends on the cell alone. A version that does not say where its series began is never reduced,
+//! so the operations of releases up to 0.5.0 keep their meaning. Those releases can store every addition, but no
+//! record.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +41,8 @@ pub struct CounterReset {
     pub subtotals: Vec<(Dot, i64)>,
     /// The integer that the same operation has put in the counter's place. Concurrent additions count from it.
     pub base: Option<i64>,
+    /// Whether it replaces an equal record that an addition has needed; see [`downgrade`](super::downgrade).
+    pub is_reissued: bool,
 }
 
 impl Content {
@@ -91,9 +94,9 @@ impl Cell {
         self.resets().filter(|(_, reset)| !self.live.iter().any(|live| reset.changes(live)))
     }
 
-    /// Returns the number of records that affect the value now.
-    pub fn used_resets(&self) -> usize {
-        self.resets().count() - self.unused_resets().count()
+    /// Returns the records that affect the value now.
+    pub fn used_resets(&self) -> impl Iterator<Item = (Dot, &CounterReset)> {
+        self.resets().filter(|(_, reset)| self.live.iter().any(|live| reset.changes(live)))
     }
 
     /// Returns the value of a counter; `None` if it has no live version.
@@ -138,25 +141,23 @@ impl Cell {
             let kept = last.entry(seen.0.actor).or_insert(seen);
             *kept = seen.max(*kept);
         }
-        CounterReset { subtotals: last.into_values().collect(), base: None }
+        CounterReset { subtotals: last.into_values().collect(), base: None, is_reissued: false }
     }
 
-    /// Copies this cell's records of resets into an imported cell that has none, and returns that cell. A file in the
-    /// format of release 0.5.0 lacks them, and its merge would take that for their removal.
+    /// Copies into an imported cell those of this cell's records that it has not taken over, and returns that cell. Its
+    /// cluster may have got them in the format of release 0.5.0, and a merge would take their absence for a removal.
     pub fn lend_resets(&self, imported: Option<Self>) -> Option<Self> {
         let mut imported = imported.unwrap_or_default();
-        if imported.resets().next().is_none() {
-            for (dot, mark) in &self.removed_unseen {
-                let Some(reset) = mark.version.content.reset() else { continue };
-                // A base would also apply to a counter that has begun again since, or begins later.
-                let has_other_series = imported
-                    .live
-                    .iter()
-                    .any(|live| !self.live.contains_key(live.0) && !reset.reduces(live));
-                let has_additions = !self.live.is_empty() || !imported.live.is_empty();
-                if reset.base.is_none() || (has_additions && !has_other_series) {
-                    imported.removed_unseen.insert(*dot, mark.clone());
-                }
+        let imported_seen: Vec<Dot> =
+            imported.resets().flat_map(|(_, reset)| reset.seen()).collect();
+        let is_taken_over = |seen: Dot| {
+            imported_seen.iter().any(|later| later.actor == seen.actor && *later >= seen)
+        };
+        for (dot, mark) in &self.removed_unseen {
+            let Some(reset) = mark.version.content.reset() else { continue };
+            // That format never drops a record with a base.
+            if reset.base.is_none() && !reset.seen().all(is_taken_over) {
+                imported.removed_unseen.insert(*dot, mark.clone());
             }
         }
         imported.present()
@@ -164,6 +165,11 @@ impl Cell {
 }
 
 impl CounterReset {
+    /// Returns the last addition of each actor that the reset has seen.
+    fn seen(&self) -> impl Iterator<Item = Dot> {
+        self.subtotals.iter().map(|(dot, _)| *dot)
+    }
+
     /// Returns whether the record changes what a live version counts.
     fn changes(&self, live: (&Dot, &Version)) -> bool {
         self.base.is_some() || self.reduces(live)
@@ -171,6 +177,6 @@ impl CounterReset {
 
     /// Returns whether a live version includes additions that the reset has seen.
     fn reduces(&self, (dot, version): (&Dot, &Version)) -> bool {
-        self.subtotals.iter().any(|(seen, _)| version.includes(*dot, *seen))
+        self.seen().any(|seen| version.includes(*dot, seen))
     }
 }

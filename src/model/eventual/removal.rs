@@ -107,12 +107,14 @@ pub struct StableRemovals {
     /// Those that have lost against a write to another cell of the key.
     pub lost: Vec<Loss>,
     /// The change with which this member removes the markers of those that have held, and unused records of resets.
+    /// It may also reissue a used record.
     pub held: Option<CellChange>,
 }
 
 /// Decides the open removals of a cell without live versions; [`stable_losses`](super::stable_losses) has
-/// those of other cells. A marker is left to the member that made it, or else to the first member. The cells
-/// of the key must be of one moment, which they are not during a state sync.
+/// those of other cells. A marker, and the [reissue](super::downgrade) of a reset's record, is left to the member that
+/// made it, or else to the first member. The cells of the key must be of one moment, which they are not during a state
+/// sync.
 ///
 /// Any member removes the needless record of a reset: an import of rows can leave it at a single replica.
 ///
@@ -139,14 +141,18 @@ pub fn stable_removals<V: CellReader>(
             None => held = open,
         }
     }
-    held.retain(|dot| members.all.get(&dot.actor.into()).or(members.all.first()) == Some(&me));
+    let is_mine =
+        |dot: &Dot| members.all.get(&dot.actor.into()).or(members.all.first()) == Some(&me);
+    held.retain(is_mine);
     // A record may be unused because of another reset, which a replica must then have first.
     if cell.resets().all(|(dot, _)| stable.covers(dot)) {
         let needless = cell.unused_resets().filter(|(dot, reset)| reset.is_confirmed(*dot, head));
         held.extend(needless.map(|(dot, _)| dot));
     }
+    let used = cell.resets_to_reissue().find(|(dot, _)| is_mine(dot) && head.vector.covers(*dot));
+    held.extend(used.map(|(dot, _)| dot));
+    let put = used.map(|(_, reset)| reset.reissued());
     let removes: Vec<Removed> = held.into_iter().map(|dot| Removed { dot, seen: true }).collect();
-    found.held =
-        (!removes.is_empty()).then(|| CellChange { field: field.clone(), removes, put: None });
+    found.held = (!removes.is_empty()).then(|| CellChange { field: field.clone(), removes, put });
     Ok(found)
 }

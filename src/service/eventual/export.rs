@@ -67,15 +67,15 @@ impl EventualNamespace {
         Ok(export)
     }
 
-    /// Refuses the format without the records of resets while the value of a counter depends on one.
+    /// Refuses the format without the records of resets while a counter needs one.
     fn check_format(&self, is_extended: bool) -> Result<(), ServiceError> {
-        if is_extended || self.shard.stats().used_resets == 0 {
+        if is_extended || self.shard.stats().extended_counters == 0 {
             return Ok(());
         }
-        let reason = "an export in the old format would give wrong values to counters that were reset during an \
-            addition: use the `tetrarch` of this node's release without --old-format, or add extended=1 to the \
-            request. If the receiving cluster is older, upgrade and finalize it first, or copy the values with \
-            `tetrarch kv export` and `tetrarch kv import`";
+        let reason = "an export in the old format could give wrong values to counters that were deleted during an \
+            addition, or replaced by an integer: use the `tetrarch` of this node's release without --old-format, or \
+            add extended=1 to the request. If the receiving cluster is older, upgrade and finalize it first, or copy \
+            the values with `tetrarch kv export` and `tetrarch kv import`";
         Err(ErrorKind::Invalid { reason: reason.to_owned() }.into())
     }
 

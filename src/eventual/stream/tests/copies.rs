@@ -219,7 +219,7 @@ fn mismatched_import_is_refused_before_merging() {
         let request = ExportRequest { since: (*before).clone(), is_extended: true };
         let with_lengths = export_of(&one, 1, request).await.concat();
         assert_ne!(with_lengths, with_ttl.concat());
-        let mut downgrade = export::ExportDowngrade::default();
+        let mut downgrade = export::ExportDowngrade::new(export::CounterCheck::WhileImported);
         let pieces = with_lengths.chunks(7).map(|piece| downgrade.push(piece).unwrap());
         assert_eq!(pieces.collect::<Vec<_>>().concat(), with_ttl.concat());
     });
@@ -291,7 +291,7 @@ fn all_seeds() {
 async fn downgrade(world: &World) -> Result<Bytes, ExportFormatError> {
     let request = ExportRequest { since: Vector::default(), is_extended: true };
     let file = export_of(world, 1, request).await.concat();
-    export::ExportDowngrade::default().push(&file)
+    export::ExportDowngrade::new(export::CounterCheck::WhileImported).push(&file)
 }
 
 #[test]
@@ -310,7 +310,7 @@ fn old_format_is_refused_while_a_counter_needs_a_reset() {
         tokio::join!(reset, world.add(2, "hits", 1)).0.unwrap();
         world.converge().await;
         assert_eq!(world.value(1, "hits").as_deref(), Some("1"));
-        assert_eq!(world.shard(1).stats().used_resets, 1);
+        assert_eq!(world.shard(1).stats().extended_counters, 1);
         let refused = Err(ExportFormatError::NeedsReset("hits".to_owned()));
         assert_eq!(downgrade(&world).await, refused);
 
@@ -330,7 +330,7 @@ fn old_format_is_refused_while_a_counter_needs_a_reset() {
         assert_eq!(downgrade(&world).await, refused);
 
         world.write(1, "hits", KeyChange::Delete).await.unwrap();
-        assert_eq!(world.shard(1).stats().used_resets, 0);
+        assert_eq!(world.shard(1).stats().extended_counters, 0);
         downgrade(&world).await.unwrap();
     });
 }

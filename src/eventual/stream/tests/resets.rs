@@ -9,9 +9,12 @@ use super::copies::export_of;
 use super::for_seeds;
 use super::world::{SPACE, World, until};
 use crate::ShardSettings;
-use crate::export::{self, ExportRequest, ImportErrorKind, ImportOptions};
+use crate::export::{
+    self, CounterCheck, ExportDowngrade, ExportFormatError, ExportRequest, ImportErrorKind,
+    ImportOptions,
+};
 use crate::limits::STABILITY_LOOK_ROWS;
-use tetrarch_model::eventual::{DataType, KeyChange};
+use tetrarch_model::eventual::{DataType, KeyChange, Vector};
 use tetrarch_placement::Topology;
 
 /// Longer than a cluster needs to acknowledge a delete and remove its record.
@@ -36,6 +39,14 @@ async fn carry_with(
 ) -> Result<(), ImportErrorKind> {
     let since = (*to.shard(1).vector()).clone();
     let file = export_of(from, 1, ExportRequest { since, is_extended: true }).await;
+    import(to, file, options).await
+}
+
+async fn import(
+    to: &World,
+    file: Vec<Bytes>,
+    options: ImportOptions,
+) -> Result<(), ImportErrorKind> {
     let pieces = stream::iter(file.into_iter().map(Ok::<Bytes, String>));
     let sync = to.run(1).streams.namespace_sync(SPACE).unwrap();
     export::import(&sync, to.homes(), options, pieces).await.map(drop).map_err(|error| error.why)
@@ -102,6 +113,87 @@ fn forgotten_addition_to_a_deleted_counter_is_refused() {
             let accepting = ImportOptions { is_same: true, ..ImportOptions::default() };
             carry_with(&original, &copy, accepting).await.unwrap();
             assert_eq!(copy.value(1, "hits").as_deref(), Some("1001"));
+        }
+    });
+}
+
+/// Returns two clusters, of which the first has deleted a counter of 1,000 while the second has added 1.
+async fn delete_beside_addition(seed: u64) -> (World, World) {
+    let (deleting, adding) = (cluster(seed, 0).await, cluster(seed + 1, 100).await);
+    adding.add(1, "hits", 1_000).await;
+    carry(&adding, &deleting).await;
+    deleting.write(1, "hits", KeyChange::Delete).await.unwrap();
+    adding.add(1, "hits", 1).await;
+    (deleting, adding)
+}
+
+#[test]
+fn clusters_agree_after_a_delete_in_the_old_format() {
+    for_seeds(0..1, |seed| async move {
+        let (here, there) = delete_beside_addition(seed).await;
+        let since = (*there.shard(1).vector()).clone();
+        let old_file = export_of(&here, 1, ExportRequest { since, is_extended: false }).await;
+        import(&there, old_file, ImportOptions::default()).await.unwrap();
+        assert_eq!(there.value(1, "hits").as_deref(), Some("1001"));
+
+        carry(&there, &here).await;
+        here.pass(ACK_TIME).await;
+        // The file has the reissued record, but not the addition that uses it.
+        let since = (*there.shard(1).vector()).clone();
+        let file = export_of(&here, 1, ExportRequest { since, is_extended: true }).await.concat();
+        let without_end = &file[..file.len() - 1];
+        let converted = ExportDowngrade::new(CounterCheck::WhileImported).push(without_end);
+        assert_eq!(converted, Err(ExportFormatError::NeedsReset("hits".to_owned())));
+
+        carry(&here, &there).await;
+        for world in [&here, &there] {
+            assert_eq!(world.value(1, "hits").as_deref(), Some("1"));
+        }
+        there.pass(ACK_TIME).await;
+        let at_rest = here.shard(1).vector();
+        here.pass(ACK_TIME).await;
+        assert_eq!(here.shard(1).vector(), at_rest, "the record is reissued only once");
+    });
+}
+
+#[test]
+fn cluster_that_is_not_finalized_refuses_the_record_of_a_delete() {
+    for_seeds(0..1, |seed| async move {
+        for is_rows in [false, true] {
+            let (here, _there) = delete_beside_addition(seed).await;
+            if is_rows {
+                here.pass(ACK_TIME).await;
+                here.trim(1);
+            }
+            let older = cluster(seed + 2, 200).await;
+            let shard = older.shard(1);
+            shard.set_settings(ShardSettings { records_resets: false, ..shard.settings() });
+            let refused = carry_with(&here, &older, ImportOptions::default()).await;
+            assert!(matches!(refused, Err(ImportErrorKind::ResetNotFinalized)), "{refused:?}");
+        }
+    });
+}
+
+#[test]
+fn downgrade_finds_a_delete_and_its_addition_in_different_files() {
+    for_seeds(0..1, |seed| async move {
+        for is_rows in [false, true] {
+            let (deleting, adding) = delete_beside_addition(seed).await;
+            for (first, second) in [(&deleting, &adding), (&adding, &deleting)] {
+                if is_rows {
+                    first.pass(ACK_TIME).await;
+                    first.trim(1);
+                }
+                let mut downgrade = ExportDowngrade::new(CounterCheck::BeforeImport);
+                let whole = ExportRequest { since: Vector::default(), is_extended: true };
+                downgrade.push(&export_of(first, 1, whole).await.concat()).unwrap();
+
+                let since = (*first.shard(1).vector()).clone();
+                let rest = export_of(second, 1, ExportRequest { since, is_extended: true }).await;
+                downgrade.begin_file();
+                let refused = Err(ExportFormatError::NeedsReset("hits".to_owned()));
+                assert_eq!(downgrade.push(&rest.concat()), refused);
+            }
         }
     });
 }

@@ -188,6 +188,7 @@ fn import_error(error: ImportError) -> HttpError {
         ImportErrorKind::Type { .. }
         | ImportErrorKind::Names(_)
         | ImportErrorKind::Revives(_)
+        | ImportErrorKind::ResetNotFinalized
         | ImportErrorKind::TtlNotFinalized => ErrorCode::CopyMismatch,
         ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
         ImportErrorKind::Deletes => ErrorCode::Forbidden,

@@ -73,6 +73,33 @@ fn import_without_records_leaves_those_of_the_importer() {
 }
 
 #[test]
+fn import_with_another_record_leaves_that_of_the_importer() {
+    let ty = DataType::Counter;
+    let (mut a, mut b) = pair(ty, [KeyChange::Add(400), KeyChange::Add(600)]);
+    a.write(ty, KeyChange::Delete).unwrap();
+    let mut file = Replica { node: 3, ..a.clone() };
+    file.cells.values_mut().for_each(Cell::downgrade);
+    file.write(ty, KeyChange::Add(5)).unwrap();
+    file.write(ty, KeyChange::Delete).unwrap();
+    let (field, cell) = file.all().remove(0);
+    file.set(field.clone(), a.cells[&field].lend_resets(Some(cell)));
+    a.merge(&file);
+    a.take(&b.write(ty, KeyChange::Add(1)).unwrap());
+    assert_eq!(a.shown(ty), "1");
+}
+
+#[test]
+fn base_is_never_downgraded() {
+    let ty = DataType::Map;
+    let add = |by| edit("n", FieldEdit::Add(by));
+    let (mut a, _) = pair(ty, [add(10), add(20)]);
+    a.write(ty, put(r#"{"n":30}"#)).unwrap();
+    assert!(!a.cells.values().all(Cell::can_downgrade));
+    a.write(ty, KeyChange::Delete).unwrap();
+    assert!(a.cells.values().all(Cell::can_downgrade));
+}
+
+#[test]
 fn import_of_rows_ends_a_base_that_no_addition_needs() {
     let ty = DataType::Map;
     let add = |by| edit("n", FieldEdit::Add(by));
