@@ -193,6 +193,8 @@ pub struct WrongSettings(pub String);
 fn start_log_lines(config: &Config) {
     let filter = EnvFilter::new(tetrarch_config::with_moved_modules(&config.log_level));
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // A line that cannot be written is dropped. The report of that error would go to standard error too, and panic.
+    let lines = lines.log_internal_errors(false);
     // A second subscriber can only be that of a test, which then receives the log lines.
     drop(match config.log_format {
         LogFormat::Text => lines.with_ansi(false).try_init(),

@@ -147,3 +147,19 @@ async fn stream_ends_when_its_reader_is_gone() {
         assert!(status.success() && errors.is_empty(), "{line}: {status}, {errors}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_serves_although_its_log_cannot_be_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
+    let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
+    let mut command = tokio::process::Command::from(binary());
+    command.args(["serve", "--listen", &address, "--data-dir"]).arg(dir.path());
+    let mut node = command.stderr(full).kill_on_drop(true).spawn().unwrap();
+    wait_until("the node takes a write", async || {
+        assert_eq!(node.try_wait().unwrap(), None, "the node has ended");
+        let put = tetrarch(&["kv", "put", "--endpoint", &address, "k", "v"]).await;
+        if put.success { Ok(()) } else { Err(put.stderr) }
+    })
+    .await;
+}
