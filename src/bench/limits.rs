@@ -107,6 +107,9 @@ pub const BENCH_TRACE_LINE_BYTES_MAX: usize = 64 * 1024;
 /// memory.
 pub const BENCH_TRACE_STEPS_MAX: usize = 5_000_000;
 
+/// How long after the end of a recording a node may take to send its last line.
+pub const BENCH_TRACE_END_WAIT: Duration = Duration::from_secs(10);
+
 /// The maximum time of which a trace loses the requests when its recorder is killed.
 pub const BENCH_TRACE_FLUSH: Duration = Duration::from_secs(1);
 

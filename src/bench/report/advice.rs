@@ -120,7 +120,7 @@ fn scope(trace: &Replay) -> String {
         false => "Besides the linearizable modes,",
     };
     let unrecorded = match trace.skipped_requests.contains_key("batch") || trace.missed > 0 {
-        true => "leases, TTLs on patches, or conditions in batches or missed requests",
+        true => "leases, TTLs on patches, or other writes in batches or missed requests",
         false => "leases or TTLs on patches",
     };
     format!(

@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 pub use self::origins::{MainRegion, Origins, SiteSource, Sites};
 use self::requests::{OTHER_WRITES, Request, TraceReader};
 pub use self::writers::PutsAfterReads;
-use super::trace_file::{NODE_DISCONNECTED, TraceError, read};
+use super::trace_file::{TraceError, ends_one_node, read};
 use crate::arrivals::Arrival;
 use crate::load::operations::ChosenOperation;
 use crate::load::workload::{Op, Workload};
@@ -74,8 +74,8 @@ pub struct Replay {
     pub missed: u64,
     /// Whether the recording is complete.
     pub is_complete: bool,
-    /// Whether a node disconnected during the recording.
-    pub node_disconnected: bool,
+    /// Whether the recording of one node ended while that of others may have gone on.
+    pub node_ended_early: bool,
     /// Where its requests came from.
     pub origins: Origins,
 }
@@ -115,6 +115,7 @@ impl Replay {
         // The puts beside many patches are skipped only here, since they too can lose updates.
         let placed = reader.requests.iter().zip(places);
         let replayed = placed.filter(|(request, _)| request.kind.is_replayed_in(workload));
+        let has_several_nodes = summary.head.nodes.len() > 1;
         Ok(Self {
             head: summary.head,
             workload,
@@ -128,14 +129,15 @@ impl Replay {
             recorded: Duration::from_micros(end - begin),
             missed: summary.missed,
             is_complete: summary.end.is_some(),
-            node_disconnected: summary.end.is_some_and(|last| last.end == NODE_DISCONNECTED),
+            node_ended_early: has_several_nodes
+                && summary.end.is_some_and(|last| ends_one_node(&last.end)),
             origins,
         })
     }
 
     /// Returns whether requests or nodes are missing in the recording.
     pub const fn has_gaps(&self) -> bool {
-        self.missed > 0 || self.node_disconnected || !self.origins.unrecorded_nodes.is_empty()
+        self.missed > 0 || self.node_ended_early || !self.origins.unrecorded_nodes.is_empty()
     }
 
     /// Returns the number of its writes of single keys, including those that are skipped.
@@ -238,9 +240,9 @@ impl fmt::Display for Replay {
         if self.missed > 0 {
             write!(f, " {} requests are missing in the recording.", self.missed)?;
         }
-        if self.node_disconnected {
+        if self.node_ended_early {
             f.write_str(
-                " A node disconnected during the recording, so some of its requests are missing.",
+                " A node disconnected or reached --records, so some of its requests may be missing.",
             )?;
         }
         if !self.is_complete {

@@ -24,7 +24,7 @@ use futures_util::{StreamExt, stream};
 pub use self::topology::Topology;
 use self::topology::TopologyProbe;
 pub(crate) use self::topology::is_weak_read;
-use crate::limits::{BENCH_TRACE_FLUSH, BENCH_TRACE_LINE_BYTES_MAX};
+use crate::limits::{BENCH_TRACE_END_WAIT, BENCH_TRACE_FLUSH, BENCH_TRACE_LINE_BYTES_MAX};
 use tetrarch_client::{Client, ClientError, TraceRequest};
 use tetrarch_wire::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
 
@@ -96,10 +96,15 @@ pub struct Recorded {
 /// The reason for the end of a recording that lacks requests of a disconnected node.
 pub(crate) const NODE_DISCONNECTED: &str = "a node went away";
 
+/// Returns whether this reason ends the part of one node, while the others may go on.
+pub(crate) fn ends_one_node(reason: &str) -> bool {
+    [NODE_DISCONNECTED, "records", "stopping"].contains(&reason)
+}
+
 impl Recorded {
     /// Records the end of a part. An incomplete part makes the whole recording incomplete.
     fn ended(&mut self, reason: &str) {
-        if self.end != NODE_DISCONNECTED {
+        if reason == NODE_DISCONNECTED || !ends_one_node(&self.end) {
             reason.clone_into(&mut self.end);
         }
     }
@@ -122,12 +127,16 @@ pub async fn record(
     let first = nodes.first().ok_or_else(|| TraceError::Empty("no node is given".to_owned()))?;
     let mut probe = TopologyProbe::begin(first).await;
     let mut streams = Vec::new();
-    let mut heads = Vec::new();
+    let mut heads: Vec<TraceHead> = Vec::new();
     for node in nodes {
         let endpoint = node.endpoints().first().cloned().unwrap_or_default();
         let failed = |source| TraceError::Node { endpoint: endpoint.clone(), source };
 
         let (head, lines) = node.trace(namespace, &bounds.request()).await.map_err(failed)?;
+        // Two endpoints may lead to one node.
+        if heads.iter().any(|earlier| earlier.node == head.node) {
+            continue;
+        }
         streams.push(Box::pin(lines.map({
             let head = head.clone();
             move |line| (head.clone(), line)
@@ -149,6 +158,8 @@ pub async fn record(
     let mut recorded = Recorded { end: "time".to_owned(), ..Recorded::default() };
     let mut all = stream::select_all(streams);
     let mut stop = std::pin::pin!(stop);
+    let overdue = tokio::time::sleep(bounds.duration.saturating_add(BENCH_TRACE_END_WAIT));
+    let mut overdue = std::pin::pin!(overdue);
     // If the recorder is killed, only the last moment is missing.
     let mut flush = tokio::time::interval(BENCH_TRACE_FLUSH);
     loop {
@@ -157,6 +168,10 @@ pub async fn record(
             _ = flush.tick() => {
                 file.out.flush()?;
                 continue;
+            }
+            () = &mut overdue => {
+                recorded.ended(NODE_DISCONNECTED);
+                break;
             }
             () = &mut stop => {
                 recorded.ended("stopped");
@@ -265,6 +280,7 @@ pub fn read(
     let mut head: Option<TraceHead> = None;
     // Counted here, because an incomplete file has no total.
     let mut missing: u64 = 0;
+    let mut records: u64 = 0;
     let mut end = None;
     let mut topology = Topology::default();
     for line in 1.. {
@@ -286,9 +302,14 @@ pub fn read(
             }
             Ok(_) if head.is_none() => return Err(wrong("the first line must be the head")),
             Ok(TraceLine::Head(_)) => return Err(wrong("a second head")),
-            Ok(TraceLine::Record(record)) => take(record)?,
+            Ok(TraceLine::Record(record)) => {
+                records += 1;
+                take(record)?;
+            }
             Ok(TraceLine::Missed(gap)) => missing = missing.saturating_add(gap.missed),
             Ok(TraceLine::End(last)) => {
+                let removed_lines = last.records.saturating_sub(records);
+                missing = missing.saturating_add(removed_lines);
                 end = Some(last);
                 topology =
                     serde_json::from_slice(&text).map_err(|error| wrong(&error.to_string()))?;
@@ -327,6 +348,8 @@ mod tests {
         let whole = format!("{HEAD}\n{PUT}\n{{\"missed\":4}}\n{PUT}\n{end}\n");
         let (count, missing, recorded) = read_all(&whole).unwrap();
         assert_eq!((count, missing, recorded.map(|end| end.missed)), (2, 4, Some(4)));
+        let with_hole = format!("{HEAD}\n{PUT}\n{{\"missed\":4}}\n{end}\n");
+        assert_eq!(read_all(&with_hole).unwrap().1, 5);
         let cut = format!("{HEAD}\n{PUT}\n{{\"missed\":7}}\n{}", &PUT[..20]);
         assert_eq!(read_all(&cut).unwrap(), (1, 7, None));
     }
@@ -362,6 +385,15 @@ mod tests {
             let mut recorded = Recorded::default();
             reasons.iter().for_each(|reason| recorded.ended(reason));
             assert_eq!(recorded.end, NODE_DISCONNECTED, "{reasons:?}");
+        }
+    }
+
+    #[test]
+    fn early_end_of_one_node_overrides_the_end_of_the_others() {
+        for early in ["records", "stopping"] {
+            let mut recorded = Recorded::default();
+            [early, "time", "stopped"].iter().for_each(|reason| recorded.ended(reason));
+            assert_eq!(recorded.end, early);
         }
     }
 

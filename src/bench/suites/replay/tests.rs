@@ -4,6 +4,7 @@ pub(crate) mod traffic;
 
 use self::traffic::{ADD, GET, PUT, Traffic};
 use super::*;
+use crate::suites::trace_file::NODE_DISCONNECTED;
 
 const HEAD: &str =
     r#"{"trace":1,"namespace":"n","nodes":[1,2],"mode":"lww","began_ms":5,"hashed":false}"#;
@@ -155,9 +156,10 @@ fn readers_are_not_counted_as_writers() {
 #[test]
 fn description_names_a_disconnected_node() {
     let end = |how: &str| format!(r#"{{"end":"{how}","records":1,"missed":0}}"#);
-    for (how, is_reported) in [("time", false), (NODE_DISCONNECTED, true)] {
+    for (how, is_reported) in [("time", false), (NODE_DISCONNECTED, true), ("records", true)] {
         let replay = load(&[line("put", 1, "a", ""), end(how)], Sites::Auto).unwrap();
         assert_eq!(replay.to_string().contains("disconnected"), is_reported, "{how}");
+        assert_eq!(replay.has_gaps(), is_reported, "{how}");
         assert!(replay.is_complete);
     }
 }
