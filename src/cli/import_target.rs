@@ -58,6 +58,12 @@ impl ImportTarget {
         matches!(self.data_type().await, Ok(Some("mv")))
     }
 
+    /// Returns whether the namespace is known to have reached its quota.
+    pub(super) async fn is_at_quota(&self) -> bool {
+        let Ok(namespace) = self.client.namespace(&self.ns).await else { return false };
+        namespace.bytes.zip(namespace.quota).is_some_and(|(bytes, quota)| bytes >= quota)
+    }
+
     /// Finds out whether all nodes honour the deadline of a batch, on which the import is about to rely.
     pub(super) async fn check_deadlines(&self) {
         let ask = async || match self.client.cluster_time().await {

@@ -83,14 +83,15 @@ impl Limit<'_> {
             }
             None if !is_overhead => return ErrorKind::Quota { name, used, limit },
             None => format!(
-                "namespace {name:?} has {overhead} bytes of overhead (metadata of keys, locks, lost writes), and its \
-                 quota allows {overhead_max}: raise the quota, or in a linearizable namespace delete keys, release locks \
-                 or shorten the history"
+                "namespace {name:?} has {overhead} bytes of overhead (metadata of keys, locks, lost writes, deleted \
+                 counters), and its quota allows {overhead_max}: raise the quota, or in a linearizable namespace delete \
+                 keys, release locks or shorten the history"
             ),
             Some(pattern) if is_overhead => format!(
-                "the namespaces {pattern:?} have {overhead} bytes of overhead (metadata of keys, locks, lost writes), \
-                 and their ceiling allows {overhead_max}: ask an administrator of the cluster to raise it, or delete \
-                 namespaces; in linearizable ones, deleting keys, releasing locks or a shorter history helps too"
+                "the namespaces {pattern:?} have {overhead} bytes of overhead (metadata of keys, locks, lost writes, \
+                 deleted counters), and their ceiling allows {overhead_max}: ask an administrator of the cluster to \
+                 raise it, or delete namespaces; in linearizable ones, deleting keys, releasing locks or a shorter \
+                 history helps too"
             ),
             Some(pattern) => format!(
                 "the write would exceed a ceiling: the namespaces {pattern:?} use {used} of {limit} bytes; delete \

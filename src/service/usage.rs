@@ -320,7 +320,7 @@ impl Service {
         // Only cells are counted as they are added and removed, keys are not: a set of many
         // elements is one key.
         let held = (entry.mode == Mode::Eventual).then(|| {
-            self.coordinator.shards.shard(entry.id).map_or(0, |shard| shard.stats().bytes)
+            self.coordinator.shards.shard(entry.id).map_or(0, |shard| shard.usage().bytes)
         });
         let keys = used.filter(|_| held.is_none()).map(|(_, keys)| keys);
         (keys, held.or(used.map(|(bytes, _)| bytes)))

@@ -55,8 +55,8 @@ impl Level {
         let are = if self.used >= self.limit { "are" } else { "will be" };
         if self.is_overhead {
             format!(
-                "{used} of {limit} are used for overhead: the metadata of keys, locks and their history, or lost \
-                 writes. New keys and locks {are} refused with 507."
+                "{used} of {limit} are used for overhead: the metadata of keys, locks and their history, lost \
+                 writes, or deleted counters. New keys and locks {are} refused with 507."
             )
         } else {
             format!("{used} of {limit} are used. Writes {are} refused with 507.")
@@ -72,7 +72,11 @@ fn quota(namespace: &NamespaceFacts, is_finalized: bool) -> Option<Problem> {
         return uncounted_overhead(namespace, quota);
     };
     let remedy = match (level.is_overhead, namespace.mode, namespace.history_bytes) {
-        (true, Mode::Eventual, _) => "Raise the quota: records of lost writes are kept.".to_owned(),
+        (true, Mode::Eventual, _) => {
+            "Raise the quota, or copy the keys to a new namespace with `kv export` and `kv import`: the records of \
+             lost writes are kept, and so are some of deleted counters."
+                .to_owned()
+        }
         (true, Mode::Linearizable, _) => {
             "Delete keys, release locks, shorten the history, or raise the quota.".to_owned()
         }

@@ -9,6 +9,7 @@
 //! * No earlier write of a key, whose response was missing, takes effect after the next one.
 //! * While a record has additions left, its next operation waits until every node has the earlier writes. A node
 //!   replaces only the additions that it has received, so the others would count on top of the new value.
+//! * The first of several operations is not sent to a namespace that is known to have reached its quota.
 //! * A resumed import skips no key that was written in part.
 
 use super::order::Replacement;
@@ -34,19 +35,36 @@ impl Import {
             self.stop(format!("the import was stopped: {reason}"));
             return Vec::new();
         }
+        if writes.iter().any(RecordWrite::is_beginning) && self.target.is_at_quota().await {
+            self.stop_at_quota();
+        }
+        self.drop_untouched_if_stopped(&mut writes);
         self.journal_as_incomplete(&writes);
-        // A stopped import still completes the records that it has begun: their earlier values are gone.
+        // A journal that cannot be written stops the import too.
+        self.drop_untouched_if_stopped(&mut writes);
+        writes
+    }
+
+    /// A stopped import still completes the records that it has begun: their earlier values are gone.
+    fn drop_untouched_if_stopped(&self, writes: &mut Vec<RecordWrite>) {
         if self.is_stopped() {
             let untouched = writes.extract_if(.., |write| write.is_untouched());
             add(&self.counts.not_applied, untouched.count() as u64);
         }
-        writes
+    }
+
+    /// Stops the import before it removes further values that it could not replace.
+    pub(super) fn stop_at_quota(&self) {
+        self.stop(format!(
+            "the import was stopped, since the namespace {} has reached its quota or a ceiling: raise that limit or \
+             delete keys, and then resume or repeat the import",
+            self.ns
+        ));
     }
 
     /// Notes in the journal that the keys which are about to get the first of several operations have no known value.
     fn journal_as_incomplete(&self, writes: &[RecordWrite]) {
-        let mut beginning =
-            writes.iter().filter(|write| write.has_several_ops && !write.has_begun).peekable();
+        let mut beginning = writes.iter().filter(|write| write.is_beginning()).peekable();
         if beginning.peek().is_some() {
             self.with_journal(|journal| {
                 beginning

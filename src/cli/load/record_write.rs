@@ -47,6 +47,11 @@ impl RecordWrite {
         Self { ops, has_several_ops: true, is_fallback: true, ..self }
     }
 
+    /// Whether its next operation is the first of several, and so leaves the key incomplete.
+    pub(super) const fn is_beginning(&self) -> bool {
+        self.has_several_ops && !self.has_begun
+    }
+
     /// Whether none of its operations can have had an effect.
     pub(super) const fn is_untouched(&self) -> bool {
         !self.has_begun && self.restarts == 0

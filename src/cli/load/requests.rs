@@ -168,6 +168,7 @@ impl Import {
         let answers_before = of(&self.counts.answers);
         let acknowledged_before = of(&self.counts.acknowledged);
         let mut refusal = None;
+        let mut is_cut_by_quota = false;
         let mut results = std::pin::pin!(client.batch(&self.ns, stream::iter(ops)));
         let mut batch_error: Option<ClientError> = None;
         for write in writes {
@@ -180,6 +181,8 @@ impl Import {
                     add(&self.counts.answers, 1);
                     self.stop_without_namespace(result.code.as_deref());
                     refusal = refusal.or_else(|| overload(&result));
+                    is_cut_by_quota |=
+                        write.has_begun && result.code.as_deref() == Some("quota_exceeded");
                     if write.restarts_after(result.code.as_deref(), result.outcome) {
                         next.restarted.push(write);
                         continue;
@@ -212,6 +215,9 @@ impl Import {
             }
         }
         self.stop_if_refused(refusal, acknowledged_before);
+        if is_cut_by_quota {
+            self.stop_at_quota();
+        }
     }
 
     /// Stops the import if the namespace is gone, or if no node has responded since there were `answers_before`.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use tetrarch_model::codec;
 use tetrarch_model::eventual::digest::{BUCKETS, bucket_of, cell_digest, loss_digest};
 use tetrarch_model::eventual::{Cell, Dot, Field, FieldKind, RemovedUnseen};
 use tetrarch_model::limits::ROW_OVERHEAD_BYTES;
@@ -20,7 +21,8 @@ pub struct ShardStats {
     pub cells: u64,
     /// Bytes of these rows.
     pub bytes: u64,
-    /// The part of these bytes in rows without a live version, which wait for the acks of all members.
+    /// The part of these bytes that waits for the acks of all members: rows without a live version, and the unused
+    /// records of resets in other rows.
     pub marker_bytes: u64,
     /// The part of those bytes in rows with the record of a counter's reset, which may have to stay for good.
     pub reset_bytes: u64,
@@ -42,10 +44,18 @@ pub struct ShardStats {
     pub loss_record_bytes: u64,
 }
 
+/// Returns about the bytes of the records that a counter which was deleted and has begun again no longer needs.
+fn unused_reset_bytes(cell: &Cell) -> usize {
+    let stored = |(dot, _)| codec::encode(&(dot, cell.removed_unseen.get(&dot)), &[]).len();
+    cell.unused_resets().map(stored).sum()
+}
+
 impl ShardStats {
     fn of_cell(row_bytes: usize, field: &Field, cell: &Cell) -> Self {
         let is_register = field.kind == FieldKind::Register;
-        let marker_bytes = if cell.live.is_empty() { row_bytes as u64 } else { 0 };
+        let marker_bytes =
+            if cell.live.is_empty() { row_bytes } else { unused_reset_bytes(cell).min(row_bytes) }
+                as u64;
         Self {
             cells: 1,
             bytes: row_bytes as u64,

@@ -129,3 +129,26 @@ async fn a_set_that_one_put_cannot_write_is_written_in_parts() {
     done(&url, "kv import --ns tags", &record).await;
     done(&url, "kv verify --ns tags -", &record).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_import_near_the_quota_loses_no_counter() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    done(&url, "ns create --mode eventual --type counter --quota 3000 hits", b"").await;
+    let records: Vec<_> = (0..70).map(|n| json!({"key": format!("n{n}"), "value": "7"})).collect();
+    let records = ndjson(&records);
+    for _ in 0..2 {
+        done(&url, "kv import --ns hits", &records).await;
+    }
+    done(&url, "ns set --quota 1000 hits", b"").await;
+    let refused = run(&url, "kv import --ns hits", &records).await;
+    let errors = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && errors.contains("reached its quota"), "{errors}");
+    done(&url, "kv verify --ns hits -", &records).await;
+
+    done(&url, "kv delete --ns hits --prefix n --yes", b"").await;
+    let emptied: Value =
+        serde_json::from_slice(&done(&url, "ns get hits --json", b"").await).unwrap();
+    assert_eq!(emptied["bytes"], 0, "the records of deleted counters are overhead");
+}
