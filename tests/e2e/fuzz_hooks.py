@@ -49,8 +49,11 @@ def map_path_parameters(context, path_parameters):
 
 
 @schemathesis.hook
-def before_call(context, _case, kwargs):
-    """Reads only the head of a stream that may never end."""
+def before_call(context, case, kwargs):
+    """Reads only the head of a stream that may never end. Asks for the readiness of a namespace that exists, since
+    503 is the right response for any other."""
+    if context.operation.path == "/readyz" and isinstance(case.query, dict) and "ns" in case.query:
+        case.query["ns"] = "default"
     if context.operation.path.endswith(FOLLOWED):
         kwargs["hooks"] = {"response": without_stream}
 
