@@ -84,8 +84,8 @@ impl Limit<'_> {
             None if !is_overhead => return ErrorKind::Quota { name, used, limit },
             None => format!(
                 "namespace {name:?} has {overhead} bytes of overhead (metadata of keys, locks, lost writes, deleted \
-                 counters), and its quota allows {overhead_max}: raise the quota, or in a linearizable namespace delete \
-                 keys, release locks or shorten the history"
+                 counters), and its quota allows {overhead_max}: raise the quota, or in a linearizable namespace \
+                 delete keys, release locks or shorten the history"
             ),
             Some(pattern) if is_overhead => format!(
                 "the namespaces {pattern:?} have {overhead} bytes of overhead (metadata of keys, locks, lost writes, \

@@ -278,10 +278,9 @@ impl Requests<'_> {
         for export in exports {
             downgrade.begin_file();
             for part in &export.parts {
+                let piece = self.repository.chunk(part).await?;
+                let Err(error) = downgrade.push(&piece) else { continue };
                 // The import reports a damaged export.
-                let Err(error) = downgrade.push(&self.repository.chunk(part).await?) else {
-                    continue;
-                };
                 let ExportFormatError::NeedsReset(key) = &error else { return Ok(()) };
                 return Err(BackupError::Refused {
                     namespace: export.namespace.clone(),

@@ -83,7 +83,7 @@ impl ExportDowngrade {
         match (section, self.check) {
             (ExportSection::Head(_), _) | (_, CounterCheck::Done) => {}
             (ExportSection::Ops(ops), _) => {
-                ops.iter().try_for_each(|op| self.apply_to_counters(op))?
+                ops.iter().try_for_each(|op| self.apply_to_counters(op))?;
             }
             (ExportSection::Page(page), CounterCheck::WhileImported) => page.check_downgrade()?,
             (ExportSection::Page(page), CounterCheck::BeforeImport) => self.add_to_counters(page),

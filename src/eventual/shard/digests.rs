@@ -53,9 +53,8 @@ fn unused_reset_bytes(cell: &Cell) -> usize {
 impl ShardStats {
     fn of_cell(row_bytes: usize, field: &Field, cell: &Cell) -> Self {
         let is_register = field.kind == FieldKind::Register;
-        let marker_bytes =
-            if cell.live.is_empty() { row_bytes } else { unused_reset_bytes(cell).min(row_bytes) }
-                as u64;
+        let waiting_bytes = if cell.live.is_empty() { row_bytes } else { unused_reset_bytes(cell) };
+        let marker_bytes = waiting_bytes.min(row_bytes) as u64;
         Self {
             cells: 1,
             bytes: row_bytes as u64,
