@@ -5,7 +5,8 @@
 //!
 //! Promises: a refused or unanswered operation is an anomaly, unless its own node was killed,
 //! stopped or paused then or just before, it had been asked to leave the cluster, another fault
-//! affected all nodes, or the request itself was invalid. A wrong clock excuses only the refusal
+//! affected all nodes, or the request itself was invalid. A node may also refuse the removal of a key that it is
+//! receiving by a state sync, if the workload marks that with `in-state-sync`. A wrong clock excuses only the refusal
 //! of a write, and only in a run with an older release. The verdict is `unknown`
 //! if no operation was answered, or none during the partitions. Latencies during link faults, and
 //! of nodes without a majority, are reported beside those before (`cut_off`), but not checked:
@@ -63,7 +64,8 @@ impl Checker for Availability {
             if *extra(operation.invoke, "final") != Value::Nil {
                 continue;
             }
-            let is_excused = others.iter().any(|window| excuses(window, &operation));
+            let is_excused = is_refused_in_state_sync(&operation)
+                || others.iter().any(|window| excuses(window, &operation));
             let within = |window: &&&Window| {
                 operation.invoke.time <= window.end && ended(&operation) >= window.begin
             };
@@ -153,6 +155,11 @@ fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     touches && !spares
 }
 
+fn is_refused_in_state_sync(operation: &Operation<'_>) -> bool {
+    let failure = operation.complete.filter(|event| event.kind == Kind::Fail);
+    failure.is_some_and(|event| *extra(event, "in-state-sync") != Value::Nil)
+}
+
 /// Returns how long a node took to answer, without what the client did before its last request.
 fn took(operation: &Operation<'_>) -> u64 {
     let before = operation.complete.and_then(|event| extra_number(event, "sent-us")).unwrap_or(0);
@@ -215,6 +222,19 @@ mod tests {
     fn kills_and_too_many_siblings_are_excused() {
         assert_eq!(verdict("kill", Kind::Info, "connection-lost").validity, Validity::Valid);
         assert_eq!(verdict("partition", Kind::Fail, "too_many_siblings").validity, Validity::Valid);
+    }
+
+    #[test]
+    fn removal_may_be_refused_during_a_state_sync() {
+        for (kind, found) in [(Kind::Fail, Validity::Valid), (Kind::Info, Validity::Invalid)] {
+            let mut script = Script::default();
+            script.operation("read", 1, Kind::Ok, 1);
+            script
+                .operation("delete", 1, kind, 1)
+                .extra
+                .insert("in-state-sync".into(), true.into());
+            assert_eq!(Availability.check(&script.history(), Budget::default()).validity, found);
+        }
     }
 
     #[test]

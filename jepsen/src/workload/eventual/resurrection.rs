@@ -248,6 +248,10 @@ impl ItemAtNode<'_> {
         let reply = self.api.send(self.node, request).await;
         let mut completion = eventual_requests::written(&reply, task.value.clone());
         completion.extra.insert("shown".into(), shown.into());
+        // This refusal has no error code of its own.
+        if reply.status == 503 && reply.text().contains("still receiving newer writes to the key") {
+            completion.extra.insert("in-state-sync".into(), true.into());
+        }
         completion
     }
 
