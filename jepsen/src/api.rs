@@ -26,6 +26,7 @@ pub use etcd::{ETCD_NAMESPACE, etcd_failure};
 pub use repeats::RepeatPolicy;
 pub use variations::{Variations, VariationsCount};
 
+use crate::checker::anomalies::etag_position;
 use crate::command_line::CommandLine;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::LogPosition;
@@ -151,6 +152,19 @@ impl Reply {
         Some(LogPosition { group: number("kv-group")?, index: number("kv-index")? })
     }
 
+    /// Returns whether it is the stored response of an earlier try.
+    pub fn is_replayed(&self) -> bool {
+        self.header("kv-replayed") == Some("?1")
+    }
+
+    /// Returns the position of a replayed write. After a resharding, `KV-Group` names the new group, while `KV-Index`
+    /// and the ETag are still those of the old one.
+    pub fn replayed_position(&self) -> Option<LogPosition> {
+        let (group, index) = etag_position(self.header("etag")?)?;
+        let is_own = self.is_replayed() && self.log_position()?.index == index;
+        is_own.then_some(LogPosition { group, index })
+    }
+
     /// Returns the completion for this response, without a value. The caller must handle before
     /// this call a response that it counts as a success despite its status, such as a 404 to a
     /// read.
@@ -165,7 +179,7 @@ impl Reply {
             outcome,
             value: crate::history::Value::Nil,
             node: Some(self.node),
-            log_position: self.log_position(),
+            log_position: self.replayed_position().or_else(|| self.log_position()),
             extra: BTreeMap::new(),
         }
     }
@@ -426,6 +440,15 @@ fn classify(node: u32, status: u16, headers: BTreeMap<String, String>, body: Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replayed_write_keeps_the_group_that_executed_it() {
+        let headers =
+            [("kv-group", "11"), ("kv-index", "82"), ("etag", "\"1-82\""), ("kv-replayed", "?1")];
+        let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let reply = classify(1, 204, headers.into(), Vec::new());
+        assert_eq!(reply.completion().log_position, Some(LogPosition { group: 1, index: 82 }));
+    }
 
     #[test]
     fn only_not_applied_makes_a_failure_certain() {

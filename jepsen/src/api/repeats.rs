@@ -258,12 +258,11 @@ fn response_fields(reply: &Reply) -> Value {
     let text = reply.error.clone().unwrap_or_else(|| without_group(reply.text()));
     let shown: String = text.chars().take(BODY_SHOWN).collect();
     let body = if shown.len() < text.len() { format!("{shown}... {}", text.len()) } else { text };
-    let is_replayed = reply.header("kv-replayed") == Some("?1");
     Value::list([
         i64::from(reply.status).into(),
         reply.header("etag").into(),
         body.into(),
-        is_replayed.into(),
+        reply.is_replayed().into(),
     ])
 }
 
