@@ -126,23 +126,7 @@ pub async fn record(
 ) -> Result<Recorded, TraceError> {
     let first = nodes.first().ok_or_else(|| TraceError::Empty("no node is given".to_owned()))?;
     let mut probe = TopologyProbe::begin(first).await;
-    let mut streams = Vec::new();
-    let mut heads: Vec<TraceHead> = Vec::new();
-    for node in nodes {
-        let endpoint = node.endpoints().first().cloned().unwrap_or_default();
-        let failed = |source| TraceError::Node { endpoint: endpoint.clone(), source };
-
-        let (head, lines) = node.trace(namespace, &bounds.request()).await.map_err(failed)?;
-        // Two endpoints may lead to one node.
-        if heads.iter().any(|earlier| earlier.node == head.node) {
-            continue;
-        }
-        streams.push(Box::pin(lines.map({
-            let head = head.clone();
-            move |line| (head.clone(), line)
-        })));
-        heads.push(head);
-    }
+    let (heads, streams) = begin_traces(nodes, namespace, bounds).await?;
     let began_ms = heads.iter().map(|head| head.began_ms).min().unwrap_or(0);
     let head = TraceHead {
         trace: TRACE_VERSION,
@@ -205,6 +189,30 @@ pub async fn record(
     file.end(&recorded, probe.finish(namespace).await)?;
     Ok(recorded)
 }
+
+/// Begins the trace of each node. Returns their heads, and their lines, each with its head.
+async fn begin_traces(
+    nodes: &[Client],
+    namespace: &str,
+    bounds: &Bounds,
+) -> Result<(Vec<TraceHead>, Vec<NodeLines>), TraceError> {
+    let mut heads: Vec<TraceHead> = Vec::new();
+    let mut streams = Vec::new();
+    for node in nodes {
+        let endpoint = node.endpoints().first().cloned().unwrap_or_default();
+        let begun = node.trace(namespace, &bounds.request()).await;
+        let (head, lines) = begun.map_err(|source| TraceError::Node { endpoint, source })?;
+        // Two endpoints may lead to one node.
+        if heads.iter().all(|earlier| earlier.node != head.node) {
+            heads.push(head.clone());
+            streams.push(lines.map(move |line| (head.clone(), line)).boxed());
+        }
+    }
+    Ok((heads, streams))
+}
+
+/// The lines of one node, each with the head of its trace.
+type NodeLines = stream::BoxStream<'static, (TraceHead, Result<TraceLine, ClientError>)>;
 
 /// The last line of a file.
 #[derive(serde::Serialize)]
