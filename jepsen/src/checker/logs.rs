@@ -48,6 +48,11 @@ const ALLOWED: &[(&[&str], &str)] = &[
          next leader is asked",
     ),
     (
+        &["openraft::raft::api::management", "already undergoing a configuration change"],
+        "Raft's refusal of a membership change while an earlier one, whose wait has timed out, is not \
+         committed yet; the step is repeated",
+    ),
+    (
         &["openraft::", "raft stopped"],
         "Raft's message about a request to a group that has ended normally: a node that stops as planned \
          waits only a second for requests without a quorum",
