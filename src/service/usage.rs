@@ -320,7 +320,9 @@ impl Service {
         // Only cells are counted as they are added and removed, keys are not: a set of many
         // elements is one key.
         let held = (entry.mode == Mode::Eventual).then(|| {
-            self.coordinator.shards.shard(entry.id).map_or(0, |shard| shard.usage().bytes)
+            let stats = self.coordinator.shards.shard(entry.id).map(|shard| shard.stats());
+            // The records of deleted counters are overhead, and can stay for good.
+            stats.map_or(0, |stats| stats.bytes - stats.reset_bytes)
         });
         let keys = used.filter(|_| held.is_none()).map(|(_, keys)| keys);
         (keys, held.or(used.map(|(bytes, _)| bytes)))
