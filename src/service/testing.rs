@@ -92,6 +92,8 @@ struct State {
     links: BTreeMap<NodeId, LinkState>,
     /// The time that a call to another node takes.
     round_trip: Duration,
+    /// A node that has not opened its replicas yet.
+    opening: Option<NodeId>,
     /// The shortest round trip that pings to each node have shown.
     pings: BTreeMap<NodeId, Duration>,
     /// The time after which a forwarded proposal arrives, also if its caller has given up.
@@ -180,6 +182,7 @@ impl World {
                 replica_reads: 0,
                 links: BTreeMap::new(),
                 round_trip: Duration::ZERO,
+                opening: None,
                 pings: BTreeMap::new(),
                 proposal_delay: None,
                 services: BTreeMap::new(),

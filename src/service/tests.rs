@@ -21,6 +21,7 @@ mod namespaces;
 mod range_deletion;
 mod reads;
 mod relays;
+mod replica_reads;
 mod scans;
 
 #[tokio::test(start_paused = true)]

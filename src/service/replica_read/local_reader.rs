@@ -67,6 +67,9 @@ pub trait LocalReader: Send + Sync + Debug {
     /// Returns whether there is a local replica.
     fn hosts(&self, group: GroupId) -> bool;
 
+    /// Returns whether this node stores a replica that it has not opened yet.
+    fn is_opening(&self, group: GroupId) -> bool;
+
     /// Returns the newest commit that a leader has reported, with or without a local replica.
     fn newest_commit(&self, group: GroupId) -> Option<ConfirmedCommit>;
 
@@ -116,6 +119,11 @@ impl LocalReader for Groups {
 
     fn hosts(&self, group: GroupId) -> bool {
         self.group(group).is_some()
+    }
+
+    fn is_opening(&self, group: GroupId) -> bool {
+        let is_stored = self.state().applied(group.0).is_some();
+        is_stored && self.group(group).is_none() && !self.is_quarantined(group)
     }
 
     fn newest_commit(&self, group: GroupId) -> Option<ConfirmedCommit> {

@@ -1,10 +1,11 @@
 //! Executes a query on some replica of its group.
 //!
 //! Promises: the local replica is tried first, then those of connected nodes, and suspected nodes last.
-//! The history counts as trimmed only when every reachable replica has responded so and the others had a moment to
-//! return. Replicas that did not respond are tried again until the deadline. Relies on
-//! `serve_query` on both nodes; queries have no effect, so repeating them is harmless.
+//! The history counts as trimmed when every replica has responded so, or had a moment to respond. A query whose
+//! deadline comes earlier disregards only nodes that have failed. Replicas that did not respond are tried again until
+//! the deadline. Relies on `serve_query` on both nodes; queries have no effect, so repeating them is harmless.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,10 +39,33 @@ pub(crate) struct RoutedReplicaReader {
 /// The result of one pass over the replicas in which none executed the query.
 #[derive(Debug, Default)]
 struct ReplicaPass {
-    floor: Option<u64>,
     reason: Option<String>,
     hint: Option<NodeId>,
     is_not_owner: bool,
+}
+
+/// What the replicas have said about their histories, in all passes.
+#[derive(Debug, Default)]
+struct HistorySearch {
+    /// When each replica was first asked.
+    asked: BTreeMap<NodeId, Instant>,
+    /// The nodes whose history is trimmed too far, or that have no replica.
+    lacking: BTreeSet<NodeId>,
+    /// The lowest index after which one of their histories begins.
+    floor: Option<u64>,
+}
+
+impl HistorySearch {
+    fn note(&mut self, node: NodeId, rejection: &ReplicaRejection) {
+        match *rejection {
+            ReplicaRejection::Gone { floor } => {
+                self.floor = Some(self.floor.map_or(floor, |known| known.min(floor)));
+                self.lacking.insert(node);
+            }
+            ReplicaRejection::NotHere => _ = self.lacking.insert(node),
+            _ => _ = self.lacking.remove(&node),
+        }
+    }
 }
 
 impl RoutedReplicaReader {
@@ -119,13 +143,35 @@ impl RoutedReplicaReader {
     fn remaining_time(&self, deadline: Instant) -> Duration {
         deadline.since(self.env.clock.now())
     }
+
+    /// Returns the error for a trimmed history, unless one of the other `replicas` must still be waited for.
+    fn history_gone(
+        &self,
+        group: GroupId,
+        replicas: &[NodeId],
+        search: &HistorySearch,
+        is_out_of_time: bool,
+    ) -> Option<ReplicaReadError> {
+        let (floor, now) = (search.floor?, self.env.clock.now());
+        let is_given_up = |node: NodeId| {
+            let waited = search.asked.get(&node).map(|at| now.since(*at));
+            let had_time = waited >= Some(REPLICA_READ_TRIMMED_WAIT_MAX);
+            had_time || (is_out_of_time && node != self.node && self.leaders.has_failed(node))
+        };
+        let others: Vec<NodeId> =
+            replicas.iter().copied().filter(|node| !search.lacking.contains(node)).collect();
+        let gone = ReplicaReadError::Gone { group, floor, all: others.is_empty() };
+        others.into_iter().all(is_given_up).then_some(gone)
+    }
 }
 
 impl ReplicaPass {
     fn note(&mut self, node: NodeId, rejection: ReplicaRejection) {
         match rejection {
-            ReplicaRejection::Gone { floor } => {
-                self.floor = Some(self.floor.map_or(floor, |known| known.min(floor)));
+            ReplicaRejection::Gone { .. } => {
+                let reason =
+                    || format!("node {node} lacks the history, and no other has responded");
+                self.reason.get_or_insert_with(reason);
             }
             ReplicaRejection::NotHere => {}
             ReplicaRejection::NotOwner => self.is_not_owner = true,
@@ -154,23 +200,27 @@ impl ReplicaReader for RoutedReplicaReader {
             _ => Duration::ZERO,
         };
         let (mut hint, mut limit) = (None, self.leaders.attempt_limit(REPLICA_READ_ATTEMPT_MAX));
-        // The oldest first retained index - 1 in a response, and when the first such response came.
-        let mut gone: Option<(u64, Instant)> = None;
+        let mut search = HistorySearch::default();
         loop {
             let (mut pass, leader) = (ReplicaPass::default(), self.leaders.known(group));
-            for node in self.order(group, &query, hint) {
+            let replicas = self.order(group, &query, hint);
+            for &node in &replicas {
                 let remaining = self.remaining_time(deadline);
                 if remaining.is_zero() {
                     break;
                 }
                 let timeout = remaining.min(limit + waits);
+                search.asked.entry(node).or_insert(self.env.clock.now());
                 match self.attempt(node, group, &query, timeout).await {
                     ReplicaResponse::Rejected(ReplicaRejection::NotOwner)
                         if matches!(query, ReplicaQuery::ReadIndex) =>
                     {
                         return Err(ReplicaReadError::NotOwner { group });
                     }
-                    ReplicaResponse::Rejected(rejection) => pass.note(node, rejection),
+                    ReplicaResponse::Rejected(rejection) => {
+                        search.note(node, &rejection);
+                        pass.note(node, rejection);
+                    }
                     response => {
                         if matches!(query, ReplicaQuery::ReadIndex) {
                             self.leaders.remember(group, node);
@@ -196,15 +246,8 @@ impl ReplicaReader for RoutedReplicaReader {
             }
             let out_of_time =
                 self.remaining_time(deadline).is_zero() || self.env.tasks.is_stopping();
-            let now = self.env.clock.now();
-            if let Some(floor) = pass.floor {
-                gone = Some(gone.map_or((floor, now), |(known, at)| (known.min(floor), at)));
-            }
-            if let Some((floor, since)) = gone {
-                let all = pass.floor.is_some() && pass.reason.is_none();
-                if all || out_of_time || now.since(since) >= REPLICA_READ_TRIMMED_WAIT_MAX {
-                    return Err(ReplicaReadError::Gone { group, floor, all });
-                }
+            if let Some(gone) = self.history_gone(group, &replicas, &search, out_of_time) {
+                return Err(gone);
             }
             if out_of_time {
                 let reason = pass.reason.unwrap_or_else(|| "no replica was found".to_owned());

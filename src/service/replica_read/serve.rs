@@ -85,7 +85,14 @@ pub(crate) async fn serve_query(
             when_applied(groups, env, (group, at_least), deadline, read).await
         }
     };
-    response.unwrap_or_else(ReplicaResponse::Rejected)
+    match response {
+        Ok(response) => response,
+        // `NotHere` would say that this node lacks the history.
+        Err(ReplicaRejection::NotHere) if groups.is_opening(group) => ReplicaResponse::Rejected(
+            ReplicaRejection::Failed("a replica is still starting".into()),
+        ),
+        Err(rejection) => ReplicaResponse::Rejected(rejection),
+    }
 }
 
 async fn rows(

@@ -94,6 +94,16 @@ impl Leaders {
         self.detours.suspicion(node).is_some()
     }
 
+    /// Returns whether no response is to be expected from another node: it is unfit, or neither this node nor a relay
+    /// reaches it.
+    pub(crate) fn has_failed(&self, node: NodeId) -> bool {
+        let (is_unfit, has_relay) = {
+            let assessment = self.assessment.borrow();
+            (assessment.is_unfit(node), assessment.relays.contains_key(&node))
+        };
+        is_unfit || self.is_suspected(node) || !(has_relay || self.transport.is_connected(node))
+    }
+
     /// Returns whether any node is absent or sick, which is cheap to know.
     pub(crate) fn has_sick_nodes(&self) -> bool {
         !self.assessment.borrow().nodes.is_empty()

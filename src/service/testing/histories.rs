@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::{ConfirmedCommit, ReadError};
-use tetrarch_model::{GroupId, Row};
+use tetrarch_model::{GroupId, NodeId, Row};
 use tetrarch_storage::state::{
     Change, Changes, HistoryTrimmed, KeyChanges, KeyChangesQuery, Page, PageRows, TimeIndex,
 };
@@ -29,6 +29,11 @@ impl World {
             trimmed.filter_map(|(_, change)| own_time(change)).fold(state.floor_ms, u64::max);
         state.floor_ms = floor_ms;
         state.history.retain(|(_, change)| change.index > floor);
+    }
+
+    /// Lets a node without replicas say that it is about to open them.
+    pub fn set_opening(&self, node: u64) {
+        self.state.lock().opening = Some(NodeId(node));
     }
 
     /// Returns all retained changes of a group but the marks: index, number and key.
@@ -166,6 +171,10 @@ impl LocalReader for FakeLocalGroups {
 
     fn hosts(&self, _: GroupId) -> bool {
         self.hosts
+    }
+
+    fn is_opening(&self, _: GroupId) -> bool {
+        self.world.state.lock().opening == Some(self.node)
     }
 
     /// There is no report without a leader, of a silent group, or at a node whose link is closed.

@@ -111,6 +111,7 @@ async fn deletion_outlasts_the_history_of_its_view() {
 async fn count_begins_again_when_its_view_is_gone() {
     let world = World::new();
     let (leader, far) = (world.service(1, true), world.service(2, false));
+    world.set_link(3, LinkState::Closed);
     let keys = limits::SCAN_LIMIT_MAX as u64 + 1;
     for n in 0..keys {
         let (key, context) = (format!("{{tag}}{n}").into(), within(&leader, 1_000));
