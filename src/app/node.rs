@@ -72,6 +72,8 @@ impl Node {
     ///
     /// When the disk of `platform` cannot be used, or belongs to another node.
     pub async fn build(config: &Config, platform: Platform, env: &Env) -> Result<Self, AppError> {
+        // Until the peers are known, nothing may rely on this machine's clock alone.
+        env.cluster_clock().compare(&*env.clock, &[], None);
         let metrics = Metrics::default();
         platform.register(&metrics);
         let backups = Backups::load(config, &metrics)?;

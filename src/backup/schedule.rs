@@ -407,15 +407,22 @@ impl Schedule {
         host: &Host,
         env: &Env,
     ) -> Result<(), BackupError> {
+        // A clock that is ahead would end the protection of recent backups.
+        let Some(now_ms) = env.cluster_time().known_ms() else {
+            tracing::warn!(
+                "old backups stay until the next backup, since the cluster time is unknown"
+            );
+            return Ok(());
+        };
         let (client, _) = host.own_client().await?;
         let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
         let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
         let pruned = async {
-            let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
+            let mut plan = repository.plan_prune(&removal, now_ms).await?;
             // After the plan, which takes long: a restore may have begun meanwhile.
             plan.keep_sources(&unfinished(&client).await?);
             let position = host.position().await?;
-            plan.keep_foreign(&position, &(host.founders)(), is_first, env.clock.wall_ms());
+            plan.keep_foreign(&position, &(host.founders)(), is_first, now_ms);
             for Planned { id, reason, .. } in plan.backups() {
                 if let Some(
                     reason @ (KeptFor::FillsGap

@@ -107,7 +107,9 @@ impl EtcdStore {
             let step = async {
                 let namespace = self.namespace(&name, &context).await?;
                 let revision = namespace.revision(&context).await?;
-                let timed = if namespace.is_partitioned() { clock.wall_ms() * 1_000 } else { 0 };
+                // A clock that is ahead would shorten the history on all nodes.
+                let now_ms = self.service().env().cluster_time().known_ms().unwrap_or(0);
+                let timed = if namespace.is_partitioned() { now_ms * 1_000 } else { 0 };
                 samples.retain(|(id, _, _)| *id == namespace.id);
                 samples.push_back((namespace.id, clock.now(), revision.max(timed)));
                 let old = samples.partition_point(|(_, at, _)| clock.now().since(*at) >= age);

@@ -2,7 +2,7 @@
 //!
 //! The state knows no times of entries: the caller says how long each partition's history is kept, and up
 //! to which index changes are that old. After a start the caller cannot tell that for a while; then the
-//! wall clock and the times in the files do.
+//! cluster time, once it is known, and the times in the files do.
 //!
 //! Promises: a history file is removed only when all its changes have expired, the disk is nearly full or
 //! the node has too many files, and only the partitions that it had get a higher floor.
@@ -20,6 +20,7 @@ use super::{Inner, ServedHistory, State};
 use crate::checkpoint::{Checkpoint, HistoryFile, Parts};
 use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
 use crate::{GroupId, StorageError};
+use tetrarch_runtime::ClusterTime;
 
 /// Says how long the history of each partition is kept. The partition of a key is its first
 /// [`HISTORY_PARTITION_BYTES`](crate::limits::HISTORY_PARTITION_BYTES).
@@ -43,7 +44,7 @@ pub(super) struct Expiry {
     expired: BTreeMap<u64, u64>,
     /// The checkpoint with the history files.
     stored: Option<Checkpoint>,
-    now_ms: u64,
+    now: ClusterTime,
     /// A partition whose files up to an index must make space.
     given_up: Option<(Bytes, u64)>,
     /// A class whose files must make space if they link to a segment up to this number.
@@ -63,10 +64,12 @@ impl Expiry {
         self.floor.max(index.unwrap_or(0))
     }
 
-    /// Returns the index of a history file that is at least so old by the wall clock.
+    /// Returns the index of a history file that is at least so old by the cluster time. A clock that no majority confirms
+    /// may be far ahead, and so ends no history.
     fn stored(&self, ms: u64) -> Option<u64> {
         let checkpoint = self.stored.as_ref()?;
-        let latest = self.now_ms.checked_sub(ms.saturating_add(HISTORY_CLOCK_MARGIN_MS))?;
+        let latest =
+            self.now.known_ms()?.checked_sub(ms.saturating_add(HISTORY_CLOCK_MARGIN_MS))?;
         let files = &checkpoint.parts().history;
         let old = files.partition_point(|file| file.written_ms <= latest);
         Some(files.get(old.checked_sub(1)?)?.index)
@@ -178,7 +181,7 @@ impl Inner {
             retention: self.retention.lock().clone(),
             expired: group.ages.lock().older_than.clone(),
             stored: self.checkpoints.current(group.id),
-            now_ms: self.env.cluster_time().ms,
+            now: self.env.cluster_time(),
             given_up: None,
             given_up_segments: None,
             floor,
@@ -444,7 +447,7 @@ fn without_expired(checkpoint: &Checkpoint, expiry: &Expiry, mut allowed: u64) -
         } else if is_readable {
             allowed = 0;
             for (name, partition) in &file.partitions {
-                floors.raise_partition(name, partition.last, file.newest_ms(name, expiry.now_ms));
+                floors.raise_partition(name, partition.last, file.newest_ms(name, expiry.now.ms));
             }
         }
     }

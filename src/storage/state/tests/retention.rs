@@ -248,10 +248,11 @@ fn damaged_history_file_ends_the_history_and_not_the_replica() {
 #[test]
 fn wall_clock_ends_the_history_from_before_a_restart() {
     let disk = SimDisk::new();
-    let open_at = |wall_ms| {
+    let open_at = |wall_ms, nodes| {
         let clock = ManualClock::default();
         clock.advance(std::time::Duration::from_millis(wall_ms));
         let env = Env { clock: Arc::new(clock), ..Env::tokio() };
+        env.cluster_clock().compare(&*env.clock, &[], Some(nodes));
         let (disk, metrics) = (Arc::new(disk.clone()), StateMetrics::new(&Metrics::default()));
         let state = State::open(disk, None, StateOptions::default(), &env, metrics, &|_| {});
         let state = state.unwrap();
@@ -259,13 +260,17 @@ fn wall_clock_ends_the_history_from_before_a_restart() {
         state.set_retention(Arc::new(Times));
         state
     };
-    let state = open_at(0);
+    let state = open_at(0, 1);
     (0..3).for_each(|_| _ = write(&state, LONG, 100));
     state.checkpoint(1).unwrap();
     drop(state);
-    let counted = |wall_ms| open_at(wall_ms).replaced_bytes(1).values().sum::<u64>();
-    assert!(counted(3_600_000) >= 200);
-    assert_eq!(counted(3_600_000 + HISTORY_CLOCK_MARGIN_MS), 0);
+    let counted = |wall_ms, nodes| open_at(wall_ms, nodes).replaced_bytes(1).values().sum::<u64>();
+    assert!(counted(3_600_000, 1) >= 200);
+    assert!(
+        counted(3_600_000 + HISTORY_CLOCK_MARGIN_MS, 3) >= 200,
+        "no majority confirms the clock"
+    );
+    assert_eq!(counted(3_600_000 + HISTORY_CLOCK_MARGIN_MS, 1), 0);
 }
 
 #[test]
