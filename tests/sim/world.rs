@@ -339,6 +339,8 @@ impl World {
             return;
         }
         if stop_reasons.is_empty() {
+            // A leader stops when a follower's log goes back, perhaps before the observer has seen that follower.
+            lost_disks::check_votes(self);
             self.fail(format!("node {} stopped by itself: {reason}", node_run.id));
             return;
         }
