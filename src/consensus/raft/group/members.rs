@@ -1,6 +1,7 @@
 //! Changes the members of a group that this node leads.
 //!
-//! Promises: a change waits until the leader has committed an entry of its own term. Raft refuses it before that.
+//! Promises: a change waits until the leader has committed an entry of its own term, and the previous change.
+//! Raft refuses it before that.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +15,14 @@ use tetrarch_model::NodeId;
 impl Group {
     /// Adds a learner, and does not wait for it to catch up.
     pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), String> {
-        self.wait_for_first_commit().await?;
+        self.wait_until_changeable().await?;
         let added = self.raft.add_learner(node.0, EmptyNode {}, false).await;
         added.map(drop).map_err(|error| error.to_string())
     }
 
     /// Removes learners.
     pub(crate) async fn remove_learners(&self, learners: BTreeSet<u64>) -> Result<(), String> {
-        self.wait_for_first_commit().await?;
+        self.wait_until_changeable().await?;
         let removed = self.raft.change_membership(ChangeMembers::RemoveNodes(learners), true).await;
         removed.map(drop).map_err(|error| error.to_string())
     }
@@ -34,18 +35,26 @@ impl Group {
         keep_others: bool,
     ) -> Result<(), String> {
         let _no_transfer = self.transfer_lock.lock().await;
-        self.wait_for_first_commit().await?;
+        self.wait_until_changeable().await?;
         let changed = self.raft.change_membership(voters, keep_others).await;
         changed.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Waits for a commit of the present term. Fails if the term ends, since the members may then be others.
-    async fn wait_for_first_commit(&self) -> Result<(), String> {
+    /// Waits for a commit of the present term, and of the present members. Fails if the term ends, since the members may
+    /// then be others.
+    async fn wait_until_changeable(&self) -> Result<(), String> {
         let (mut metrics, term) = (self.raft.metrics(), self.leader_term());
         let wait = async {
             while let Some(term) = self.leader_term().filter(|now| Some(*now) == term) {
-                let committed = metrics.borrow_watched().cluster_committed.map(|id| id.leader_id);
-                if committed.is_some_and(|by| by.term == term && by.node_id == self.node.0) {
+                let (committed, has_pending_change) = {
+                    let now = metrics.borrow_watched();
+                    let is_pending =
+                        now.membership_config.log_id() != now.committed_membership_config.log_id();
+                    (now.cluster_committed.map(|id| id.leader_id), is_pending)
+                };
+                let has_own_commit =
+                    committed.is_some_and(|by| by.term == term && by.node_id == self.node.0);
+                if has_own_commit && !has_pending_change {
                     return Ok(());
                 }
                 if metrics.changed().await.is_err() {
@@ -55,7 +64,9 @@ impl Group {
             Err("this node does not lead the group".to_owned())
         };
         let waited = tokio::time::timeout(CATALOG_PROPOSE_MAX, wait).await;
-        waited.map_err(|_elapsed| "the new leader has not committed an entry yet".to_owned())?
+        waited.map_err(|_elapsed| {
+            "the leader has not committed its first entry or the previous change yet".to_owned()
+        })?
     }
 }
 
