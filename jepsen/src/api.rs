@@ -116,6 +116,8 @@ pub struct Reply {
     pub outcome: Outcome,
     /// The error code, or the transport error.
     pub error: Option<String>,
+    /// Whether groups are split or merged in this run.
+    pub has_reshardings: bool,
 }
 
 impl Reply {
@@ -128,6 +130,7 @@ impl Reply {
             body: Vec::new(),
             outcome: Outcome::Unknown,
             error: Some(why.to_owned()),
+            has_reshardings: false,
         }
     }
 
@@ -157,12 +160,15 @@ impl Reply {
         self.header("kv-replayed") == Some("?1")
     }
 
-    /// Returns the position of a replayed write. After a resharding, `KV-Group` names the new group, while `KV-Index`
-    /// and the ETag are still those of the old one.
-    pub fn replayed_position(&self) -> Option<LogPosition> {
+    /// Returns the position at which the request was executed. In a response that is replayed after a resharding,
+    /// `KV-Group` names the new group, while `KV-Index` is the old one's. Only an ETag then tells that group.
+    fn executed_position(&self) -> Option<LogPosition> {
+        let reported = self.log_position()?;
+        if !(self.has_reshardings && self.is_replayed()) {
+            return Some(reported);
+        }
         let (group, index) = etag_position(self.header("etag")?)?;
-        let is_own = self.is_replayed() && self.log_position()?.index == index;
-        is_own.then_some(LogPosition { group, index })
+        (index == reported.index).then_some(LogPosition { group, index })
     }
 
     /// Returns the completion for this response, without a value. The caller must handle before
@@ -179,7 +185,7 @@ impl Reply {
             outcome,
             value: crate::history::Value::Nil,
             node: Some(self.node),
-            log_position: self.replayed_position().or_else(|| self.log_position()),
+            log_position: self.executed_position(),
             extra: BTreeMap::new(),
         }
     }
@@ -195,6 +201,8 @@ pub struct Api {
     topology: &'static str,
     /// The region in which the workload's namespaces have their home.
     home: Option<&'static str>,
+    /// Whether groups are split or merged in this run.
+    has_reshardings: bool,
     command_line: Option<CommandLine>,
     variations: Option<Variations>,
     /// The number of responses over HTTP/2.
@@ -223,6 +231,7 @@ impl Api {
             run: "run".into(),
             topology: "mesh",
             home: None,
+            has_reshardings: false,
             command_line: None,
             variations: None,
             http2_responses: AtomicU64::new(0),
@@ -271,6 +280,12 @@ impl Api {
     #[must_use]
     pub(crate) fn with_home(self, home: Option<&'static str>) -> Self {
         Self { home, ..self }
+    }
+
+    /// Says whether groups are split or merged in this run.
+    #[must_use]
+    pub(crate) fn with_reshardings(self, has_reshardings: bool) -> Self {
+        Self { has_reshardings, ..self }
     }
 
     /// Returns whether the workload's namespaces have a home.
@@ -355,10 +370,11 @@ impl Api {
     /// Sends a request to a node once: alone, or with variations perhaps in a batch and recorded for
     /// repeats.
     pub async fn send(&self, node: u32, request: Request) -> Reply {
-        match &self.variations {
+        let reply = match &self.variations {
             Some(variations) => variations.send(self, node, request).await,
             None => self.send_plainly(node, request).await,
-        }
+        };
+        Reply { has_reshardings: self.has_reshardings, ..reply }
     }
 
     /// Sends a request to a node once, unchanged.
@@ -434,7 +450,7 @@ fn classify(node: u32, status: u16, headers: BTreeMap<String, String>, body: Vec
         };
         (outcome, Some(text("code").unwrap_or_else(|| format!("status-{status}"))))
     };
-    Reply { node, status, headers, body, outcome, error }
+    Reply { node, status, headers, body, outcome, error, has_reshardings: false }
 }
 
 #[cfg(test)]
@@ -446,8 +462,13 @@ mod tests {
         let headers =
             [("kv-group", "11"), ("kv-index", "82"), ("etag", "\"1-82\""), ("kv-replayed", "?1")];
         let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let reply = classify(1, 204, headers.into(), Vec::new());
+        let mut reply =
+            Reply { has_reshardings: true, ..classify(1, 204, headers.into(), Vec::new()) };
         assert_eq!(reply.completion().log_position, Some(LogPosition { group: 1, index: 82 }));
+        reply.headers.remove("etag");
+        assert_eq!(reply.completion().log_position, None);
+        reply.has_reshardings = false;
+        assert_eq!(reply.completion().log_position, Some(LogPosition { group: 11, index: 82 }));
     }
 
     #[test]

@@ -51,6 +51,11 @@ impl Target {
         matches!(self, Self::Start { link_delay, .. } if link_delay.saturating_mul(2) >= DISTANT)
     }
 
+    /// Returns whether some nodes run an older release.
+    pub(crate) const fn has_older_release(&self) -> bool {
+        matches!(self, Self::Start { older_binary: Some(_), .. })
+    }
+
     /// Returns whether the idle groups of every node quiesce; those of an older release or of distant nodes may not.
     pub(crate) fn groups_quiesce(&self) -> bool {
         let Self::Start { older_binary: None, flags, environment, .. } = self else { return false };

@@ -40,7 +40,7 @@ use crate::failover::Failovers;
 use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
 use crate::isolation::{Isolation, Schedule};
-use crate::nemesis::{Deadline, FaultEffect, Goal, Plan, Timing};
+use crate::nemesis::{Deadline, FaultEffect, Goal, Plan, RESHARD, Timing};
 use crate::options::{self, RunError, Target, TestOptions};
 use crate::pacing::Pacing;
 use crate::progress::Progress;
@@ -119,7 +119,7 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     let logs = run_dir.keep_logs(&cluster.log_files())?;
     let mut findings = Vec::new();
     if !attached {
-        let searched = logs::search(&logs, &plan.names());
+        let searched = logs::search(&logs, &plan.names(), options.target.has_older_release());
         findings = searched.anomalies.iter().filter_map(finding).collect();
         known.push(searched);
     }
@@ -149,7 +149,8 @@ async fn not_started(
 ) -> Result<Finished, RunError> {
     let logs = (1..=options.target.nodes()).map(|n| (n, log_file(&run_dir.cluster_dir(), n)));
     let logs: Vec<_> = logs.filter(|(_, log)| log.exists()).collect();
-    let searched = logs::search(&run_dir.keep_logs(&logs)?, &[]);
+    let searched =
+        logs::search(&run_dir.keep_logs(&logs)?, &[], options.target.has_older_release());
     let findings: Vec<_> = searched.anomalies.iter().filter_map(finding).collect();
     // A node also logs an error when it refuses the flags of the run.
     if searched.anomalies.iter().all(|anomaly| anomaly.kind == "log-error") {
@@ -310,7 +311,7 @@ async fn perform(
     progress.set_phase("testing");
     record_link_delay(&options.target, &recorder);
     let variations = variations(options, workload.as_ref(), rng.u64(..), &recorder);
-    let clients_api = Arc::new(clients_api(options, &api, variations).await?);
+    let clients_api = Arc::new(clients_api(options, &api, plan, variations).await?);
     let (rate, concurrency, seed) = (options.rate, options.concurrency, rng.fork().get_seed());
     let load = LoadOptions { rate, concurrency, seed };
     let (owned, counts) = (Arc::clone(workload), progress.reset_counts());
@@ -431,9 +432,12 @@ async fn work_under_faults<T>(
 async fn clients_api(
     options: &TestOptions,
     api: &Api,
+    plan: &Plan,
     variations: Option<Variations>,
 ) -> Result<Api, RunError> {
-    let mut api = if options.http2 { api.same()?.with_http2()? } else { api.same()? };
+    let has_reshardings = plan.names().iter().any(|name| name.starts_with(RESHARD));
+    let api = api.same()?.with_reshardings(has_reshardings);
+    let mut api = if options.http2 { api.with_http2()? } else { api };
     if let Some(admin) = api.http().credentials().cloned() {
         let credentials = workload_user::create(&api, &admin).await?;
         api = api.with_credentials(Some(&credentials));

@@ -36,5 +36,6 @@ fn result(node: u32, line: &Json) -> Option<(usize, Reply)> {
     let status = u16::try_from(line.get("status")?.as_u64()?).ok()?;
     let body = text("value").unwrap_or_default().into_bytes();
     let error = (outcome != Outcome::Applied).then(|| text("code").unwrap_or_default());
-    Some((number.checked_sub(1)?, Reply { node, status, headers, body, outcome, error }))
+    let reply = Reply { node, status, headers, body, outcome, error, has_reshardings: false };
+    Some((number.checked_sub(1)?, reply))
 }

@@ -6,7 +6,8 @@
 //! Promises: a refused or unanswered operation is an anomaly, unless its own node was killed,
 //! stopped or paused then or just before, it had been asked to leave the cluster, another fault
 //! affected all nodes, or the request itself was invalid. A node may also refuse the removal of a key that it is
-//! receiving by a state sync, if the workload marks that with `in-state-sync`. A wrong clock excuses only the refusal
+//! receiving by a state sync, during a fault or just after it, if the workload marks that with `in-state-sync`.
+//! A wrong clock excuses only the refusal
 //! of a write, and only in a run with an older release. The verdict is `unknown`
 //! if no operation was answered, or none during the partitions. Latencies during link faults, and
 //! of nodes without a majority, are reported beside those before (`cut_off`), but not checked:
@@ -53,7 +54,8 @@ impl Checker for Availability {
     }
 
     fn check(&self, history: &History, _: Budget) -> Verdict {
-        let windows: Vec<Window> = windows(history).into_iter().filter(is_fault).collect();
+        let all_windows = windows(history);
+        let windows: Vec<Window> = all_windows.iter().filter(|it| is_fault(it)).cloned().collect();
         let (links, others): (Vec<_>, Vec<_>) =
             windows.iter().partition(|window| LINKS.contains(&window.name.as_str()));
         let mut findings = Findings::default();
@@ -64,7 +66,7 @@ impl Checker for Availability {
             if *extra(operation.invoke, "final") != Value::Nil {
                 continue;
             }
-            let is_excused = is_refused_in_state_sync(&operation)
+            let is_excused = is_refused_in_state_sync(&operation, &all_windows)
                 || others.iter().any(|window| excuses(window, &operation));
             let within = |window: &&&Window| {
                 operation.invoke.time <= window.end && ended(&operation) >= window.begin
@@ -155,9 +157,15 @@ fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     touches && !spares
 }
 
-fn is_refused_in_state_sync(operation: &Operation<'_>) -> bool {
+/// Returns whether an operation was refused for a state sync that one of these faults may have caused or delayed.
+fn is_refused_in_state_sync(operation: &Operation<'_>, faults: &[Window]) -> bool {
     let failure = operation.complete.filter(|event| event.kind == Kind::Fail);
-    failure.is_some_and(|event| *extra(event, "in-state-sync") != Value::Nil)
+    let is_marked = failure.is_some_and(|event| *extra(event, "in-state-sync") != Value::Nil);
+    let is_recent = |fault: &Window| {
+        ended(operation) >= fault.begin.saturating_sub(LEAD)
+            && operation.invoke.time <= fault.end.saturating_add(AFTERMATH)
+    };
+    is_marked && faults.iter().filter(|fault| fault.has_effect()).any(is_recent)
 }
 
 /// Returns how long a node took to answer, without what the client did before its last request.
@@ -225,14 +233,18 @@ mod tests {
     }
 
     #[test]
-    fn removal_may_be_refused_during_a_state_sync() {
-        for (kind, found) in [(Kind::Fail, Validity::Valid), (Kind::Info, Validity::Invalid)] {
+    fn removal_may_be_refused_in_the_state_sync_after_a_partition() {
+        for (kind, delay, found) in [
+            (Kind::Fail, 0, Validity::Valid),
+            (Kind::Info, 0, Validity::Invalid),
+            (Kind::Fail, AFTERMATH, Validity::Invalid),
+        ] {
             let mut script = Script::default();
+            fault(&mut script, "start-partition");
             script.operation("read", 1, Kind::Ok, 1);
-            script
-                .operation("delete", 1, kind, 1)
-                .extra
-                .insert("in-state-sync".into(), true.into());
+            fault(&mut script, "stop-partition");
+            script.operation("delete", 1, kind, 1).with("in-state-sync", true);
+            script.last_two().iter_mut().for_each(|event| event.time += delay);
             assert_eq!(Availability.check(&script.history(), Budget::default()).validity, found);
         }
     }

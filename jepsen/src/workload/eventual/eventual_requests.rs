@@ -348,6 +348,7 @@ mod tests {
             body: body.into(),
             outcome: Outcome::Applied,
             error: None,
+            has_reshardings: false,
         }
     }
 

@@ -120,15 +120,7 @@ impl Watch {
     async fn write(&self, api: &Api, node: u32, task: &Task) -> Option<Completion> {
         let mut completion = match self.etcd {
             Some(layout) => etcd_writes::write(api, node, layout, task).await?,
-            None => {
-                let reply = api.send(node, self.request(task)?).await;
-                let mut completion = reply.completion();
-                // Without an ETag, a replayed response does not say which group has executed the write.
-                if reply.is_replayed() {
-                    completion.log_position = reply.replayed_position();
-                }
-                completion
-            }
+            None => api.send(node, self.request(task)?).await.completion(),
         };
         completion.value = task.value.clone();
         if completion.outcome == OperationOutcome::Ok
