@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 pub use self::origins::{MainRegion, Origins, SiteSource, Sites};
 use self::requests::{OTHER_WRITES, Request, TraceReader};
 pub use self::writers::PutsAfterReads;
-use super::trace_file::{TraceError, ends_one_node, read};
+use super::trace_file::{RECORDS_REACHED, TraceError, ends_one_node, read};
 use crate::arrivals::Arrival;
 use crate::load::operations::ChosenOperation;
 use crate::load::workload::{Op, Workload};
@@ -74,7 +74,7 @@ pub struct Replay {
     pub missed: u64,
     /// Whether the recording is complete.
     pub is_complete: bool,
-    /// Whether the recording of one node ended while that of others may have gone on.
+    /// Whether a node has disconnected, or its recording ended while that of others may have gone on.
     pub node_ended_early: bool,
     /// Where its requests came from.
     pub origins: Origins,
@@ -115,7 +115,10 @@ impl Replay {
         // The puts beside many patches are skipped only here, since they too can lose updates.
         let placed = reader.requests.iter().zip(places);
         let replayed = placed.filter(|(request, _)| request.kind.is_replayed_in(workload));
+        // The limit of records leaves no gap if there is no other node whose recording goes on.
         let has_several_nodes = summary.head.nodes.len() > 1;
+        let leaves_gap =
+            |end: &str| ends_one_node(end) && (has_several_nodes || end != RECORDS_REACHED);
         Ok(Self {
             head: summary.head,
             workload,
@@ -129,15 +132,15 @@ impl Replay {
             recorded: Duration::from_micros(end - begin),
             missed: summary.missed,
             is_complete: summary.end.is_some(),
-            node_ended_early: has_several_nodes
-                && summary.end.is_some_and(|last| ends_one_node(&last.end)),
+            node_ended_early: summary.end.is_some_and(|last| leaves_gap(&last.end)),
             origins,
         })
     }
 
     /// Returns whether requests or nodes are missing in the recording.
     pub const fn has_gaps(&self) -> bool {
-        self.missed > 0 || self.node_ended_early || !self.origins.unrecorded_nodes.is_empty()
+        let lacks_requests = self.missed > 0 || self.node_ended_early || !self.is_complete;
+        lacks_requests || !self.origins.unrecorded_nodes.is_empty()
     }
 
     /// Returns the number of its writes of single keys, including those that are skipped.

@@ -96,9 +96,12 @@ pub struct Recorded {
 /// The reason for the end of a recording that lacks requests of a disconnected node.
 pub(crate) const NODE_DISCONNECTED: &str = "a node went away";
 
+/// The reason for the end of a node's part that has as many requests as were asked for.
+pub(crate) const RECORDS_REACHED: &str = "records";
+
 /// Returns whether this reason ends the part of one node, while the others may go on.
 pub(crate) fn ends_one_node(reason: &str) -> bool {
-    [NODE_DISCONNECTED, "records", "stopping"].contains(&reason)
+    [NODE_DISCONNECTED, RECORDS_REACHED, "stopping"].contains(&reason)
 }
 
 impl Recorded {

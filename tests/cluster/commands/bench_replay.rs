@@ -137,6 +137,32 @@ async fn eventual_requests_are_recorded() {
     assert_eq!(puts.count() as u64, EACH / 2, "{records:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn recording_has_each_node_once_and_ends_beside_a_frozen_one() {
+    let cluster = Cluster::start(&Shape::steady()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("trace");
+    let endpoints =
+        [cluster.url(1), cluster.url(1).replace("127.0.0.1", "localhost"), cluster.url(3)];
+    let recorder = binary()
+        .args(["bench", "record", "--duration", "5s", "--endpoint", &endpoints.join(","), "--out"])
+        .arg(&out)
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    wait_until("the head is written", async || {
+        let text = std::fs::read_to_string(&out).unwrap_or_default();
+        text.contains('\n').then_some(()).ok_or(text)
+    })
+    .await;
+    cluster.pause(3);
+    let done = recorder.wait_with_output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    let (_, end, text) = read(&out);
+    assert_eq!(end.end, "a node went away");
+    assert!(text.contains(r#""nodes":[1,3]"#), "{text}");
+}
+
 fn replayed(trace: &Path, all: u64) {
     let dir = tempfile::tempdir().unwrap();
     let done = binary()

@@ -165,6 +165,19 @@ fn description_names_a_disconnected_node() {
 }
 
 #[test]
+fn trace_of_one_node_has_gaps_unless_it_ends_as_planned() {
+    let head = HEAD.replace("[1,2]", "[1]");
+    let end = |how: &str| format!(r#"{{"end":"{how}","records":1,"missed":0}}"#);
+    for (last_line, has_gaps) in
+        [(end("records"), false), (end(NODE_DISCONNECTED), true), (String::new(), true)]
+    {
+        let text = format!("{head}\n{}\n{last_line}\n", line("put", 1, "a", ""));
+        let replay = Replay::load(&mut text.as_bytes(), Sites::Auto, 3, 1.0).unwrap();
+        assert_eq!(replay.has_gaps(), has_gaps, "{last_line}");
+    }
+}
+
+#[test]
 fn uniform_changes_select_their_workload() {
     for (kind, workload, op) in [
         ("add", Workload::Counter, Op::Add(0)),
