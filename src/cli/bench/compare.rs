@@ -96,12 +96,18 @@ pub(super) struct RunListArgs {
 }
 
 pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError> {
+    let mut home_shares = Vec::new();
+    for share in args.home_share {
+        if !home_shares.contains(&share) {
+            home_shares.push(share);
+        }
+    }
     let options = RunListOptions {
         modes: args.modes,
         workloads: args.workloads,
         rtts: args.rtt_ms.iter().map(|ms| Duration::from_millis(*ms)).collect(),
         faults: args.faults,
-        home_shares: args.home_share,
+        home_shares,
         topologies: args.topologies,
         rate: args.rate,
         seconds: args.duration,
