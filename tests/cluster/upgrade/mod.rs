@@ -4,6 +4,7 @@
 //! `tests/kit/older_binary.sh` builds the older releases from git.
 
 mod clients;
+mod counters;
 mod keyed_additions;
 mod losses;
 mod merged;
