@@ -58,10 +58,13 @@ impl ImportTarget {
         matches!(self.data_type().await, Ok(Some("mv")))
     }
 
-    /// Returns whether the namespace is known to have reached its quota.
+    /// Returns whether the namespace is known to have reached its quota or a ceiling.
     pub(super) async fn is_at_quota(&self) -> bool {
-        let Ok(namespace) = self.client.namespace(&self.ns).await else { return false };
-        namespace.bytes.zip(namespace.quota).is_some_and(|(bytes, quota)| bytes >= quota)
+        let Ok(document) = self.client.namespace_document(&self.ns).await else { return false };
+        // Nodes up to release 0.5.0 only tell the size.
+        let size = &document.view;
+        let is_too_large = size.bytes.zip(size.quota).is_some_and(|(bytes, quota)| bytes >= quota);
+        document.quota_reached.unwrap_or(is_too_large)
     }
 
     /// Finds out whether all nodes honour the deadline of a batch, on which the import is about to rely.

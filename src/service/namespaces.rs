@@ -23,7 +23,9 @@ use crate::routing::route::missing_namespace;
 use crate::shared_permits::has_share;
 use tetrarch_model::NamespaceId;
 use tetrarch_placement::limits::{NAMESPACES_MAX, NAMESPACES_RESERVE};
-use tetrarch_placement::{CatalogCommand, Feature, HomeChange, Mode, NamespaceEntry, Right};
+use tetrarch_placement::{
+    Catalog, CatalogCommand, Feature, HomeChange, Mode, NamespaceEntry, Right,
+};
 use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The namespaces of the cluster, as one node reaches them.
@@ -275,6 +277,7 @@ impl Namespaces<'_> {
             bytes,
             history_bytes: self.0.coordinator.usage.history_bytes(entry.id),
             overhead_bytes: charge.map(|charge| charge.overhead),
+            is_quota_reached: is_limited.then(|| self.is_quota_reached(&routes.catalog, entry)),
             // Backups with this number get short floors. One that may have got a long floor before must not.
             revision_floor: (entry.layout.is_unpartitioned_etcd()
                 && routes.catalog.allows(Feature::ShortFloors))
@@ -285,5 +288,15 @@ impl Namespaces<'_> {
             home: HomeView::of(&routes.catalog, entry.id),
             epoch: routes.catalog.epoch,
         }
+    }
+
+    /// Returns whether this node would refuse a write that makes the namespace larger.
+    fn is_quota_reached(&self, catalog: &Catalog, entry: &NamespaceEntry) -> bool {
+        let allowance = self.0.usage().allowance(catalog, entry);
+        // The replica of an eventual namespace knows its usage before the next sum does.
+        let replica = self.0.coordinator.shards.shard(entry.id);
+        let limited_replica = replica.zip(allowance.limit);
+        allowance.is_reached
+            || limited_replica.is_some_and(|(shard, limit)| shard.usage().reaches(limit))
     }
 }

@@ -131,6 +131,8 @@ pub struct NamespaceView {
     pub history_bytes: Option<u64>,
     /// The bytes of its overhead, if it has a quota or a ceiling.
     pub overhead_bytes: Option<u64>,
+    /// Whether it may not grow, if it has a quota or a ceiling.
+    pub is_quota_reached: Option<bool>,
     /// The floor of its revisions, if it has the layout `etcd`.
     pub revision_floor: Option<u64>,
     /// The number of groups that hold its keys.

@@ -319,6 +319,10 @@ pub struct NamespaceDetailsDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub overhead_bytes: Option<u64>,
+    /// Whether its quota or a ceiling is reached, so that it may not grow. Left out if it has neither.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub quota_reached: Option<bool>,
     /// Its home, if it has one.
     #[serde(flatten)]
     pub home: Option<HomeDetails>,
@@ -327,7 +331,7 @@ pub struct NamespaceDetailsDocument {
 impl NamespaceDetailsDocument {
     /// Returns the document with these parts.
     pub const fn new(view: NamespaceDetails, history_bytes: Option<u64>) -> Self {
-        Self { view, history_bytes, overhead_bytes: None, home: None }
+        Self { view, history_bytes, overhead_bytes: None, quota_reached: None, home: None }
     }
 }
 

@@ -97,6 +97,7 @@ pub(crate) async fn describe(
     let mut document = view(&found);
     document.history_bytes = found.history_bytes;
     document.overhead_bytes = found.overhead_bytes;
+    document.quota_reached = found.is_quota_reached;
     Ok(namespace_response(StatusCode::OK, &document, false, state, request_ctx))
 }
 

@@ -141,11 +141,24 @@ async fn a_repeated_import_near_the_quota_loses_no_counter() {
     for _ in 0..2 {
         done(&url, "kv import --ns hits", &records).await;
     }
-    done(&url, "ns set --quota 1000 hits", b"").await;
-    let refused = run(&url, "kv import --ns hits", &records).await;
-    let errors = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && errors.contains("reached its quota"), "{errors}");
-    done(&url, "kv verify --ns hits -", &records).await;
+    let is_reached = async || {
+        let details = done(&url, "ns get hits --json", b"").await;
+        serde_json::from_slice::<Value>(&details).unwrap()["quota_reached"] == true
+    };
+    assert!(!is_reached().await);
+    // A ceiling applies from the next sum on, so it comes first: the quota would answer in its place.
+    for (quota, ceiling) in [(3_000, 1_000), (1_000, 3_000)] {
+        done(&url, &format!("cluster ceiling hits {ceiling}"), b"").await;
+        done(&url, &format!("ns set --quota {quota} hits"), b"").await;
+        wait_until("the limit is reached", async || {
+            is_reached().await.then_some(()).ok_or(format!("quota {quota}, ceiling {ceiling}"))
+        })
+        .await;
+        let refused = run(&url, "kv import --ns hits", &records).await;
+        let errors = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && errors.contains("reached its quota"), "{errors}");
+        done(&url, "kv verify --ns hits -", &records).await;
+    }
 
     done(&url, "kv delete --ns hits --prefix n --yes", b"").await;
     let emptied: Value =
