@@ -85,6 +85,9 @@ fn nodes_that_start_alone_with_a_clock_ahead_keep_their_history() {
             cluster.end(crash);
             let partition = cluster.fail(node, Failure::Partition);
             sleep(seconds(10)).await;
+            // A real node has a thread for this, which runs before the peers accept the node.
+            let started = cluster.world.node_run(node).unwrap().up().unwrap();
+            started.groups().state().compact().unwrap();
             cluster.world.wall_offset(node).store(0, Ordering::Relaxed);
             cluster.recover(partition).await;
         }
