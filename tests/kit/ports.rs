@@ -9,10 +9,11 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::ops::Range;
 
 use parking_lot::Mutex;
+use tokio::net::TcpSocket;
 
 /// Below the ports that Linux, macOS and the BSDs use for outgoing connections.
 const RANGE: Range<u16> = 10_240..32_000;
@@ -48,7 +49,7 @@ impl PortBlock {
     fn reserve_from(at: Ipv4Addr, first: u16) -> io::Result<Self> {
         let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, first))?;
         let ports = first..first + BLOCK_PORTS;
-        ports.clone().try_for_each(|port| TcpListener::bind((at, port)).map(drop))?;
+        ports.clone().try_for_each(|port| probe(at, port).map(drop))?;
         Ok(Self { ports, _lock: lock })
     }
 
@@ -56,6 +57,15 @@ impl PortBlock {
     pub fn first(&self) -> u16 {
         self.ports.start
     }
+}
+
+/// Binds a port without listening. A child that another thread is just starting has a copy of the socket until its
+/// `exec`, and a listening one would keep the port from its user.
+fn probe(at: Ipv4Addr, port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((at, port).into())?;
+    Ok(socket)
 }
 
 /// Returns ports of 127.0.0.1 that are reserved for the caller until this process ends.
@@ -94,6 +104,15 @@ mod tests {
         let block = PortBlock::reserve(Ipv4Addr::LOCALHOST).unwrap();
         let second = PortBlock::reserve_from(Ipv4Addr::LOCALHOST, block.first());
         assert_eq!(second.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn probe_finds_a_listener_and_blocks_none() {
+        let port = consecutive(1);
+        let _inherited = probe(Ipv4Addr::LOCALHOST, port).unwrap();
+        let _listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert_eq!(probe(Ipv4Addr::LOCALHOST, port).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]
