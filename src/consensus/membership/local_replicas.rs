@@ -132,6 +132,14 @@ async fn reconcile(
             .map_err(|source| OpenError::Storage { group: *id, source })?;
         let group = match groups.open(*id).await {
             Err(OpenError::Quarantined { .. }) => continue,
+            // A new replica needs a first checkpoint. The node goes on, so that its disk can be freed.
+            Err(OpenError::Storage { source, .. })
+                if source.kind() == std::io::ErrorKind::StorageFull =>
+            {
+                tracing::debug!(group = %id, %source, "a replica waits for disk space");
+                is_settled = false;
+                continue;
+            }
             opened => opened?,
         };
         is_settled &= groups.update_counts(&group);
