@@ -132,6 +132,8 @@ pub struct World {
     /// The newest index.
     newest: watch::Sender<u64>,
     suspects: watch::Sender<tetrarch_peer::Suspects>,
+    /// What all nodes think of each other's fitness.
+    pub assessment: watch::Sender<tetrarch_consensus::fitness::Assessment>,
     /// Whether blocking work runs on the thread of the test.
     is_inline: bool,
 }
@@ -200,6 +202,7 @@ impl World {
             applied: watch::Sender::new(0),
             newest: watch::Sender::new(1),
             suspects: watch::Sender::default(),
+            assessment: watch::Sender::default(),
             is_inline,
         });
         world.own(1, 0, Slot::COUNT - 1);

@@ -83,7 +83,7 @@ pub struct Diagnosis {
     /// The delay, the time of a write or the round trip at that time, in milliseconds.
     pub time_ms: u32,
     /// Whether the node is unfit and has had its time to transfer its groups, so that they are taken over.
-    pub(crate) is_overdue: bool,
+    pub is_overdue: bool,
 }
 
 /// A symptom, with the delay, the time of a write or the round trip that shows it.

@@ -278,12 +278,23 @@ impl Leaders {
         };
         let wait = if is_repeatable { DEPOSED_WAIT_MAX } else { DEPOSED_WRITE_WAIT_MAX };
         loop {
-            wait_until(self.watch(group), is_other).await;
+            tokio::select! {
+                biased;
+                () = wait_until(self.watch(group), is_other) => {}
+                () = self.search_when_unfit(node, group) => {}
+            }
             sleep(wait + 2 * self.transport.round_trip(node).unwrap_or_default()).await;
             if is_other(&self.known(group)) {
                 return;
             }
         }
+    }
+
+    /// Searches the leader once a node is unfit. It then loses its groups, but its replies that say so may all come too
+    /// late. Never returns.
+    async fn search_when_unfit(&self, node: NodeId, group: GroupId) {
+        wait_until(self.assessment.clone(), |assessment| assessment.is_unfit(node)).await;
+        self.search(group).await;
     }
 
     /// Asks the replicas again and again who leads, if there is no replica here. All requests of a group

@@ -193,7 +193,7 @@ impl LocalGroups for FakeLocalGroups {
     }
 
     fn assessment(&self) -> watch::Receiver<tetrarch_consensus::fitness::Assessment> {
-        watch::Sender::default().subscribe()
+        self.world.assessment.subscribe()
     }
 
     fn status(&self, group: GroupId) -> Option<GroupStatus> {

@@ -4,6 +4,7 @@ use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::replica_read::read_index;
+use tetrarch_consensus::fitness::{Diagnosis, Symptom};
 use tetrarch_model::GroupId;
 use tetrarch_peer::Suspicion;
 
@@ -58,6 +59,18 @@ async fn keyed_write_is_repeated_when_another_node_leads() {
         assert_eq!(written.unwrap().leader, Some(NodeId(3)));
         assert_soon_after(elected, took, hosts);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_without_replicas_finds_the_successor_of_a_slow_leader() {
+    let (world, service) = hanging_leader(false).await;
+    let since = service.env().clock.now();
+    let slow = Diagnosis { symptom: Symptom::SlowLink, since, time_ms: 5_000, is_overdue: true };
+    world.assessment.send_modify(|assessment| _ = assessment.nodes.insert(NodeId(1), slow));
+    world.leader.send_replace(Some(NodeId(3)));
+    let lost = put(&service, 2_000).await.unwrap_err();
+    assert!(matches!(lost.kind, ErrorKind::OutcomeUnknown { .. }), "{lost}");
+    assert_eq!(put(&service, 2_000).await.unwrap().leader, Some(NodeId(3)));
 }
 
 #[tokio::test(start_paused = true)]
