@@ -128,7 +128,7 @@ pub(super) const LINK_PROBE_BYTES: usize = 32 * 1024;
 /// The probes of a test.
 pub(super) const LINK_PROBES_MAX: usize = 16;
 
-/// The time after which a test sends no further probe.
+/// The time after which a test sends no further probe, unless one has stalled.
 pub(super) const LINK_TEST_MAX: Duration = Duration::from_secs(2);
 
 /// The timeout of a probe.
@@ -136,6 +136,12 @@ pub(super) const LINK_PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// By how much a probe may exceed twice the time of the relayed ones. A retransmission timeout of TCP is twice as long.
 pub(super) const LINK_PROBE_SLACK: Duration = Duration::from_millis(100);
+
+/// By how much a probe that has stalled exceeds the fastest one: a little less than a retransmission timeout of TCP.
+pub(super) const LINK_PROBE_STALL: Duration = Duration::from_millis(150);
+
+/// The most stalled probes in a test that a link passes.
+pub(super) const LINK_STALLS_MAX: usize = 2;
 
 /// The usual round trips of the link that are added to this, for TCP's slow start.
 pub(super) const LINK_PROBE_ROUND_TRIPS: u32 = 4;

@@ -2,7 +2,9 @@
 //! of bandwidth.
 //!
 //! Each probe goes over the link and, at the same time, through a relay. The link fails if it is much slower than that.
-//! A fixed limit would fail every link of a slow network, and any link while one of its nodes is busy.
+//! A fixed limit would fail every link of a slow network, and any link while one of its nodes is busy. Between
+//! distant sites that limit hides a retransmission, so the link also fails if several probes *stall*: they take much
+//! longer than its fastest one, and the relayed probes do not vary as much.
 //!
 //! Promises: a test sends at most [`LINK_PROBES_MAX`] probes on each way, one at a time. Older releases do not
 //! know probes, so every link passes until the upgrade is finalized.
@@ -15,7 +17,7 @@ use tokio::time::Instant;
 use super::avoided_links::LinkTest;
 use super::limits::{
     LINK_PROBE_ALONE_MAX, LINK_PROBE_BYTES, LINK_PROBE_ROUND_TRIPS, LINK_PROBE_SLACK,
-    LINK_PROBE_WAIT_MAX, LINK_PROBES_MAX, LINK_TEST_MAX,
+    LINK_PROBE_STALL, LINK_PROBE_WAIT_MAX, LINK_PROBES_MAX, LINK_STALLS_MAX, LINK_TEST_MAX,
 };
 use crate::detour::Detour;
 use crate::raft::groups::Groups;
@@ -53,6 +55,31 @@ impl Probe {
     }
 }
 
+/// The times of the probes that were answered on both ways.
+#[derive(Debug, Default)]
+struct ProbeTimes {
+    direct: Vec<Duration>,
+    relayed: Vec<Duration>,
+}
+
+impl ProbeTimes {
+    fn add(&mut self, direct: Probe, relayed: Probe) {
+        if let (Probe::Answered(direct), Probe::Answered(relayed)) = (direct, relayed) {
+            self.direct.push(direct);
+            self.relayed.push(relayed);
+        }
+    }
+
+    /// Returns how many direct probes seem to have waited for a retransmission.
+    fn stalls(&self) -> usize {
+        let fastest = |times: &[Duration]| times.iter().copied().min().unwrap_or_default();
+        let slowest_relayed = self.relayed.iter().copied().max().unwrap_or_default();
+        let jitter = slowest_relayed.saturating_sub(fastest(&self.relayed));
+        let limit = fastest(&self.direct) + jitter + LINK_PROBE_STALL;
+        self.direct.iter().filter(|time| **time > limit).count()
+    }
+}
+
 /// Returns whether the link is good enough to be used.
 pub(super) async fn passes(groups: &Groups, test: LinkTest) -> bool {
     let catalog = groups.catalog().borrow().clone();
@@ -63,15 +90,21 @@ pub(super) async fn passes(groups: &Groups, test: LinkTest) -> bool {
     let usual_round_trip = groups.fitness().meter.lock().usual_round_trip(test.node);
     let slack = LINK_PROBE_SLACK + usual_round_trip * LINK_PROBE_ROUND_TRIPS;
     let mut slowest_relayed = None;
-    for _ in 0..LINK_PROBES_MAX {
+    let mut times = ProbeTimes::default();
+    for number in 0..LINK_PROBES_MAX {
         let (direct, relayed) = probe_both_ways(groups, test).await;
         slowest_relayed = slowest_relayed.max(relayed.time());
         let limit = slack + slowest_relayed.map_or(LINK_PROBE_ALONE_MAX, |time| time * 2);
-        if direct.time().is_none_or(|time| time > limit) {
-            tracing::info!(node = %test.node, ?direct, ?relayed, "the link to a node has failed a test");
+        // The first probe meets TCP's slow start.
+        if number > 0 {
+            times.add(direct, relayed);
+        }
+        let stalls = times.stalls();
+        if direct.time().is_none_or(|time| time > limit) || stalls > LINK_STALLS_MAX {
+            tracing::info!(node = %test.node, ?direct, ?relayed, stalls, "the link to a node has failed a test");
             return false;
         }
-        if began.elapsed() >= LINK_TEST_MAX {
+        if began.elapsed() >= LINK_TEST_MAX && stalls == 0 {
             break;
         }
     }
@@ -98,4 +131,25 @@ async fn probe_both_ways(groups: &Groups, LinkTest { node, relay }: LinkTest) ->
             .await
     };
     tokio::join!(Probe::of(direct), Probe::of(relayed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stalls(probes_ms: &[(u64, u64)]) -> usize {
+        let answered = |ms: u64| Probe::Answered(Duration::from_millis(ms));
+        let mut times = ProbeTimes::default();
+        for (direct, relayed) in probes_ms {
+            times.add(answered(*direct), answered(*relayed));
+        }
+        times.stalls()
+    }
+
+    #[test]
+    fn probe_stalls_only_if_the_relayed_ones_are_steady() {
+        assert_eq!(stalls(&[(80, 160), (280, 165), (85, 162), (480, 160)]), 2);
+        assert_eq!(stalls(&[(80, 160), (280, 360), (85, 162)]), 0, "a busy node delays both ways");
+        assert_eq!(stalls(&[(400, 160), (410, 165)]), 0, "a long link is no lossy one");
+    }
 }
