@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::{Facts, Problem, Severity, sick};
 use crate::limits::HEALTH_RECONNECT_MAX;
 use tetrarch_model::NodeId;
+use tetrarch_peer::limits::PEER_SILENCE_MAX;
 
 /// Two nodes, the lower id first.
 type Pair = (NodeId, NodeId);
@@ -17,8 +18,12 @@ fn pair(one: NodeId, other: NodeId) -> Pair {
 }
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
-    let broken = broken_links(facts);
+    let mut broken = broken_links(facts);
     let mut degraded = degraded_links(facts);
+    // Each test of a link that drops large packets breaks its connection.
+    let break_ms = tetrarch_runtime::clock::ms(PEER_SILENCE_MAX + HEALTH_RECONNECT_MAX);
+    let is_brief = |age_ms: Option<u64>| age_ms.is_some_and(|age_ms| age_ms <= break_ms);
+    broken.retain(|ends, age_ms| !(degraded.contains_key(ends) && is_brief(*age_ms)));
     degraded.retain(|ends, _| !broken.contains_key(ends));
     let broken = broken.into_iter().map(|(ends, age_ms)| disconnected(facts, ends, age_ms));
     let degraded = degraded.into_iter().map(|(ends, age_ms)| half_working(facts, ends, age_ms));
