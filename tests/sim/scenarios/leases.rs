@@ -198,6 +198,10 @@ fn ttl_ends_although_all_nodes_crash_again_and_again() {
 fn concurrent_renewals_share_rounds() {
     const RENEWALS: u64 = 60;
     run(async |cluster| {
+        // Only then do renewals wait for each other. Otherwise the seed decides that for each node.
+        for node_run in cluster.world.node_runs() {
+            node_run.up().unwrap().groups().env().tasks.cpu_load().set_short(true);
+        }
         cluster.wait_for_preferred_leaders().await;
         let grant = Call::post("/v1/leases", &json!({"ttl": "10m"}));
         let lease = cluster.expect(201, &grant).await.json();
