@@ -203,6 +203,8 @@ pub struct Api {
     home: Option<&'static str>,
     /// Whether groups are split or merged in this run.
     has_reshardings: bool,
+    /// Whether some nodes run an older release.
+    pub(crate) has_older_release: bool,
     command_line: Option<CommandLine>,
     variations: Option<Variations>,
     /// The number of responses over HTTP/2.
@@ -231,6 +233,7 @@ impl Api {
             run: "run".into(),
             topology: "mesh",
             home: None,
+            has_older_release: false,
             has_reshardings: false,
             command_line: None,
             variations: None,

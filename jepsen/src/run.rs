@@ -279,7 +279,8 @@ async fn prepare(
     cluster: &Arc<Cluster>,
     known: &mut Vec<Verdict>,
 ) -> Result<Prepared, RunError> {
-    let api = Api::new(cluster.urls(), options.request_timeout)?;
+    let mut api = Api::new(cluster.urls(), options.request_timeout)?;
+    api.has_older_release = options.target.has_older_release();
     let api = api.with_credentials(cluster.credentials()).with_topology(options.target.topology());
     let api = api.with_command_line(cluster.command_line()).with_home(options.home.then_some(HOME));
     let api = Arc::new(api.named(run_name(options, run_dir)));

@@ -95,6 +95,8 @@ pub(super) struct Draw<'a> {
     pub(super) hints: &'a Hints,
     /// A number that no other operation has.
     pub(super) number: u64,
+    /// Whether some nodes run an older release.
+    pub(super) has_older_release: bool,
     /// The number of malformed requests so far; they are sent in turn.
     pub(super) malformed: &'a mut usize,
 }
@@ -211,7 +213,8 @@ impl Draw<'_> {
     fn get(&mut self) -> Get {
         let (key, form) = (self.key(), self.rng.u32(..5));
         let condition = match self.rng.u32(..12) {
-            0 => Condition::ModifiedSince { is_future: self.rng.bool() },
+            // Releases up to 0.5.0 answer a future date with 304.
+            0 => Condition::ModifiedSince { is_future: self.rng.bool() && !self.has_older_release },
             1 => Condition::UnmodifiedSince { is_future: self.rng.bool() },
             _ => self.condition(&key, 2),
         };

@@ -90,6 +90,7 @@ struct State {
     /// The end of the names of this run.
     run: String,
     is_current: bool,
+    has_older_release: bool,
     /// The number of groups with keys before the first fault.
     founding_groups: u64,
     /// The number of malformed requests so far.
@@ -259,7 +260,8 @@ impl State {
         let reused = reuses_key.then(|| namespace.reuse_key(rng, has_users)).flatten();
         let call = reused.unwrap_or_else(|| {
             let Namespace { space, hints, last, left, .. } = &mut *namespace;
-            let mut draw = Draw { rng, space, hints, number, malformed: &mut self.malformed };
+            let (has_older_release, malformed) = (self.has_older_release, &mut self.malformed);
+            let mut draw = Draw { rng, space, hints, number, has_older_release, malformed };
             let op = if only_reads {
                 draw.read()
             } else if *left == 1 && number.is_multiple_of(2) {
@@ -326,7 +328,9 @@ impl Workload for WholeApi {
         self.tokens.get_or_init(|| tokens);
         let (run, is_current) = (api.unique_name(""), is_current(api).await?);
         let founding_groups = data_groups(api).await?;
-        *self.state.lock() = State { run, is_current, founding_groups, ..State::default() };
+        let has_older_release = api.has_older_release;
+        *self.state.lock() =
+            State { run, is_current, has_older_release, founding_groups, ..State::default() };
         let mut why = String::new();
         for node in api.nodes().into_iter().cycle().take(TRIES.try_into().unwrap_or(usize::MAX)) {
             if self.state.lock().fresh.len() >= ACTIVE + SPARE {
