@@ -268,16 +268,6 @@ fn node_that_others_reach_is_only_disconnected() {
 }
 
 #[test]
-fn degraded_link_is_disconnected_only_after_a_long_break() {
-    for (age_ms, code) in [(3_000, "node_link_degraded"), (9_000, "nodes_disconnected")] {
-        let mut facts = healthy();
-        report(&mut facts, 1).degraded_links = vec![(NodeId(3), 60_000)];
-        report(&mut facts, 1).lost_nodes = vec![(NodeId(3), Some(age_ms))];
-        assert_eq!(only(&facts).code, code);
-    }
-}
-
-#[test]
 fn a_node_with_an_old_catalog_does_not_hide_a_dead_one() {
     let mut facts = healthy();
     kill(&mut facts, 3, 60_000);

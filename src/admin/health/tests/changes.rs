@@ -37,6 +37,16 @@ fn namespace_without_a_working_link_has_one_copy() {
 }
 
 #[test]
+fn degraded_link_is_disconnected_only_after_a_long_break() {
+    for (age_ms, code) in [(3_000, "node_link_degraded"), (9_000, "nodes_disconnected")] {
+        let mut facts = healthy();
+        report(&mut facts, 1).degraded_links = vec![(NodeId(3), 60_000)];
+        report(&mut facts, 1).lost_nodes = vec![(NodeId(3), Some(age_ms))];
+        assert_eq!(only(&facts).code, code);
+    }
+}
+
+#[test]
 fn voters_that_became_readers_are_a_warning() {
     let mut facts = healthy();
     facts.view.nodes[1..].iter_mut().for_each(|node| node.is_reader = true);
