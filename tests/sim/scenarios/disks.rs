@@ -14,7 +14,8 @@ use tokio::time::{sleep, timeout};
 
 use super::call::Call;
 use super::cluster::Cluster;
-use super::run_with;
+use super::resharding::{order, wait_for_groups};
+use super::{run, run_with};
 use crate::simulation::node_run::NodeRun;
 use crate::simulation::plan::{CrashKind, Plan};
 use crate::simulation::request::{RequestOutcome, send};
@@ -304,5 +305,23 @@ fn follower_records_the_logs_of_all_peers_and_becomes_idle() {
         let idle = log.flushed_lsn();
         sleep(Duration::from_secs(3)).await;
         assert_eq!(log.flushed_lsn(), idle, "notes cause further notes");
+    });
+}
+
+#[test]
+fn child_of_a_resharding_waits_for_space_on_a_full_disk() {
+    run(async |cluster| {
+        let world = &cluster.world;
+        let node = world.node_run(2).unwrap().up().unwrap();
+        let has_unopened_child = || {
+            let stored = node.groups().state().groups();
+            stored.into_iter().any(|id| node.groups().group(GroupId(id)).is_none())
+        };
+        world.disk(2).set_budget(Some(0));
+        order(cluster, 4).await;
+        cluster.wait_until("a child lacks its first checkpoint", has_unopened_child).await;
+        world.disk(2).set_budget(None);
+        wait_for_groups(cluster, 4).await;
+        cluster.wait_until("the node has opened the child", || !has_unopened_child()).await;
     });
 }
