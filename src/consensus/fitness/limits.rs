@@ -128,8 +128,11 @@ pub(super) const LINK_PROBE_BYTES: usize = 32 * 1024;
 /// The probes of a test.
 pub(super) const LINK_PROBES_MAX: usize = 16;
 
-/// The time after which a test sends no further probe, unless one has stalled.
+/// The time after which a test sends no further probe.
 pub(super) const LINK_TEST_MAX: Duration = Duration::from_secs(2);
+
+/// The same once a probe has stalled. Further probes show whether that was an exception.
+pub(super) const LINK_TEST_WITH_STALLS_MAX: Duration = Duration::from_secs(10);
 
 /// The timeout of a probe.
 pub(super) const LINK_PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -137,7 +140,7 @@ pub(super) const LINK_PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// By how much a probe may exceed twice the time of the relayed ones. A retransmission timeout of TCP is twice as long.
 pub(super) const LINK_PROBE_SLACK: Duration = Duration::from_millis(100);
 
-/// By how much a probe that has stalled exceeds the fastest one: a little less than a retransmission timeout of TCP.
+/// The least time by which a stalled probe exceeds the fastest one: a little less than a retransmission timeout of TCP.
 pub(super) const LINK_PROBE_STALL: Duration = Duration::from_millis(150);
 
 /// The most stalled probes in a test that a link passes.

@@ -18,6 +18,7 @@ use super::avoided_links::LinkTest;
 use super::limits::{
     LINK_PROBE_ALONE_MAX, LINK_PROBE_BYTES, LINK_PROBE_ROUND_TRIPS, LINK_PROBE_SLACK,
     LINK_PROBE_STALL, LINK_PROBE_WAIT_MAX, LINK_PROBES_MAX, LINK_STALLS_MAX, LINK_TEST_MAX,
+    LINK_TEST_WITH_STALLS_MAX,
 };
 use crate::detour::Detour;
 use crate::raft::groups::Groups;
@@ -70,12 +71,14 @@ impl ProbeTimes {
         }
     }
 
-    /// Returns how many direct probes seem to have waited for a retransmission.
-    fn stalls(&self) -> usize {
+    /// Returns how many direct probes seem to have waited for a retransmission, and would have been faster through
+    /// the relay. One further round trip is usual on a long link, and is no stall.
+    fn stalls(&self, usual_round_trip: Duration) -> usize {
         let fastest = |times: &[Duration]| times.iter().copied().min().unwrap_or_default();
         let slowest_relayed = self.relayed.iter().copied().max().unwrap_or_default();
         let jitter = slowest_relayed.saturating_sub(fastest(&self.relayed));
-        let limit = fastest(&self.direct) + jitter + LINK_PROBE_STALL;
+        let margin = LINK_PROBE_STALL.max(usual_round_trip * 3 / 2);
+        let limit = slowest_relayed.max(fastest(&self.direct) + jitter + margin);
         self.direct.iter().filter(|time| **time > limit).count()
     }
 }
@@ -99,12 +102,13 @@ pub(super) async fn passes(groups: &Groups, test: LinkTest) -> bool {
         if number > 0 {
             times.add(direct, relayed);
         }
-        let stalls = times.stalls();
+        let stalls = times.stalls(usual_round_trip);
         if direct.time().is_none_or(|time| time > limit) || stalls > LINK_STALLS_MAX {
             tracing::info!(node = %test.node, ?direct, ?relayed, stalls, "the link to a node has failed a test");
             return false;
         }
-        if began.elapsed() >= LINK_TEST_MAX && stalls == 0 {
+        let duration = if stalls == 0 { LINK_TEST_MAX } else { LINK_TEST_WITH_STALLS_MAX };
+        if began.elapsed() >= duration {
             break;
         }
     }
@@ -143,7 +147,7 @@ mod tests {
         for (direct, relayed) in probes_ms {
             times.add(answered(*direct), answered(*relayed));
         }
-        times.stalls()
+        times.stalls(Duration::from_millis(probes_ms[0].0))
     }
 
     #[test]
@@ -151,5 +155,7 @@ mod tests {
         assert_eq!(stalls(&[(80, 160), (280, 165), (85, 162), (480, 160)]), 2);
         assert_eq!(stalls(&[(80, 160), (280, 360), (85, 162)]), 0, "a busy node delays both ways");
         assert_eq!(stalls(&[(400, 160), (410, 165)]), 0, "a long link is no lossy one");
+        assert_eq!(stalls(&[(20, 400), (180, 400)]), 0, "the relay is slower still");
+        assert_eq!(stalls(&[(200, 300), (400, 300)]), 0, "one further round trip");
     }
 }
