@@ -264,7 +264,7 @@ impl Leaders {
                 biased;
                 () = wait_until(self.transport.suspects(), |all| !all.contains_key(&node)) => {}
                 () = wait_until(self.watch(group), is_successor) => return,
-                () = self.search(group) => {}
+                () = self.search_successor(node, group) => {}
             }
         }
     }
@@ -294,17 +294,17 @@ impl Leaders {
     /// late. Never returns.
     async fn search_when_unfit(&self, node: NodeId, group: GroupId) {
         wait_until(self.assessment.clone(), |assessment| assessment.is_unfit(node)).await;
-        self.search(group).await;
+        self.search_successor(node, group).await;
     }
 
-    /// Asks the replicas again and again who leads, if there is no replica here. All requests of a group
+    /// Asks the other replicas again and again who leads, if there is no replica here. All requests of a group
     /// share the questions. Never returns.
-    async fn search(&self, group: GroupId) {
+    async fn search_successor(&self, old_leader: NodeId, group: GroupId) {
         loop {
             let pause = sleep(LEADER_SEARCH_EVERY);
             if !self.groups.hosts(group) && self.begins_question(group) {
                 let mut replicas = self.replicas(group);
-                replicas.retain(|node| !self.is_suspected(*node));
+                replicas.retain(|node| *node != old_leader && !self.is_suspected(*node));
                 join_all(replicas.into_iter().map(|node| self.ask(group, node))).await;
             }
             pause.await;
