@@ -374,8 +374,15 @@ impl Schedule {
         env: &Env,
     ) -> Result<(), BackupError> {
         let Some(keep) = self.keep else { return Ok(()) };
+        // A clock that is ahead would end the protection of recent backups.
+        let Some(now_ms) = env.cluster_time().known_ms() else {
+            let failure = "old backups were not removed: the cluster time is unknown; check the clocks of the nodes";
+            status.last_check.lock().prune_failure = Some(failure.to_owned());
+            return Ok(());
+        };
         let is_first = !status.last_check.lock().has_pruned;
-        let pruned = self.prune(cluster, keep, is_first, host, env).await;
+        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
+        let pruned = self.prune(&removal, is_first, now_ms, host, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
         let mut last = status.last_check.lock();
         if !pruned.as_ref().is_err_and(BackupError::is_locked) {
@@ -401,24 +408,16 @@ impl Schedule {
     /// Removes old backups of the cluster, but none that an unfinished restore into the cluster reads.
     async fn prune(
         &self,
-        cluster: &str,
-        keep: usize,
+        removal: &Removal,
         is_first: bool,
+        now_ms: u64,
         host: &Host,
         env: &Env,
     ) -> Result<(), BackupError> {
-        // A clock that is ahead would end the protection of recent backups.
-        let Some(now_ms) = env.cluster_time().known_ms() else {
-            tracing::warn!(
-                "old backups stay until the next backup, since the cluster time is unknown"
-            );
-            return Ok(());
-        };
         let (client, _) = host.own_client().await?;
-        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
         let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
         let pruned = async {
-            let mut plan = repository.plan_prune(&removal, now_ms).await?;
+            let mut plan = repository.plan_prune(removal, now_ms).await?;
             // After the plan, which takes long: a restore may have begun meanwhile.
             plan.keep_sources(&unfinished(&client).await?);
             let position = host.position().await?;
