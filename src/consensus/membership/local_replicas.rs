@@ -13,6 +13,7 @@
 mod tests;
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,14 +129,10 @@ async fn reconcile(
             continue;
         }
         let was_open = groups.group(*id).is_some();
-        seeding::seed(groups, catalog, *id)
-            .map_err(|source| OpenError::Storage { group: *id, source })?;
-        let group = match groups.open(*id).await {
+        let group = match seed_and_open(groups, catalog, *id).await {
             Err(OpenError::Quarantined { .. }) => continue,
             // A new replica needs a first checkpoint. The node goes on, so that its disk can be freed.
-            Err(OpenError::Storage { source, .. })
-                if source.kind() == std::io::ErrorKind::StorageFull =>
-            {
+            Err(OpenError::Storage { source, .. }) if source.kind() == ErrorKind::StorageFull => {
                 tracing::debug!(group = %id, %source, "a replica waits for disk space");
                 is_settled = false;
                 continue;
@@ -170,6 +167,17 @@ async fn reconcile(
         groups.set_reconciled_epoch(catalog.epoch);
     }
     Ok(is_settled)
+}
+
+/// Opens a replica, after giving a new one its first state.
+async fn seed_and_open(
+    groups: &Groups,
+    catalog: &Catalog,
+    id: GroupId,
+) -> Result<Arc<Group>, OpenError> {
+    seeding::seed(groups, catalog, id)
+        .map_err(|source| OpenError::Storage { group: id, source })?;
+    groups.open(id).await
 }
 
 /// Deletes the replicas of dropped groups, those of a resharding or of deleted homes; returns whether none is left.
