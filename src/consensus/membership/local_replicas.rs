@@ -129,15 +129,10 @@ async fn reconcile(
             continue;
         }
         let was_open = groups.group(*id).is_some();
-        let group = match seed_and_open(groups, catalog, *id).await {
-            Err(OpenError::Quarantined { .. }) => continue,
-            // A new replica needs a first checkpoint. The node goes on, so that its disk can be freed.
-            Err(OpenError::Storage { source, .. }) if source.kind() == ErrorKind::StorageFull => {
-                tracing::debug!(group = %id, %source, "a replica waits for disk space");
-                is_settled = false;
-                continue;
-            }
-            opened => opened?,
+        let Some(group) = seed_and_open(groups, catalog, *id).await? else {
+            // A quarantine lasts, while a replica that lacks space is tried again.
+            is_settled &= groups.is_quarantined(*id);
+            continue;
         };
         is_settled &= groups.update_counts(&group);
         if !is_system && (owned.contains(id) || !catalog.groups.contains_key(id)) {
@@ -169,15 +164,24 @@ async fn reconcile(
     Ok(is_settled)
 }
 
-/// Opens a replica, after giving a new one its first state.
+/// Opens a replica, after giving a new one its first state. `None`: it is quarantined, or waits for disk space.
 async fn seed_and_open(
     groups: &Groups,
     catalog: &Catalog,
     id: GroupId,
-) -> Result<Arc<Group>, OpenError> {
+) -> Result<Option<Arc<Group>>, OpenError> {
     seeding::seed(groups, catalog, id)
         .map_err(|source| OpenError::Storage { group: id, source })?;
-    groups.open(id).await
+    match groups.open(id).await {
+        Ok(group) => Ok(Some(group)),
+        Err(OpenError::Quarantined { .. }) => Ok(None),
+        // A new replica needs a first checkpoint. The node goes on, so that its disk can be freed.
+        Err(OpenError::Storage { source, .. }) if source.kind() == ErrorKind::StorageFull => {
+            tracing::debug!(group = %id, %source, "a replica waits for disk space");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Deletes the replicas of dropped groups, those of a resharding or of deleted homes; returns whether none is left.
