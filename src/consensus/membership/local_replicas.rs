@@ -193,6 +193,8 @@ async fn discard_dropped(groups: &Groups, catalog: &Catalog, may_delete: bool) -
     let stored =
         groups.log().groups().into_iter().chain(state.groups()).chain(state.damaged().into_keys());
     let mut ids: BTreeSet<GroupId> = stored.map(GroupId).collect_btree();
+    // A new learner runs before it has stored anything.
+    ids.extend(groups.all().iter().map(|group| group.id()));
     ids.retain(|id| {
         catalog.is_dropped(*id) && (groups.group(*id).is_some() || has_stored_data(groups, *id))
     });

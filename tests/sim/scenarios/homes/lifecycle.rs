@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::http::Method;
 use futures_util::future::join_all;
 use serde_json::json;
-use tetrarch::model::Slot;
+use tetrarch::model::{GroupId, Slot};
 use tetrarch::runtime::Env;
 use tetrarch_backup::HomePlacement;
 use tetrarch_recovery::{RecoveryPlan, RecoveryRequest};
@@ -95,6 +95,23 @@ fn no_lease_id_recurs_in_the_slot_of_a_deleted_home() {
             let revoked = cluster.decide(&Call::delete(&format!("/v1/leases/{id}"))).await;
             assert_eq!(revoked.code(), "lease_not_found");
         }
+    });
+}
+
+#[test]
+fn empty_replica_of_a_deleted_home_is_closed() {
+    run_with(regions(8), async |cluster| {
+        create_home(cluster, ORDERS, HOME).await;
+        let written = cluster.expect(201, &Call::put(&order_path("k"), "v")).await;
+        let group = GroupId(written.position().unwrap().0);
+        cluster.decide(&Call::delete(&format!("/v1/namespaces/{ORDERS}"))).await;
+        let is_dropped = || cluster.world.catalog().unwrap().is_dropped(group);
+        cluster.wait_until("the home is dropped", is_dropped).await;
+
+        // As a learner that was added just before, and has received nothing.
+        let node = cluster.world.node_run(nodes_in(cluster, ABROAD)[0]).unwrap().up().unwrap();
+        node.groups().open(group).await.unwrap();
+        cluster.wait_until("the replica is closed", || node.groups().group(group).is_none()).await;
     });
 }
 
