@@ -50,9 +50,9 @@ async fn check_queue(user: &User) -> Verdict {
     Ok(())
 }
 
-#[async_trait(?Send)]
-impl Feature for Scans {
-    async fn step(&self, user: &User) -> Verdict<Step> {
+impl Scans {
+    /// Reads the pages of several scans, with a write after each page.
+    async fn check_scans(&self, user: &User) -> Verdict {
         let (began, first_page) = (user.now(), Cell::new(None));
         let read = async |call: &Call| {
             let page = user.decide(call).await?;
@@ -65,8 +65,21 @@ impl Feature for Scans {
         Dataset::check(&*self.0, &user.world, &items, began..=first_page.get().unwrap())?;
         let tagged = scan("/v1/ns/tagged/keys?prefix=%7Bt%7D&limit=2", &read).await?;
         ensure!(tagged.len() == TAGGED, "a scan of a tag has only {tagged:?}");
-        check_queue(user).await?;
-        Ok(Step::Done)
+        check_queue(user).await
+    }
+}
+
+#[async_trait(?Send)]
+impl Feature for Scans {
+    async fn step(&self, user: &User) -> Verdict<Step> {
+        let began = user.now();
+        match self.check_scans(user).await {
+            // A view is read from the history, which a replica gives up when its disk is full.
+            Err(why) if why.contains("view_gone") && user.may_lack_history(began) => {
+                Ok(Step::Failed(why))
+            }
+            checked => checked.map(|()| Step::Done),
+        }
     }
 
     async fn check(&self, user: &User) -> Verdict {
