@@ -148,15 +148,19 @@ impl User {
         }
     }
 
-    /// Returns whether a watch was refused for its history, and each replica may have lost that since it began. Only a
-    /// majority is sure to have had it: the others may have been cut off.
+    /// Returns whether a watch was refused for its history, and each replica may have lost that since it began.
     pub fn is_given_up(&self, refusal: &str, began: Duration) -> bool {
+        refusal.contains("history_trimmed") && self.may_all_lack_history(began)
+    }
+
+    /// Returns whether each replica may have lost its history since a time. Only a majority is sure to have had it: the
+    /// others may have been cut off.
+    pub fn may_all_lack_history(&self, began: Duration) -> bool {
         let since = began.saturating_sub(DISK_REPORT_LAG);
         let faults =
             self.world.activity.lock().disk_faults.values().filter(|end| **end >= since).count();
         let may_be_all = 2 * faults as u64 > self.world.plan.fewest_replicas();
-        (may_be_all || self.filled_until.get() >= Some(began))
-            && refusal.contains("history_trimmed")
+        may_be_all || self.filled_until.get() >= Some(began)
     }
 
     /// Returns whether any disk was full or damaged since a time. One is enough to drop retired parents, or to

@@ -75,7 +75,7 @@ impl Feature for Scans {
         let began = user.now();
         match self.check_scans(user).await {
             // A view is read from the history, which a replica gives up when its disk is full.
-            Err(why) if why.contains("view_gone") && user.may_lack_history(began) => {
+            Err(why) if why.contains("view_gone") && user.may_all_lack_history(began) => {
                 Ok(Step::Failed(why))
             }
             checked => checked.map(|()| Step::Done),
