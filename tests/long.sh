@@ -25,7 +25,7 @@ cd "$(dirname "$0")/.." || exit 1
 
 readonly DEFAULT_PARTS=(harness sites planted processes upgrades etcd scripts simulation unit)
 # The last one is the older release of the nemesis `upgrade`.
-readonly RELEASES=(0.1.0:f397150 0.2.0:c439987 0.3.0:393ef2cd 0.4.0:f70c6de2 0.5.0:44d17c26)
+readonly RELEASES=(0.1.0:f397150 0.2.0:c439987 0.3.0:393ef2cd 0.4.0:f70c6de2 0.5.0:44d17c26 0.6.0:5fe59d0d)
 readonly OPTIMIZED=$PWD/target/long
 readonly SERVER=$OPTIMIZED/tetrarch HARNESS=$OPTIMIZED/tetrarch-jepsen
 
@@ -339,10 +339,10 @@ script_steps() {
   fi
 }
 
-# Builds the Debian packages of this and the last release, and follows the guides with them on emulated machines.
+# Builds the Debian packages of this release and of 0.5.0, and follows the guides with them on emulated machines.
 under_systemd() {
   local old
-  old=$(tests/packages/older_package.sh "${RELEASES[-1]#*:}") && src/packaging/build.sh --quick --out "$state/packages" &&
+  old=$(tests/packages/older_package.sh 44d17c26) && src/packaging/build.sh --quick --out "$state/packages" &&
     tests/packages/systemd.py "$state"/packages/*.deb "$old"
 }
 

@@ -1,6 +1,6 @@
 # Builds the image of Tetrarch from the sources, in the root of the repository:
 #
-#   docker build -f src/packaging/Dockerfile -t tetrarch:0.6.0 .
+#   docker build -f src/packaging/Dockerfile -t tetrarch:0.7.0 .
 #
 # build.sh keeps only the last stage for an image of a binary that it has built already.
 FROM docker.io/library/rust:1.100-bookworm AS build

@@ -6,7 +6,7 @@
 name: tetrarch
 
 x-node: &node
-  image: tetrarch:0.6.0
+  image: tetrarch:0.7.0
   pull_policy: never # no registry has it
   restart: unless-stopped
   stop_grace_period: 60s

@@ -64,7 +64,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: recover
-          image: YOUR-REGISTRY/tetrarch:0.6.0
+          image: YOUR-REGISTRY/tetrarch:0.7.0
           # The first pod becomes node 1, whichever snapshots are left.
           args: [recover,
             --from, /old-0,

@@ -99,7 +99,7 @@ spec:
           labelSelector: {matchLabels: {app: tetrarch}}
       containers:
         - name: tetrarch
-          image: YOUR-REGISTRY/tetrarch:0.6.0 # upgrading from 0.2.0? See the top of this file
+          image: YOUR-REGISTRY/tetrarch:0.7.0 # upgrading from 0.2.0? See the top of this file
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

@@ -2,7 +2,7 @@
 # Builds the server of a git commit, and prints the path of the binary: an older release for the tests of
 # upgrades. The binary stays in ~/.cache/tetrarch, and is used again.
 #
-#   tests/kit/older_binary.sh 44d17c26
+#   tests/kit/older_binary.sh 5fe59d0d
 set -euo pipefail
 
 # sections 1|0 MANIFEST: prints the profiles of a manifest, or all but them.

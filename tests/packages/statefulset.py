@@ -177,7 +177,7 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     operator.follow("Scale up")
     operator.check(5, [1, 3, 102, 104, 105])
 
-    operator.run("sed -i 's|tetrarch:0.6.0|tetrarch:next|' kubernetes.yaml")
+    operator.run("sed -i 's|tetrarch:0.7.0|tetrarch:next|' kubernetes.yaml")
     operator.follow("Update")
     expect("pods started for the update", kubelet.started, [f"tetrarch-{number}" for number in (4, 3, 2, 1, 0)])
     operator.check(5, [1, 3, 102, 104, 105])

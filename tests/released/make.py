@@ -6,7 +6,7 @@
 The JSON file has the requests that a later release must answer as the released one did: what differs
 between two nodes, or before and after a restart, is left out. Nodes 1 and 2 are stopped cleanly, node
 3 is killed. A response that the wall clock ends has `until_ms`, after which no test expects it. Needs
-the program zstd, and release 0.5.0 or later.
+the program zstd, and release 0.6.0 or later.
 """
 
 import base64
@@ -85,7 +85,7 @@ class Cluster:
         founders = ",".join(f"{node}=127.0.0.1:{port}" for node, port in self.ports.items())
         for node, port in self.ports.items():
             command = [self.binary, "serve", "--node", str(node), "--founders", founders]
-            command += ["--listen", f"127.0.0.1:{port}", "--groups", "4", "--segment-mib", "9"]
+            command += ["--listen", f"127.0.0.1:{port}", "--groups", "4", "--segment-mib", "9", "--zone", "eu"]
             command += ["--checkpoint-after-mib", "1", "--log-keep-entries", "16"]
             command += ["--data-dir", str(self.folder / f"node-{node}"), "--log-level", "error"]
             if node == 1:
@@ -273,6 +273,24 @@ def write_commands_4(cluster: Cluster) -> list[str]:
     return ["/v1/namespaces/switched", key("switched", "before"), key("switched", "after")]
 
 
+def write_commands_5(cluster: Cluster) -> list[str]:
+    """Uses the commands of catalog format 6; returns what can be read back. A home needs three undrained nodes."""
+    one = cluster.url(1)
+    cluster.run("ns", "create", "homed", "--home", "eu", "--quota", "1MiB", "--history", "90d", "--timeout", "60s")
+    lease = json.loads(done(one, "POST", "/v1/leases", b'{"ttl":"365d","near":{"ns":"homed"}}')[1])["id"]
+    done(one, "PUT", key("homed", "leased"), b"at home", {"KV-Lease": lease})
+    done(one, "POST", "/v1/ns/homed/locks/printer", b'{"ttl":"365d"}')
+    done(one, "PUT", key("homed", "renewed") + "?ttl=1h", b"for a year")
+    cluster.run("kv", "expire", "--ns", "homed", "renewed", "365d")
+    # A deletion of a counter leaves the record of a reset.
+    counter, operation = key("e-counter", "reset"), {"Content-Type": "application/kv-op+json"}
+    done(one, "PATCH", counter + "?ack=3", b'{"add":7}', operation)
+    done(one, "DELETE", counter + "?ack=3")
+    done(one, "PATCH", counter + "?ack=3", b'{"add":2}', operation)
+    paths = ["/v1/namespaces/homed", f"/v1/leases/{lease}", "/v1/ns/homed/locks/printer"]
+    return paths + [key("homed", "leased"), key("homed", "renewed"), counter]
+
+
 def end_of(path: str) -> list[int]:
     """Returns the time until which the response for a path holds; nothing if it always does."""
     ends = "/history?" in path or "/e-ttl" in path
@@ -351,7 +369,7 @@ def main():
             cluster.start()
             one, two = cluster.url(1), cluster.url(2)
             paths = write_linearizable(one, two) + write_eventual(one, two) + write_commands_2(cluster)
-            paths += write_commands_3(cluster) + write_commands_4(cluster)
+            paths += write_commands_3(cluster) + write_commands_5(cluster) + write_commands_4(cluster)
             until("all nodes have the same", lambda: converged(cluster))
             back_up(cluster, paths, name)
             before = [read(one, path) for path in paths]

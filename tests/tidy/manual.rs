@@ -2,7 +2,7 @@
 
 use super::files;
 
-const OLD_RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const OLD_RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// The tests that run the `console` blocks of pages.
 const RUNNERS: [&str; 3] =

@@ -12,7 +12,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::released::data::{archives, is_over, unpack};
+use crate::released::data::{HOME_ZONE, archives, is_over, unpack};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{tetrarch, tool};
 
@@ -36,7 +36,8 @@ async fn verify_and_restore(archive: &Path) {
 
     let verified = tetrarch(&["backup", "verify", place, id]).await;
     assert!(verified.success, "{}{}", verified.stdout, verified.stderr);
-    let cluster = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
+    let zones = vec![HOME_ZONE.to_owned()];
+    let cluster = Cluster::start(&Shape { groups: Some(2), zones, ..Shape::one_node() }).await;
     let url = cluster.url(1);
     let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place, id]).await;
     assert!(restored.success, "{}{}", restored.stdout, restored.stderr);

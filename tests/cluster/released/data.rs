@@ -21,6 +21,12 @@ use crate::support::wait::wait_until;
 /// The archives whose catalog has format 1, which allows no change of the settings.
 const OLDER_CATALOGS: [&str; 1] = ["0.1.0.tar.zst"];
 
+/// The first archive that has a home. From this one on, all nodes are in [`HOME_ZONE`].
+const FIRST_WITH_HOME: &str = "0.6.0.tar.zst";
+
+/// The zone of the home in the archives and backups.
+pub(crate) const HOME_ZONE: &str = "eu";
+
 /// Concurrent reads share the messages that confirm a leader.
 const READS_AT_A_TIME: usize = 16;
 
@@ -119,8 +125,10 @@ async fn released_data_directories_open_whole() {
         expected.retain(|response| !is_over(&response["until_ms"]));
         let data_dirs: BTreeMap<u64, PathBuf> =
             (1..=3).map(|node| (node, dir.path().join(format!("node-{node}")))).collect();
+        let has_home = archive >= archive.with_file_name(FIRST_WITH_HOME);
+        let zones = if has_home { vec![HOME_ZONE.to_owned(); data_dirs.len()] } else { Vec::new() };
         let mut cluster =
-            Cluster::start(&Shape { groups: None, data_dirs, ..Shape::default() }).await;
+            Cluster::start(&Shape { groups: None, data_dirs, zones, ..Shape::default() }).await;
         compare(&cluster, &expected).await;
 
         let url = cluster.url(2);

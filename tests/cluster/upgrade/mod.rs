@@ -39,6 +39,9 @@ pub(crate) const RELEASE_0_4_0: &str = "f70c6de2";
 /// The commit of release 0.5.0.
 pub(crate) const RELEASE_0_5_0: &str = "44d17c26";
 
+/// The commit of release 0.6.0.
+const RELEASE_0_6_0: &str = "5fe59d0d";
+
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;
 
@@ -106,7 +109,13 @@ async fn sum_of_accounts(cluster: &Cluster) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds release 0.5.0; .ci/run runs it"]
+#[ignore = "builds release 0.6.0; .ci/run runs it"]
+async fn rolling_upgrade_from_0_6_0_fails_no_request() {
+    upgrade_beside_transactions_and_reshardings(RELEASE_0_6_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: builds release 0.5.0"]
 async fn rolling_upgrade_from_0_5_0_fails_no_request() {
     upgrade_beside_transactions_and_reshardings(RELEASE_0_5_0).await;
 }
@@ -126,7 +135,8 @@ async fn rolling_upgrade_from_0_3_0_fails_no_request() {
 /// A mixed cluster can do everything that the release of this commit can.
 async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
     let Some(older) = older_binary(commit) else { return };
-    let has_older_format = commit != RELEASE_0_5_0;
+    // A drain needs catalog format 5, which release 0.5.0 has introduced.
+    let has_older_format = ![RELEASE_0_5_0, RELEASE_0_6_0].contains(&commit);
     let mut cluster = start(&older).await;
     wait_upgrade(&cluster, "the new cluster has its format", |upgrade| upgrade.is_none()).await;
     let clients = Clients::start(&cluster).await;
