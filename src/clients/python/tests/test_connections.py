@@ -192,6 +192,17 @@ class Pool(Case):
         await get_from("new")
 
     @simulated
+    async def test_error_of_a_server_without_tls_says_what_to_write(self) -> None:
+        async def serve_plain(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await reader.read(65536)
+            writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+            writer.close()
+
+        kv = self.client(Node([], address="https://127.0.0.1:1"), token="t", timeout=0.1)
+        async with await asyncio.start_unix_server(serve_plain, Path(self.directory, "1")):
+            self.assertIn("write http://127.0.0.1:1", (await self.fails(kv.get("k"), "unreachable")).detail)
+
+    @simulated
     async def test_refused_client_certificate_is_named_and_not_applied(self) -> None:
         at = Path(self.directory)
         make_certificates(at, "node", "stranger")

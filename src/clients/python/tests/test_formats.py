@@ -1,8 +1,10 @@
 """Settings, encodings and parsers. The random inputs are seeded."""
 
 import random
+import traceback
 import unittest
 from decimal import Decimal
+from typing import Any
 from unittest import mock
 from urllib.parse import unquote_to_bytes
 
@@ -90,7 +92,7 @@ class Formats(unittest.TestCase):
     def test_arguments_beat_the_environment(self) -> None:
         variables = {"TETRARCH_ENDPOINTS": "a:1, http://b/kv/", "TETRARCH_NS": "", "TETRARCH_TOKEN_FILE": "no"}
         with mock.patch.dict("os.environ", variables, clear=True):
-            self.assertEqual(repr(Client(token="t")), "Client(['http://a:1', 'http://b/kv'], namespace='default')")
+            self.assertEqual(repr(Client(token="t")), "Client(['https://a:1', 'http://b/kv'], namespace='default')")
             self.assertRaises(ValueError, Client)
 
     def test_tls_never_lets_a_token_go_unencrypted(self) -> None:
@@ -98,3 +100,33 @@ class Formats(unittest.TestCase):
         tls.has_files = True
         self.assertEqual(load_settings("a:1", None, token, tls).url("http://b:2"), "https://b:2")
         self.assertRaises(ValueError, load_settings, "http://a:1", None, token, tls)
+
+    def test_token_goes_without_tls_only_to_loopback_or_a_written_scheme(self) -> None:
+        tls, token = Tls(None, None, None), Token("t", None)
+        for endpoint, url, advertised in [
+            ("a:1", "https://a:1", "https://b:2"),
+            ("localhost.a:1", "https://localhost.a:1", "https://b:2"),
+            ("http://a:1", "http://a:1", "http://b:2"),
+            ("localhost:1", "http://localhost:1", "https://b:2"),
+            ("[::1]:1", "http://[::1]:1", "https://b:2"),
+            ("http://127.0.0.1:1", "http://127.0.0.1:1", "https://b:2"),
+        ]:
+            settings = load_settings(endpoint, None, token, tls)
+            self.assertEqual((settings.endpoints, settings.url("http://b:2")), ((url,), advertised))
+        self.assertEqual(load_settings("localhost:1", None, token, tls).url("127.0.0.2:2"), "http://127.0.0.2:2")
+        anonymous = load_settings("a:1", None, Token(None, None), tls)
+        self.assertEqual((anonymous.endpoints, anonymous.url("b:2")), (("http://a:1",), "http://b:2"))
+
+    def test_errors_show_no_secret(self) -> None:
+        secret = "hunter2"
+        cases: list[dict[str, Any]] = [
+            {"endpoints": f"http://ann:{secret}@a:1"}, {"endpoints": f"ann:{secret}"},
+            {"endpoints": f"http://ann:{secret}\u2100@a:1"}, {"token_file": secret}, {"token": f"{secret} x"},
+        ]
+        for options in cases:
+            try:
+                Client(**options)
+            except ValueError as error:
+                self.assertNotIn(secret, "".join(traceback.format_exception(error)))
+            else:
+                self.fail(f"{options} are accepted")

@@ -22,6 +22,8 @@ _BROKEN = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError)
 _HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "tetrarch-python"}
 # OpenSSL's names for the alerts with which a server refuses a certificate. A wrong signature is a "decrypt error".
 _CERTIFICATE_ALERT = re.compile(r"ALERT_(\w*CERTIFICATE\w*|UNKNOWN_CA|DECRYPT_ERROR|ACCESS_DENIED)")
+# OpenSSL's names for a response in plain text.
+_NO_TLS = re.compile("WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|PACKET_LENGTH_TOO_LONG")
 
 
 class LineSplitter:
@@ -191,6 +193,9 @@ class Http:
                 raise self._refused_certificate(address, alert, tls) from None
             if not is_sent:
                 reason = str(cause) or "the name lookup or the connection setup did not end in time"
+                if _NO_TLS.search(reason):
+                    plain = address.replace("https:", "http:", 1)
+                    reason = f"it does not speak TLS; to send requests and the token unencrypted, write {plain}"
                 raise TetrarchError("unreachable", f"{address} cannot be reached: {reason}") from None
             call.has_slow_body |= reply is not None and is_silent
             # Only the name, because aiohttp's exceptions can hold the request's headers.

@@ -1,5 +1,6 @@
 """Endpoints and credentials, from arguments and the command line's environment variables."""
 
+import ipaddress
 import os
 import re
 import ssl
@@ -144,8 +145,12 @@ class Settings:
 
     def url(self, advertised: str) -> str:
         """Returns the URL for an address that a node has named."""
-        secure = any(endpoint.startswith("https:") for endpoint in self.endpoints)
-        return _url(advertised.split("://")[-1], secure)
+        address = advertised.split("://")[-1]
+        if any(endpoint.startswith("https:") for endpoint in self.endpoints):
+            return _url(address, True)
+        # Endpoints on loopback, such as a tunnel, do not permit plain HTTP on the network.
+        needs_tls = bool(self.token.text) and all(map(_is_loopback, self.endpoints)) and not _is_loopback(address)
+        return _url(address, needs_tls)
 
 
 def load_settings(
@@ -155,7 +160,7 @@ def load_settings(
         endpoints = variable("ENDPOINTS") or "127.0.0.1:7101"
     if isinstance(endpoints, str):
         endpoints = endpoints.split(",")
-    urls = tuple(dict.fromkeys(_url(endpoint.strip(), tls.has_files) for endpoint in endpoints))
+    urls = tuple(dict.fromkeys(_endpoint_url(endpoint.strip(), token, tls) for endpoint in endpoints))
     if not urls:
         raise ValueError("give at least one endpoint")
     if tls.has_files and token.text and any(url.startswith("http:") for url in urls):
@@ -165,11 +170,27 @@ def load_settings(
     return Settings(urls, endpoints_only, token, tls)
 
 
+def _endpoint_url(endpoint: str, token: Token, tls: Tls) -> str:
+    """Without a scheme, an endpoint uses TLS if there are files for it, or if a token would leave this machine."""
+    return _url(endpoint, tls.has_files or (bool(token.text) and not _is_loopback(endpoint)))
+
+
+@lru_cache(limits.ADDRESSES_MAX)
+def _is_loopback(endpoint: str) -> bool:
+    host = URL(_url(endpoint, False)).host or ""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 @lru_cache(limits.ADDRESSES_MAX)  # Most responses name a leader.
 def _url(endpoint: str, secure: bool) -> str:
     has_scheme = "://" in endpoint
-    url = URL(endpoint if has_scheme else f"{'https' if secure else 'http'}://{endpoint}")
-    is_complete = url.scheme in ("http", "https") and url.host and (has_scheme or url.explicit_port)
-    if not is_complete or re.search(r"[@?#\s]", endpoint):
-        raise ValueError("an endpoint is HOST:PORT, or an http:// or https:// URL without a user or a query")
-    return str(url).rstrip("/")
+    # Neither this error nor one of the parser may show the endpoint, which can have a password.
+    with suppress(ValueError):
+        url = URL(endpoint if has_scheme else f"{'https' if secure else 'http'}://{endpoint}")
+        is_complete = url.scheme in ("http", "https") and url.host and (has_scheme or url.explicit_port)
+        if is_complete and not re.search(r"[@?#\s]", endpoint):
+            return str(url).rstrip("/")
+    raise ValueError("an endpoint is HOST:PORT, or an http:// or https:// URL without a user or a query")

@@ -5,7 +5,7 @@
 import { Cache } from "./cache.js";
 import type { Http } from "./http.js";
 import { ADDRESS_RECHECK_MS, ADDRESS_SKIP_MS, BACKOFF_MIN_MS, MEMBER_RETRY_MS } from "./limits.js";
-import { baseUrl, type Settings } from "./settings.js";
+import { advertisedUrl, type Settings } from "./settings.js";
 
 class Health {
   /** Orders the addresses by their last failure; 0 while this one works. */
@@ -73,9 +73,9 @@ export class Addresses {
     return this.members.includes(address);
   }
 
-  /** Returns the URL for an address that a node has named, with the scheme of the endpoints. */
+  /** Returns the URL for an address that a node has named. */
   advertised(address: string): string | null {
-    return baseUrl(address.replace(/^https?:\/\//, ""), this.settings.scheme);
+    return advertisedUrl(this.settings, address);
   }
 
   /** Records the cluster of the endpoints, and drops what is known of another one. */

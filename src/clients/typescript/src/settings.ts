@@ -1,6 +1,7 @@
 // The settings of a client, from its options and the environment variables of the command line.
 
 import { readFile } from "node:fs/promises";
+import { isIPv4 } from "node:net";
 import { atLeast } from "./encoding.js";
 import { TIMEOUT_DEFAULT_MS } from "./limits.js";
 import { checkNamespace } from "./paths.js";
@@ -8,7 +9,10 @@ import { TlsFiles } from "./tls.js";
 
 /** The options of `connect`. Each takes precedence over its environment variable. */
 export interface ConnectOptions {
-  /** `HOST:PORT` or URLs, as a list or with commas. Default: `TETRARCH_ENDPOINTS`, or `127.0.0.1:7101`. */
+  /**
+   * `HOST:PORT` or URLs, as a list or with commas. With a token, `HOST:PORT` beyond loopback means HTTPS.
+   * Default: `TETRARCH_ENDPOINTS`, or `127.0.0.1:7101`.
+   */
   endpoints?: string | readonly string[] | undefined;
   /** Default: `TETRARCH_NS`, or `default`. */
   namespace?: string | undefined;
@@ -32,8 +36,8 @@ export interface ConnectOptions {
 export interface Settings {
   endpoints: string[];
   endpointsOnly: boolean;
-  /** The scheme for advertised addresses. */
-  scheme: "http" | "https";
+  /** Whether an endpoint uses TLS. Then all advertised addresses do. */
+  usesTls: boolean;
   namespace: string;
   timeoutMs: number;
   token: Token;
@@ -71,7 +75,6 @@ export async function loadSettings(
   options: ConnectOptions,
   env: Record<string, string | undefined>,
 ): Promise<Settings> {
-  const read = (file: string | undefined) => (file ? readFile(file, "utf8") : undefined);
   const tls = await TlsFiles.load(
     options.caFile || env.TETRARCH_CA_FILE,
     options.certFile || env.TETRARCH_CERT_FILE,
@@ -80,12 +83,13 @@ export async function loadSettings(
   const hasTls = !tls.isEmpty;
 
   const tokenFile = options.tokenFile || (options.token ? undefined : env.TETRARCH_TOKEN_FILE);
-  const token = new Token((await read(tokenFile)) ?? (options.token || env.TETRARCH_TOKEN || undefined), tokenFile);
+  const text = tokenFile ? await readTokenFile(tokenFile) : options.token || env.TETRARCH_TOKEN || undefined;
+  const token = new Token(text, tokenFile);
 
   const listed = options.endpoints || env.TETRARCH_ENDPOINTS || "127.0.0.1:7101";
   const names = (typeof listed === "string" ? listed.split(",") : listed).map((name) => name.trim()).filter(Boolean);
   const endpoints = names.map((name) => {
-    const url = baseUrl(name, hasTls ? "https" : "http");
+    const url = baseUrl(name, hasTls || (token.header && !isLoopback(name)) ? "https" : "http");
     if (url) return url;
     throw new RangeError("an endpoint must be HOST:PORT, or an HTTP or HTTPS URL without credentials and query");
   });
@@ -96,7 +100,7 @@ export async function loadSettings(
   return {
     endpoints: [...new Set(endpoints)],
     endpointsOnly: options.endpointsOnly ?? !/^(|0|f|false|n|no|off)$/i.test(env.TETRARCH_ENDPOINTS_ONLY ?? ""),
-    scheme: endpoints.some((url) => url.startsWith("https:")) ? "https" : "http",
+    usesTls: endpoints.some((url) => url.startsWith("https:")),
     namespace: checkNamespace(options.namespace ?? (env.TETRARCH_NS || "default")),
     timeoutMs: atLeast(1, "timeoutMs", options.timeoutMs ?? TIMEOUT_DEFAULT_MS),
     token,
@@ -104,8 +108,29 @@ export async function loadSettings(
   };
 }
 
+/** Returns the URL for an address that a node has named, or null if it is invalid. */
+export function advertisedUrl({ endpoints, usesTls, token }: Settings, advertised: string): string | null {
+  const address = advertised.replace(/^https?:\/\//, "");
+  // Endpoints on loopback, such as a tunnel, do not permit plain HTTP on the network.
+  const needsTls = usesTls || (token.header && endpoints.every(isLoopback) && !isLoopback(address));
+  return baseUrl(address, needsTls ? "https" : "http");
+}
+
+function isLoopback(address: string): boolean {
+  const url = baseUrl(address, "http");
+  const host = url ? new URL(url).hostname : "";
+  return host === "localhost" || host === "[::1]" || (isIPv4(host) && host.startsWith("127."));
+}
+
+async function readTokenFile(file: string): Promise<string> {
+  const read = await readFile(file, "utf8").catch((error: NodeJS.ErrnoException) => error);
+  if (typeof read === "string") return read;
+  // Node's error has the name, which may be a token in the wrong place.
+  throw Object.assign(new Error(`cannot read the token file: ${read.code}`), { code: read.code });
+}
+
 /** Returns an address as a URL without a final slash, or null if it is invalid. */
-export function baseUrl(address: string, scheme: string): string | null {
+function baseUrl(address: string, scheme: string): string | null {
   const hasScheme = address.includes("://");
   const text = hasScheme ? address : `${scheme}://${address}`;
   if (!URL.canParse(text) || !(hasScheme || /:\d+(\/|$)/.test(address))) return null;

@@ -11,6 +11,12 @@ type Files = (string | undefined)[];
 /** The alerts with which a server ends a handshake because of the client's certificate, as Node.js names them. */
 const CERTIFICATE_ALERT = /^ERR_SSL_.*_ALERT_(\w*CERTIFICATE\w*|UNKNOWN_CA|DECRYPT_ERROR|ACCESS_DENIED)$/;
 
+/** Returns whether this error of a connection shows that the server has answered the handshake in plain text. */
+export function isPlainResponse(error: unknown): boolean {
+  const code = (error as NodeJS.ErrnoException | null)?.code;
+  return /^ERR_SSL_(WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|PACKET_LENGTH_TOO_LONG)$/.test(String(code));
+}
+
 /** The TLS files. Printing this object does not show the key. */
 export class TlsFiles {
   readonly #paths: Files;

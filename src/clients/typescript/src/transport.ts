@@ -7,6 +7,7 @@ import { onAbort } from "./abort.js";
 import { CACHE_ENTRIES_MAX, UNREAD_BYTES_MAX } from "./limits.js";
 import { Pool, type Connection } from "./pool.js";
 import type { Settings } from "./settings.js";
+import { isPlainResponse } from "./tls.js";
 
 export interface RawRequest {
   method: Dispatcher.HttpMethod;
@@ -50,8 +51,8 @@ export interface Transport {
   close(): void;
 }
 
-export function createTransport({ scheme, tls }: Settings): Transport {
-  if (scheme === "https") tls.context();
+export function createTransport({ usesTls, tls }: Settings): Transport {
+  if (usesTls) tls.context();
   const pools = new Map<string, Pool>();
   let isClosed = false;
   const addPool = (address: string): Pool => {
@@ -72,6 +73,11 @@ export function createTransport({ scheme, tls }: Settings): Transport {
       } catch (error) {
         // With TLS 1.3, the refusal arrives after the client's handshake is complete.
         const cause = connection?.socket.errored ?? error;
+        if (isPlainResponse(cause)) {
+          const plain = address.replace("https:", "http:");
+          const advice = `to send requests and the token unencrypted, write ${plain}`;
+          throw new Error(`it does not speak TLS; ${advice}`, { cause: error });
+        }
         const explanation = tls.explainRefusal(cause);
         const isOfHandshake = (connection?.requestsSent ?? 0) <= 1;
         throw explanation ? new CertificateRefusal(explanation, isOfHandshake, { cause }) : error;

@@ -264,3 +264,9 @@ test("a large body waits for its reader, and arrives whole", async (t) => {
   for (let n = 0; n < 2; n++) assert.ok(value.equals((await kv.get("k"))!.value));
   assert.equal(sockets.length, 1);
 });
+
+test("the error of a server without TLS says what to write", async (t) => {
+  const { port, open } = await serve(t, (_, response) => response.end());
+  const kv = await open({ endpoints: `https://127.0.0.1:${port}`, token: "t", timeoutMs: 2000 });
+  await assert.rejects(kv.get("k"), { code: "unreachable", message: new RegExp(`write http://127.0.0.1:${port}`) });
+});

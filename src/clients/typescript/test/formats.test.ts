@@ -11,7 +11,7 @@ import { check, op } from "../src/ops.js";
 import { keyPath } from "../src/paths.js";
 import { slotOf } from "../src/routes.js";
 import { decodeToken, encodeToken, joinTokens, Session } from "../src/session.js";
-import { loadSettings } from "../src/settings.js";
+import { advertisedUrl, loadSettings } from "../src/settings.js";
 import { collect, hash, inTurn, simulate, temporaryFile } from "./support.js";
 
 function property(name: string, holds: (below: (limit: number) => number) => unknown): void {
@@ -176,6 +176,30 @@ test("options beat variables, and a file beats a token", async (t) => {
   assert.equal((await loadSettings({ token: "own" }, env)).token.header, "Bearer own");
   for (const endpoints of ["http://a:1", "a", "ftp://a:1", "https://user:secret@a", []]) {
     await assert.rejects(loadSettings({ endpoints }, env), RangeError);
+  }
+});
+
+test("a token goes without TLS only to loopback or a written scheme", async () => {
+  for (const [endpoints, url, advertised] of [
+    ["a:1", "https://a:1", "https://b:2"],
+    ["127.0.0.1.a:1", "https://127.0.0.1.a:1", "https://b:2"],
+    ["http://a:1", "http://a:1", "http://b:2"],
+    ["localhost:1", "http://localhost:1", "https://b:2"],
+    ["[::1]:1", "http://[::1]:1", "https://b:2"],
+    ["http://127.0.0.1:1", "http://127.0.0.1:1", "https://b:2"],
+  ]) {
+    const settings = await loadSettings({ endpoints, token: "t" }, {});
+    assert.deepEqual([settings.endpoints, advertisedUrl(settings, "http://b:2")], [[url], advertised]);
+  }
+  const local = await loadSettings({ endpoints: "localhost:1", token: "t" }, {});
+  assert.equal(advertisedUrl(local, "127.0.0.2:2"), "http://127.0.0.2:2");
+  const anonymous = await loadSettings({ endpoints: "a:1" }, {});
+  assert.deepEqual([anonymous.endpoints, advertisedUrl(anonymous, "b:2")], [["http://a:1"], "http://b:2"]);
+});
+
+test("errors of settings show no secret", async () => {
+  for (const options of [{ endpoints: "http://ann:hunter2@a:1" }, { tokenFile: "hunter2" }, { token: "hunter2 x" }]) {
+    await assert.rejects(loadSettings(options, {}), (error) => !inspect(error).includes("hunter2"));
   }
 });
 
