@@ -9,8 +9,8 @@ use super::error::BackupError;
 use super::location::Location;
 use super::repository::Repository;
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
-use tetrarch_runtime::{Env, boxed, causes};
-use tetrarch_wire::{BackupReport, public_place};
+use tetrarch_runtime::{Env, boxed, causes, public_location};
+use tetrarch_wire::BackupReport;
 
 /// Why the cluster does not know of a good backup.
 #[derive(Debug, thiserror::Error)]
@@ -94,7 +94,7 @@ async fn report(
     let made = BackupReport {
         forked,
         cluster: cluster.to_owned(),
-        place: public_place(&location.to_string()),
+        place: public_location(&location.to_string()),
         every_s: every.map(|every| every.as_secs().max(1)),
     };
     let client = client.clone().expecting(ExpectedCluster::new(&made.cluster));

@@ -5,12 +5,14 @@
 //! only where standard output is no terminal. Colours appear only
 //! where the stream is a terminal that supports them (`anstream` decides). The first failed write
 //! to standard output is recorded, and later output is dropped: [`written`] and [`lost`] report it.
-//! A closed pipe is not an error, since its reader needs no more.
+//! A closed pipe is not an error, since its reader needs no more. Secrets are redacted in all that goes to standard
+//! error.
 
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use super::CommandError;
+use tetrarch_runtime::redacted;
 use tetrarch_runtime::text::escaped;
 
 /// The pause before a retry when standard output is full and non-blocking.
@@ -173,13 +176,40 @@ pub(super) fn json(value: &serde_json::Value) {
 
 /// Prints a note of one line to standard error.
 pub(super) fn note(text: impl Display) {
-    drop(writeln!(io::stderr().lock(), "{}", one_line(&text.to_string())));
+    drop(writeln!(io::stderr().lock(), "{}", one_line(&redacted(&text.to_string()))));
 }
 
 /// Prints an error, which may have several lines, to standard error.
 pub(super) fn error(text: &str) {
     let style = AnsiColor::Red.on_default().bold();
-    drop(writeln!(anstream::stderr().lock(), "{style}error:{style:#} {}", several_lines(text)));
+    let text = redacted(text);
+    drop(writeln!(anstream::stderr().lock(), "{style}error:{style:#} {}", several_lines(&text)));
+}
+
+/// Prints why the arguments are refused, and returns the exit code for that.
+pub(super) fn usage_error(error: &clap::Error) -> ExitCode {
+    let text = error.render().ansi().to_string();
+    drop(write!(anstream::stderr().lock(), "{}", with_styles(&redacted(&text))));
+    ExitCode::from(CommandError::USAGE)
+}
+
+/// Prints the help, which has the values of environment variables, or the version.
+pub(super) fn help(help: &clap::Error) {
+    coloured(&redacted(&help.render().ansi().to_string()));
+}
+
+/// Writes the log to standard error. Each write must have whole lines.
+pub(super) struct LogWriter;
+
+impl Write for LogWriter {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(redacted(&String::from_utf8_lossy(lines)).as_bytes())?;
+        Ok(lines.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
 }
 
 /// Adds a style to text; it is dropped where colours are not supported.

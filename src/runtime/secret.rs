@@ -5,13 +5,13 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::text;
+use crate::{redacted_path, text};
 
 /// How many random bytes a token has. Its text has 49 characters, which a hash takes in one block.
 const TOKEN_BYTES: usize = 20;
 
 /// The beginning of a random token. It lets people, and programs that search for secrets, recognize it.
-const TOKEN_PREFIX: &str = "tetrarch_";
+pub(crate) const TOKEN_PREFIX: &str = "tetrarch_";
 
 /// Returns a new random token from the operating system.
 ///
@@ -39,7 +39,7 @@ pub enum SecretFileError {
     /// It cannot be read.
     #[error("cannot read {path}: give a file that this user may read")]
     Read {
-        /// The file.
+        /// The file, as a message may show it.
         path: PathBuf,
         /// The cause.
         #[source]
@@ -89,7 +89,7 @@ impl SecretFile {
 ///
 /// When the file cannot be read, or other users can read it.
 pub fn read_secret(path: &Path, bytes_max: usize) -> Result<SecretFile, SecretFileError> {
-    let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
+    let failed = |source| SecretFileError::Read { path: redacted_path(path), source };
     let file = OpenOptions::new().read(true).open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
     if metadata.is_dir() {

@@ -57,7 +57,7 @@ pub use auth::{
 };
 pub use backups::{
     BackupMade, BackupRecorded, BackupReport, CutDetails, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage,
-    MissingHome, public_place,
+    MissingHome,
 };
 pub use batch::{BatchEnd, BatchLine, BatchResult};
 pub use ceilings::{CEILINGS_PATH, CeilingChange, CeilingList, CeilingView};

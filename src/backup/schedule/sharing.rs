@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use tetrarch_model::LastBackup;
-use tetrarch_wire::public_place;
+use tetrarch_runtime::public_location;
 
 use crate::limits::SCHEDULE_RECORD_DELAY_MAX;
 use crate::location::Location;
@@ -20,7 +20,7 @@ impl Recorded {
     pub(super) fn update(&mut self, last: Option<LastBackup>, location: &Location) -> bool {
         let is_here = |last: &LastBackup| match location {
             Location::Directory(path) => Path::new(&last.place) == path,
-            Location::Bucket(_) => last.place == public_place(&location.to_string()),
+            Location::Bucket(_) => last.place == public_location(&location.to_string()),
         };
         // An archive names its interval, and records restore points that are no backups.
         let last = last.filter(|last| last.every_s.is_none() && is_here(last));

@@ -1,7 +1,8 @@
 //! The line of `cluster status` about the last backup.
 
 use crate::cluster_grid::uptime;
-use tetrarch_wire::{BackupView, public_place};
+use tetrarch_runtime::public_location;
+use tetrarch_wire::BackupView;
 
 /// Renders the age of the last backup, and its place or the schedule.
 pub(super) fn draw(backup: &BackupView, now_ms: u64) -> String {
@@ -10,7 +11,7 @@ pub(super) fn draw(backup: &BackupView, now_ms: u64) -> String {
         None => "none known".to_owned(),
     };
     let every = backup.every_s.filter(|_| backup.scheduled).map(|s| s.saturating_mul(1_000));
-    let origin = match (backup.to.as_deref().map(public_place), every) {
+    let origin = match (backup.to.as_deref().map(public_location), every) {
         (Some(to), Some(every)) => format!("; scheduled every {} to {to}", uptime(every)),
         (Some(to), None) => format!(", in {to}"),
         (None, _) => String::new(),

@@ -19,8 +19,9 @@ use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use tetrarch_admin::overview::Overview;
 use tetrarch_admin::{BackupRecords, BackupTimes};
+use tetrarch_runtime::public_location;
 use tetrarch_service::Access;
-use tetrarch_wire::{BackupRecorded, BackupReport, BackupView, public_place};
+use tetrarch_wire::{BackupRecorded, BackupReport, BackupView};
 
 /// Records that a backup of this cluster is complete.
 ///
@@ -35,7 +36,7 @@ pub(crate) async fn record(
 ) -> Result<Response, HttpError> {
     let BackupReport { cluster, place, every_s, forked } =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let place = public_place(&place);
+    let place = public_location(&place);
     request_ctx.audit.detail("place", &place);
     if every_s.is_some_and(|every| !(1..=BACKUP_EVERY_S_MAX).contains(&every)) {
         let detail = format!("every_s is 1 to {BACKUP_EVERY_S_MAX}; leave it out if it is unknown");
@@ -57,7 +58,7 @@ pub(crate) fn view(overview: &Overview, access: &Access) -> BackupView {
             scheduled: true,
             every_s: Some(schedule.every_s),
             last_success_ms: schedule.last_success_ms.filter(|at| *at > 0).max(recorded),
-            to: Some(public_place(&schedule.place)),
+            to: Some(public_location(&schedule.place)),
         },
         None => BackupView {
             scheduled: false,
