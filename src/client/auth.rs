@@ -59,7 +59,7 @@ impl Client {
                 .json(request);
         // Only the response to the first try has a token that the server generates.
         call.optional_key.take_if(|_| request.token.is_none());
-        self.call(call).await?.json()
+        self.clone().protecting_tokens().call(call).await?.json()
     }
 
     /// Serves requests without a token again.

@@ -3,10 +3,12 @@
 //! Promises: the result is a base URL without a trailing slash. An address that has neither a scheme
 //! nor a port is rejected with the cause.
 
+use std::net::IpAddr;
+
 use reqwest::Url;
 
 use super::{ClientError, ClientFiles, ClientTls};
-use tetrarch_runtime::causes;
+use tetrarch_runtime::{causes, redacted};
 
 /// The scheme of connections without TLS.
 pub(super) const PLAIN: &str = "http://";
@@ -27,15 +29,22 @@ pub(super) fn address(url: &str) -> &str {
     url.strip_prefix(PLAIN).or_else(|| url.strip_prefix(TLS)).unwrap_or(url)
 }
 
+/// Returns whether `HOST:PORT` or a URL names this machine by `localhost` or a loopback address.
+pub fn is_loopback(endpoint: &str) -> bool {
+    let Ok(url) = Url::parse(&format!("{PLAIN}{}", address(endpoint.trim()))) else { return false };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
 /// Parses an endpoint. An address without a scheme needs a port: `http` alone would mean port 80. It
-/// uses TLS if the client has files for that.
-pub(super) fn read(text: &str, has_tls_files: bool) -> Result<String, ClientError> {
+/// uses TLS if `is_tls_default`.
+pub(super) fn read(text: &str, is_tls_default: bool) -> Result<String, ClientError> {
     let refused = || ClientError::Endpoint { endpoint: text.to_owned() };
     let bare = text.trim().trim_end_matches('/');
     let url = if bare.contains("://") {
         bare.to_owned()
     } else if has_port(bare) {
-        format!("{}{bare}", if has_tls_files { TLS } else { PLAIN })
+        format!("{}{bare}", if is_tls_default { TLS } else { PLAIN })
     } else {
         return Err(refused());
     };
@@ -61,7 +70,7 @@ fn has_port(address: &str) -> bool {
 pub(super) fn advice(text: &str) -> String {
     let cause = match text.trim() {
         "" => "an endpoint must not be empty".to_owned(),
-        other => format!("\"{other}\" is not an endpoint"),
+        other => format!("\"{}\" is not an endpoint", redacted(other)),
     };
     format!("{cause}; give HOST:PORT, http://HOST:PORT or https://HOST:PORT of a node")
 }
@@ -84,6 +93,17 @@ mod tests {
             assert_eq!(read(text, false).unwrap(), url, "{text}");
         }
         assert_eq!(read("node-1:7101", true).unwrap(), "https://node-1:7101");
+    }
+
+    #[test]
+    fn only_localhost_and_loopback_addresses_are_loopback() {
+        for endpoint in ["localhost:1", "LocalHost:1", "127.0.0.9:1", "[::1]:1", "http://127.0.0.1"]
+        {
+            assert!(is_loopback(endpoint), "{endpoint}");
+        }
+        for endpoint in ["a:1", "0.0.0.0:1", "localhost.a:1", "127.0.0.1.a:1", "localhost:1@a:1"] {
+            assert!(!is_loopback(endpoint), "{endpoint}");
+        }
     }
 
     #[test]

@@ -14,12 +14,13 @@ mod members;
 mod namespaces;
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::call::Target;
-use super::endpoint::{PLAIN, TLS};
+use super::endpoint::{PLAIN, TLS, is_loopback};
 use crate::limits;
 use tetrarch_runtime::Instant;
 use tetrarch_types::NamespaceId;
@@ -34,6 +35,8 @@ pub(super) const DEFAULT_NAMESPACE: NamespaceId = NamespaceId(1);
 #[derive(Debug)]
 pub(super) struct EndpointSelector {
     endpoints: Vec<String>,
+    /// Whether a token may go without TLS only to loopback: the client has one, and no endpoint beyond loopback.
+    is_plain_loopback_only: AtomicBool,
     known: Mutex<Known>,
 }
 
@@ -117,13 +120,28 @@ impl Known {
 
 impl EndpointSelector {
     pub(super) fn new(endpoints: Vec<String>) -> Self {
-        Self { endpoints, known: Mutex::new(Known { outdated: true, ..Known::default() }) }
+        let known = Mutex::new(Known { outdated: true, ..Known::default() });
+        Self { endpoints, is_plain_loopback_only: AtomicBool::new(false), known }
+    }
+
+    /// Records that the client sends a token. Endpoints on loopback, such as a tunnel, do not permit plain HTTP on the
+    /// network, so the client forgets such addresses.
+    pub(super) fn protect_tokens(&self) {
+        if !self.endpoints.iter().all(|endpoint| is_loopback(endpoint)) {
+            return;
+        }
+        self.is_plain_loopback_only.store(true, Ordering::Relaxed);
+        let is_safe = |url: &String| url.starts_with(TLS) || is_loopback(url);
+        let mut known = self.known.lock();
+        known.leaders.retain(|_, url| is_safe(url));
+        known.members.retain(is_safe);
     }
 
     /// The URL of an address that a node has named. A client that uses TLS anywhere uses it for all
     /// such addresses.
     pub(super) fn url(&self, address: &str) -> String {
-        let uses_tls = self.endpoints.iter().any(|endpoint| endpoint.starts_with(TLS));
+        let uses_tls = self.endpoints.iter().any(|endpoint| endpoint.starts_with(TLS))
+            || (self.is_plain_loopback_only.load(Ordering::Relaxed) && !is_loopback(address));
         format!("{}{address}", if uses_tls { TLS } else { PLAIN })
     }
 

@@ -8,6 +8,7 @@ use std::error::Error;
 use super::http_client::tls_advice;
 use super::retry::Answer;
 use super::{LogPosition, endpoint};
+use tetrarch_runtime::redacted;
 use tetrarch_runtime::text::escaped;
 use tetrarch_wire::{BatchResult, LEASES_PATH, Outcome, Problem};
 
@@ -33,7 +34,11 @@ pub enum ClientError {
     #[error("an idempotency key has 1 to 255 printable characters without blanks; choose another")]
     IdempotencyKey,
     /// The request certainly did not reach the node, or the node did not begin it.
-    #[error("{endpoint} cannot be reached ({reason}); is the node running?")]
+    #[error(
+        "{} cannot be reached ({}); is the node running?",
+        redacted(endpoint),
+        redacted(reason)
+    )]
     Unreachable {
         /// The endpoint.
         endpoint: String,
@@ -41,7 +46,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The request may have been sent, and no answer came.
-    #[error("{endpoint} gave no answer ({reason})")]
+    #[error("{} gave no answer ({})", redacted(endpoint), redacted(reason))]
     NoAnswer {
         /// The endpoint.
         endpoint: String,
@@ -57,7 +62,7 @@ pub enum ClientError {
         place: LogPosition,
     },
     /// The response has a form that this client does not know.
-    #[error("{endpoint} answered HTTP {status} without a known body; {}", advice(*status))]
+    #[error("{} answered HTTP {status} without a known body; {}", redacted(endpoint), advice(*status))]
     Strange {
         /// The endpoint.
         endpoint: String,
@@ -71,7 +76,10 @@ pub enum ClientError {
         last: Box<Self>,
     },
     /// The stream ended without its last line: what was received is correct but incomplete.
-    #[error("the response of {endpoint} is incomplete ({reason}); send the request again")]
+    #[error(
+        "the response of {} is incomplete ({reason}); send the request again",
+        redacted(endpoint)
+    )]
     CutOff {
         /// The endpoint.
         endpoint: String,

@@ -110,9 +110,10 @@ impl HttpClient {
         if self.protects_tokens && request.url().scheme() == "http" && carries_token(&request) {
             request.url_mut().set_scheme("https").expect("each URL with http can have https");
         }
-        let Some(tls) = pool.tls.as_ref().filter(|_| request.url().scheme() == "https") else {
+        if request.url().scheme() != "https" {
             return pool.plain.execute(request).await.map_err(SendError::Plain);
-        };
+        }
+        let tls = pool.tls.as_ref().ok_or(SendError::NoAuthority)?;
         let timeout = request.timeout().copied();
         let mut sleep = timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout)));
         let request = hyper::Request::try_from(request).map_err(SendError::Plain)?;
@@ -143,6 +144,8 @@ pub(super) enum SendError {
     Transport(io::Error),
     /// The time of the request is over.
     TimedOut,
+    /// The URL needs TLS, and the client trusts no CA.
+    NoAuthority,
 }
 
 impl SendError {
@@ -156,6 +159,7 @@ impl SendError {
             }
             Self::Transport(error) => error.kind() == io::ErrorKind::ConnectionRefused,
             Self::TimedOut => false,
+            Self::NoAuthority => true,
         }
     }
 
@@ -166,6 +170,7 @@ impl SendError {
             Self::Tls(error) => has_cause(error, |cause| cause.is::<ConnectTimeout>()),
             Self::Transport(error) => error.kind() == io::ErrorKind::TimedOut,
             Self::TimedOut => true,
+            Self::NoAuthority => false,
         }
     }
 
@@ -193,6 +198,10 @@ impl fmt::Display for SendError {
             Self::Tls(error) => error.fmt(f),
             Self::Transport(error) => error.fmt(f),
             Self::TimedOut => f.write_str("timed out"),
+            Self::NoAuthority => f.write_str(
+                "a token needs TLS beyond loopback, and this client trusts no CA: name the cluster's CA file \
+                 (--ca-file), or write http://HOST:PORT to send the token unencrypted",
+            ),
         }
     }
 }
@@ -203,7 +212,7 @@ impl Error for SendError {
             Self::Plain(error) => error.source(),
             Self::Tls(error) => error.source(),
             Self::Transport(error) => error.source(),
-            Self::TimedOut => None,
+            Self::TimedOut | Self::NoAuthority => None,
         }
     }
 }
@@ -266,7 +275,7 @@ pub(super) fn tls_advice(error: &(dyn Error + 'static)) -> Option<String> {
                 .to_owned(),
         ),
         TlsError::InvalidMessage(_) => {
-            Some("it does not speak TLS: use http:// instead of https://, and give no TLS files with a token"
+            Some("it does not speak TLS: use http://HOST:PORT and give no TLS files, which sends a token unencrypted"
                     .to_owned())
         }
         other @ TlsError::InvalidCertificate(

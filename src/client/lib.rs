@@ -127,6 +127,7 @@ use parking_lot::Mutex;
 pub use batch::{BatchOp, BatchOrder, BatchResult, BatchSequence};
 pub use call::Idempotency;
 pub use encoding::{from_base64, from_text, to_base64, to_text};
+pub use endpoint::is_loopback;
 use endpoints::EndpointSelector;
 pub use error::{ClientError, InvalidToken};
 pub use expected_cluster::ExpectedCluster;
@@ -184,7 +185,8 @@ pub type Wrote = WriteResponse;
 /// The settings of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Base URLs of nodes, or `HOST:PORT`, which uses TLS if the client has files for it; at least one.
+    /// Base URLs of nodes, or `HOST:PORT`; at least one. `HOST:PORT` uses TLS if the client has files for it, or if it
+    /// has a token and `HOST` is not loopback.
     pub endpoints: Vec<String>,
     /// The timeout of a call, with all its tries.
     pub timeout: Duration,
@@ -239,6 +241,8 @@ struct Inner {
     http: HttpClient,
     http2: Http2,
     options: ClientOptions,
+    /// The base URLs that the endpoints mean for a client with a token.
+    token_endpoints: Vec<String>,
     connections: ConnectionOptions,
     selector: EndpointSelector,
     members: members::MemberFollower,
@@ -252,6 +256,32 @@ struct Inner {
     node_clocks: batch::NodeClocks,
     /// When [`RetryPolicy::notify`] was called last.
     notified_at: Mutex<Option<Instant>>,
+}
+
+impl Inner {
+    fn new(
+        connections: ConnectionOptions,
+        options: ClientOptions,
+        token_endpoints: Vec<String>,
+        env: &Env,
+    ) -> Result<Self, reqwest::Error> {
+        Ok(Self {
+            http: HttpClient::new(&connections, HttpVersion::Http1)?,
+            http2: Http2::new(&connections)?,
+            selector: EndpointSelector::new(options.endpoints.clone()),
+            options,
+            token_endpoints,
+            connections,
+            members: members::MemberFollower::default(),
+            session: Session::default(),
+            budget: overload::RetryBudget::default(),
+            env: env.clone(),
+            has_answered: AtomicBool::new(false),
+            batch_bytes_max: AtomicUsize::new(usize::MAX),
+            node_clocks: batch::NodeClocks::default(),
+            notified_at: Mutex::default(),
+        })
+    }
 }
 
 impl Client {
@@ -301,42 +331,26 @@ impl Client {
     /// # Ok(client) }
     /// ```
     pub fn with_connections(
-        connections: ConnectionOptions,
+        mut connections: ConnectionOptions,
         mut options: ClientOptions,
         env: &Env,
     ) -> Result<Self, ClientError> {
-        let ConnectionOptions { source, tls, transport } = connections;
-        let has_tls_files = tls.as_ref().is_some_and(ClientTls::has_files);
-        for endpoint in &mut options.endpoints {
-            *endpoint = endpoint::read(endpoint, has_tls_files)?;
+        let has_tls_files = connections.tls.as_ref().is_some_and(ClientTls::has_files);
+        let mut token_endpoints = Vec::new();
+        for text in &mut options.endpoints {
+            token_endpoints.push(endpoint::read(text, has_tls_files || !is_loopback(text))?);
+            *text = endpoint::read(text, has_tls_files)?;
         }
         if options.endpoints.is_empty() {
             return Err(ClientError::Endpoint { endpoint: String::new() });
         }
-        let failed = |error: reqwest::Error| ClientError::refused("start", &error);
-        let tls = match options.endpoints.iter().find(|url| url.starts_with(endpoint::TLS)) {
-            None => tls,
-            Some(endpoint) => Some(tls.map_or_else(|| endpoint::system_tls(endpoint), Ok)?),
-        };
-        let connections = ConnectionOptions { source, tls, transport };
-        let http = HttpClient::new(&connections, HttpVersion::Http1).map_err(failed)?;
-        let http2 = Http2::new(&connections).map_err(failed)?;
-        let selector = EndpointSelector::new(options.endpoints.clone());
-        let inner = Inner {
-            http,
-            http2,
-            options,
-            connections,
-            selector,
-            members: members::MemberFollower::default(),
-            session: Session::default(),
-            budget: overload::RetryBudget::default(),
-            env: env.clone(),
-            has_answered: AtomicBool::new(false),
-            batch_bytes_max: AtomicUsize::new(usize::MAX),
-            node_clocks: batch::NodeClocks::default(),
-            notified_at: Mutex::default(),
-        };
+        if connections.tls.is_none()
+            && let Some(url) = options.endpoints.iter().find(|url| url.starts_with(endpoint::TLS))
+        {
+            connections.tls = Some(endpoint::system_tls(url)?);
+        }
+        let inner = Inner::new(connections, options, token_endpoints, env);
+        let inner = inner.map_err(|error| ClientError::refused("start", &error))?;
         Ok(Self {
             inner: Arc::new(inner),
             policy: RetryPolicy::default(),
@@ -368,6 +382,11 @@ impl Client {
     /// The configured endpoints, each as a base URL.
     pub fn endpoints(&self) -> &[String] {
         &self.inner.options.endpoints
+    }
+
+    /// Returns the base URL at which this client reaches an address that a node advertises.
+    pub fn advertised_url(&self, address: &str) -> String {
+        self.inner.selector.url(address)
     }
 
     /// The client's session: what it has read and written. Pass it to another client with

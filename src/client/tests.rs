@@ -32,6 +32,7 @@ mod retries;
 mod routes;
 mod streams;
 mod tls;
+mod tokens;
 mod transact;
 
 /// The server's reaction to the next request.

@@ -1,6 +1,7 @@
 //! The credentials of a client: a fixed token, a token file, or a certificate.
 //!
 //! Promises: after a 401, files are read again. A token file that cannot be read leaves the last token in use.
+//! A token goes without TLS only to loopback, or to a cluster of which the user wrote an endpoint with `http://`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use reqwest::header::HeaderValue;
 
-use super::{Client, ClientError, InvalidToken};
+use super::{Client, ClientError, ClientFiles, ClientOptions, ClientTls, Inner, InvalidToken};
 use tetrarch_runtime::SecretFile;
 
 const UNAUTHENTICATED: &str = "unauthenticated";
@@ -45,14 +46,14 @@ fn read_header(file: &Path) -> io::Result<HeaderValue> {
 
 impl Client {
     /// Returns the client with this token, which authenticates it to a cluster that requires
-    /// authentication.
+    /// authentication. An endpoint `HOST:PORT` then means `https://`, unless `HOST` is loopback.
     ///
     /// # Errors
     ///
     /// When the token has characters that no token has.
     pub fn with_token(self, token: &str) -> Result<Self, InvalidToken> {
         let token = Token { header: Mutex::new(header_of(token)?), file: None };
-        Ok(Self { authorization: Some(Arc::new(token)), ..self })
+        Ok(Self { authorization: Some(Arc::new(token)), ..self.protecting_tokens() })
     }
 
     /// Returns the client with the token in a file, which it reads again when a node refuses the token. Open watches
@@ -64,7 +65,30 @@ impl Client {
     pub fn with_token_file(self, file: impl Into<PathBuf>) -> io::Result<Self> {
         let file = file.into();
         let token = Token { header: Mutex::new(read_header(&file)?), file: Some(file) };
-        Ok(Self { authorization: Some(Arc::new(token)), ..self })
+        Ok(Self { authorization: Some(Arc::new(token)), ..self.protecting_tokens() })
+    }
+
+    /// Returns the client with the endpoints to which it may send a token. If they differ, it shares nothing with its
+    /// former clones, and starts with their session.
+    pub(super) fn protecting_tokens(mut self) -> Self {
+        let inner = &self.inner;
+        if inner.token_endpoints != inner.options.endpoints {
+            let endpoints = inner.token_endpoints.clone();
+            let options = ClientOptions { endpoints: endpoints.clone(), ..inner.options.clone() };
+            let mut connections = inner.connections.clone();
+            if connections.tls.is_none() {
+                // If the system trusts no CA, each request fails and says so.
+                connections.tls = ClientTls::load(&ClientFiles::default()).ok();
+            }
+            let secure = Inner::new(connections, options, endpoints, &inner.env);
+            let secure = secure.expect("the same settings have created connections before");
+            if let Some(session) = inner.session.get() {
+                secure.session.take(&session);
+            }
+            self.inner = Arc::new(secure);
+        }
+        self.inner.selector.protect_tokens();
+        self
     }
 
     /// Returns the `Authorization` header that the next request gets.

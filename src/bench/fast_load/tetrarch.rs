@@ -79,7 +79,6 @@ impl TetrarchConnections {
         env: &Env,
     ) -> Result<Self, String> {
         let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
-        let scheme = if uses_tls { "https" } else { "http" };
         let (endpoints, view): (Vec<String>, _) = if behaviour.pinned {
             (client.endpoints().to_vec(), ClusterView::default())
         } else {
@@ -88,7 +87,7 @@ impl TetrarchConnections {
             // addresses lead nowhere, or to another cluster.
             let (cluster, mut urls) = (view.cluster.clone().unwrap_or_default(), Vec::new());
             for node in view.nodes.iter().filter(|node| node.reachable) {
-                let url = format!("{scheme}://{}", node.address);
+                let url = client.advertised_url(&node.address);
                 if client.leads_to(&url, &cluster).await {
                     urls.push(url);
                 }
