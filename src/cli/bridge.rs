@@ -8,10 +8,12 @@
 //! Promises: both clusters accept writes all the time. No write is sent back to its origin, since
 //! each cluster receives only what its vector lacks. The bridge has no state, so it may be stopped,
 //! started, or run twice at any time. When a cluster cannot be reached, the bridge retries at its
-//! other nodes without a time limit, also at members that were not named.
+//! other nodes without a time limit, also at members that were not named. It ends if only one of the clusters
+//! requires credentials, unless the user allows that.
 //!
 //! Relies on: export and import for merging.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use clap::Args;
@@ -21,6 +23,7 @@ use super::connection::ConnectionArgs;
 use super::key::NameArgs;
 use super::namespace_export::begin_export;
 use super::namespaces::ClusterArgs;
+use super::other_cluster::open_target::{self, OpenTargetArgs, REQUIRE_TOKENS};
 use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, duration, print};
 use crate::limits::BRIDGE_PAUSE_MAX;
@@ -28,7 +31,7 @@ use tetrarch_client::{Client, ClientError, ExpectedCluster, lacks};
 use tetrarch_local_cluster::Credentials;
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::eventual::identity::{Doubling, ambiguous_actors, would_double};
-use tetrarch_runtime::{Backoff, Env};
+use tetrarch_runtime::{Backoff, Env, redacted};
 use tetrarch_wire::ImportView;
 
 #[derive(Debug, Args)]
@@ -40,6 +43,8 @@ pub(super) struct BridgeArgs {
     to: Vec<String>,
     #[command(flatten)]
     other: OtherClusterArgs,
+    #[command(flatten)]
+    open_target: OpenTargetArgs,
     /// The namespace's name in the other cluster, if it differs.
     #[arg(long, value_name = "NAME")]
     to_ns: Option<String>,
@@ -73,12 +78,15 @@ enum BridgeError {
     Here(ClientError),
     There(ClientError),
     Doubling(Doubling),
+    /// Only one of the clusters requires credentials.
+    Open(CommandError),
 }
 
 #[derive(Debug)]
 struct Bridge {
     here: BridgeEnd,
     there: BridgeEnd,
+    open_target: OpenTargetArgs,
     as_json: bool,
     /// The number of waiting writes last reported for each direction.
     waiting: [u64; 2],
@@ -99,6 +107,7 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
     let mut bridge = Bridge {
         here: side(args.name.get(), connection.credentials()?, &connection.endpoints)?,
         there: side(to_ns, args.other.credentials(connection, &args.to)?, &args.to)?,
+        open_target: args.open_target,
         as_json: args.cluster.json,
         waiting: [0; 2],
         has_compared: false,
@@ -120,8 +129,9 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
                 let text = match &error {
                     BridgeError::Here(cause) => cause.to_string(),
                     BridgeError::Doubling(cause) => cause.to_string(),
+                    BridgeError::Open(refusal) => refusal.text.clone(),
                     BridgeError::There(cause) => {
-                        other_cluster::error_text(bridge.there.name(), cause)
+                        other_cluster::error_text(&bridge.there.name(), cause)
                     }
                 };
                 if args.once || error.is_permanent() {
@@ -173,8 +183,8 @@ impl BridgeEnd {
         Ok(self.client().vector(&self.ns).await?.vector)
     }
 
-    fn name(&self) -> &str {
-        self.client().endpoints().first().map_or("", String::as_str)
+    fn name(&self) -> Cow<'_, str> {
+        redacted(self.client().endpoints().first().map_or("", String::as_str))
     }
 }
 
@@ -183,6 +193,7 @@ impl Bridge {
     async fn pass(&mut self) -> Result<(), BridgeError> {
         let ours = self.here.vector().await.map_err(BridgeError::Here)?;
         let theirs = self.there.vector().await.map_err(BridgeError::There)?;
+        self.check_protection().await?;
         if let (Ok(ours), Ok(theirs)) = (ours.parse(), theirs.parse()) {
             self.check_names(&ours, &theirs).await?;
         }
@@ -194,6 +205,24 @@ impl Bridge {
             self.send(Direction::Here, Some(&ours)).await?;
         }
         Ok(())
+    }
+
+    /// Fails if the writes of a protected cluster would reach an open one. Either can be opened at any time.
+    async fn check_protection(&self) -> Result<(), BridgeError> {
+        let is_open_here = open_target::is_open(self.here.client()).await;
+        let is_open_here = is_open_here.map_err(BridgeError::Here)?;
+        let is_open_there = open_target::is_open(self.there.client()).await;
+        let (protected, open, flag) =
+            match (is_open_here, is_open_there.map_err(BridgeError::There)?) {
+                (false, true) => (self.here.name(), self.there.name(), "--other-token-file"),
+                (true, false) => (self.there.name(), self.here.name(), "--token-file"),
+                (true, true) | (false, false) => return Ok(()),
+            };
+        let danger = format!(
+            "the cluster at {protected} requires tokens, and that at {open} is open to everybody"
+        );
+        let remedy = format!("{REQUIRE_TOKENS} there, and give the bridge {flag} admin.token");
+        self.open_target.permit(&danger, &remedy).map_err(BridgeError::Open)
     }
 
     /// Fails if a merge would drop or double writes, which a node of release 0.3.0 would not refuse.
@@ -238,7 +267,9 @@ impl Bridge {
     ) -> Result<(), CommandError> {
         self.has_compared = false;
         let side = match error {
-            BridgeError::Here(_) | BridgeError::Doubling(_) => &mut self.here,
+            BridgeError::Here(_) | BridgeError::Doubling(_) | BridgeError::Open(_) => {
+                &mut self.here
+            }
             BridgeError::There(_) => &mut self.there,
         };
         let given = side.cluster.endpoints().len();

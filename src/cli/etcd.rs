@@ -11,6 +11,7 @@ use super::backup::Progress;
 use super::connection::print_warning;
 use super::key::NameArgs;
 use super::namespaces::ClusterArgs;
+use super::other_cluster::open_target::{OpenTargetArgs, REQUIRE_TOKENS};
 use super::{CommandError, print};
 use protection::ClusterProtection;
 use remote::{Remote, SourceArgs, TargetArgs};
@@ -49,6 +50,8 @@ pub(super) struct CopyArgs {
     #[arg(long)]
     skip_disk_check: bool,
     #[command(flatten)]
+    open_target: OpenTargetArgs,
+    #[command(flatten)]
     name: NameArgs,
 }
 
@@ -56,6 +59,7 @@ pub(super) struct CopyArgs {
 struct Migration<'a> {
     client: Client,
     protection: ClusterProtection,
+    open_target: OpenTargetArgs,
     is_dry: bool,
     is_json: bool,
     warnings: Vec<String>,
@@ -66,7 +70,16 @@ pub(super) async fn run(
     EtcdCommand::Copy(args): EtcdCommand,
     env: &Env,
 ) -> Result<(), CommandError> {
-    let CopyArgs { mut cluster, source, target, layout, dry_run, skip_disk_check, name } = *args;
+    let CopyArgs {
+        mut cluster,
+        source,
+        target,
+        layout,
+        dry_run,
+        skip_disk_check,
+        open_target,
+        name,
+    } = *args;
     cluster.connection.is_bulk = true;
     let (client, name) = (cluster.connection.client(env)?.with_throttle(), name.get());
     let read = |error| CommandError::read(&error);
@@ -80,6 +93,7 @@ pub(super) async fn run(
     let migration = Migration {
         client,
         protection,
+        open_target,
         is_dry: dry_run,
         is_json: cluster.json,
         warnings: Vec::new(),
@@ -144,7 +158,16 @@ impl Migration<'_> {
         };
         let (source, client, name) =
             (remote.connect(self.env).await?, self.client.clone(), &namespace.name);
-        self.warn(self.protection.as_target(remote.protection(&source, self.env).await, name));
+        let etcd = remote.protection(&source, self.env).await;
+        if etcd.needs_credentials && !self.protection.auth.required {
+            self.open_target.permit(
+                "etcd requires credentials, and this cluster is open to everybody",
+                &format!(
+                    "{REQUIRE_TOKENS}, and run the command again with --token-file admin.token"
+                ),
+            )?;
+        }
+        self.warn(self.protection.as_target(etcd, name));
         let checked = with_progress(async |progress| {
             check_etcd_copy(&source, &client, namespace, checks_disks, progress).await
         });
@@ -178,7 +201,14 @@ impl Migration<'_> {
             _ => CommandError::failed(error.to_string()),
         };
         let (target, client) = (remote.connect(self.env).await?, self.client.clone());
-        self.warn(self.protection.as_source(remote.protection(&target, self.env).await));
+        let etcd = remote.protection(&target, self.env).await;
+        if self.protection.auth.required && !etcd.needs_credentials {
+            self.open_target.permit(
+                "this cluster requires tokens, and etcd is open to everybody",
+                "start etcd with --client-cert-auth, or run `etcdctl auth enable`",
+            )?;
+        }
+        self.warn(self.protection.as_source(etcd));
         let (export, clock) =
             (EtcdExport { client: &client, namespace, target: &target }, &*self.env.clock);
         let checked = with_progress(async |progress| export.check(progress).await);

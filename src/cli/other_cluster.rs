@@ -1,25 +1,24 @@
 //! The credentials for the second cluster of `ns bridge --to` and `ns export --since-of`.
 //!
-//! Promises: with any of these flags, the second cluster gets neither the token nor the certificate of the
-//! first one. Without them it gets both, with a warning for the token; a client with files for TLS sends
-//! that token to no `http://` endpoint.
+//! Promises: the second cluster gets neither the token nor the client certificate of the first one.
+
+pub(super) mod open_target;
 
 use std::path::PathBuf;
 
 use clap::Args;
 
 use super::CommandError;
-use super::connection::{ConnectionArgs, CredentialArgs, ReadToken, print_warning, read_token};
+use super::connection::{ConnectionArgs, CredentialArgs, ReadToken, read_token};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_local_cluster::{Credentials, plain_address};
 use tetrarch_runtime::Env;
 
 /// The files for the other cluster.
-#[derive(Debug, Default, PartialEq, Eq, Args)]
+#[derive(Debug, Args)]
 #[allow(clippy::struct_field_names, reason = "the fields are the names of the flags")]
 pub(super) struct OtherClusterArgs {
-    /// A file with the token for the other cluster [default: the token of this cluster, unless another
-    /// --other-… flag is given].
+    /// A file with the token for the other cluster.
     #[arg(long, value_name = "FILE")]
     other_token_file: Option<PathBuf>,
     /// The CA certificates of the other cluster [default: --ca-file].
@@ -52,23 +51,15 @@ impl OtherClusterArgs {
         own: &ConnectionArgs,
         endpoints: &[String],
     ) -> Result<Credentials, CommandError> {
-        if *self == Self::default() {
-            let mut shared = own.credentials()?;
-            if shared.has_tls_files() && endpoints.iter().any(|url| plain_address(url).is_some()) {
-                shared.token = None;
-            }
-            if shared.token.is_some() {
-                print_warning(
-                    "the other cluster gets the token of this one: name its own with --other-token-file",
-                );
-            }
-            return Ok(shared);
-        }
+        // With files for TLS, a client sends its token to no `http://` endpoint.
+        let is_plain = endpoints.iter().all(|url| plain_address(url).is_some());
+        let own_ca_file = own.credentials.ca_file.clone().filter(|_| !is_plain);
         let files = CredentialArgs {
-            ca_file: self.other_ca_file.clone().or_else(|| own.credentials.ca_file.clone()),
+            ca_file: self.other_ca_file.clone().or(own_ca_file),
             cert_file: self.other_cert_file.clone(),
             key_file: self.other_key_file.clone(),
             token_file: None,
+            secret_file: None,
             token_of_file: ReadToken::default(),
         };
         let token = self.other_token_file.as_deref().map(read_token).transpose()?;

@@ -178,9 +178,9 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     migration.start_node()
 
     put(SOURCE, b"k" * 5000)
-    migration.copy("from", "etcd", error="nothing was copied: 1 keys exceed")
+    migration.copy("from", "--allow-open", "etcd", error="nothing was copied: 1 keys exceed")
     call(SOURCE, "kv/deleterange", {"key": encode(b"k" * 5000)})
-    check(MORE_OPEN in str(migration.copy("from", "--dry-run", "etcd")["warnings"]), "no warning of an open cluster")
+    migration.copy("from", "etcd", error="this cluster is open to everybody")
     run([migration.binary, "auth", "require", "--out=admin.token"])
     os.environ["TETRARCH_TOKEN_FILE"] = "admin.token"
     check(refuses_connection(BASE_PORT + 1, has_certificate=True), "the native port takes etcd's certificates")

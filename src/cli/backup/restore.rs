@@ -89,8 +89,8 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let mut choice = repository.choose(&wanted, &selection, &begun).await.map_err(failed)?;
     choice.raise_etcd_revisions(etcd_revisions_above);
     warn_about(&choice);
-    let saved = choice.lead().access.as_ref();
-    let mut users = AccessRestore::prepare(access, saved, &selection, &client).await?;
+    let saved: Vec<_> = choice.manifests().iter().map(|source| source.access.as_ref()).collect();
+    let mut users = AccessRestore::prepare(access, &saved, &selection, &client).await?;
     if access.users_only {
         return users.finish_alone(&client, &choice.lead().id, cluster.json).await;
     }

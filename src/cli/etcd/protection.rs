@@ -26,10 +26,6 @@ impl ClusterProtection {
     /// Returns the warnings for a copy from an etcd into a namespace.
     pub(super) fn as_target(&self, etcd: Protection, name: &str) -> Vec<String> {
         let (is_required, readers) = (self.auth.required, self.wildcard_readers(name));
-        let open = format!(
-            "etcd requires credentials, but everybody can read {name} through the native API, the web UI, a backup, \
-             and etcd listeners without etcd-client-cert-auth; run `tetrarch auth require`"
-        );
         let wide = format!(
             "a role for several namespaces lets these users read {name}: {}; check them with `tetrarch auth`",
             readers.join(", ")
@@ -37,26 +33,20 @@ impl ClusterProtection {
         let roles = "etcd's users and roles are not copied, and a certificate from etcd-trusted-ca can use all keys: \
             to restrict clients, create their users with `tetrarch auth` instead";
         let warnings = [
-            more_open(etcd.needs_credentials && !is_required, &open),
             more_open(etcd.needs_credentials && is_required && !readers.is_empty(), &wide),
             more_open(
                 etcd.has_tls && !self.has_tls,
-                "etcd uses TLS, but the cluster is reached without it; see docs/guides/tls.md",
+                "etcd uses TLS, but the cluster is reached without it; see docs/guides/security.md",
             ),
             etcd.has_roles.then(|| roles.to_owned()),
         ];
         warnings.into_iter().flatten().collect()
     }
 
-    /// Returns the warnings for a copy to an etcd.
-    pub(super) fn as_source(&self, etcd: Protection) -> Vec<String> {
-        let open = "the cluster requires credentials, but everybody can read etcd; start it with --client-cert-auth";
+    /// Returns the warning for a copy to an etcd.
+    pub(super) fn as_source(&self, etcd: Protection) -> Option<String> {
         let plain = "the cluster uses TLS, but etcd does not; start it with --cert-file";
-        let warnings = [
-            more_open(self.auth.required && !etcd.needs_credentials, open),
-            more_open(self.has_tls && !etcd.has_tls, plain),
-        ];
-        warnings.into_iter().flatten().collect()
+        more_open(self.has_tls && !etcd.has_tls, plain)
     }
 
     /// Returns the users, except administrators, who can read a namespace by a rule that does not name it.
@@ -95,19 +85,17 @@ mod tests {
         );
         assert!(cluster(false, false, "*").as_target(open, "n").is_empty());
         assert!(cluster(true, true, "n").as_target(closed, "n").is_empty());
-        for (cluster, text) in [
-            (cluster(true, false, "n"), "auth require"),
-            (cluster(false, true, "n"), "TLS"),
-            (cluster(true, true, "*"), ": ann;"),
-        ] {
+        for (cluster, text) in
+            [(cluster(false, true, "n"), "TLS"), (cluster(true, true, "*"), ": ann;")]
+        {
             assert!(
                 matches!(&cluster.as_target(closed, "n")[..], [only] if only.contains(text)),
                 "{text}"
             );
         }
         assert_eq!(
-            [open, closed].map(|etcd| cluster(true, true, "n").as_source(etcd).len()),
-            [2, 0]
+            [open, closed].map(|etcd| cluster(true, true, "n").as_source(etcd).is_some()),
+            [true, false]
         );
     }
 }

@@ -8,6 +8,7 @@ use super::protection::Protection;
 use crate::CommandError;
 use crate::connection::read_token;
 use crate::limits::ETCD_CONNECT_TIMEOUT;
+use tetrarch_client::is_loopback;
 use tetrarch_etcd_client::messages::{AuthStatusRequest, NO_END, RangeRequest};
 use tetrarch_etcd_client::{Code, EtcdClient, Status};
 use tetrarch_runtime::Env;
@@ -95,7 +96,9 @@ impl Remote {
         files: ClientFiles,
         user: Option<(String, PathBuf)>,
     ) -> Self {
-        let scheme = if files == ClientFiles::default() { "http" } else { "https" };
+        let protects_password = user.is_some() && !is_loopback(&url);
+        let uses_tls = files != ClientFiles::default() || protects_password;
+        let scheme = if uses_tls { "https" } else { "http" };
         let url = if url.contains("://") { url } else { format!("{scheme}://{url}") };
         Self { flag, url, files, user }
     }
@@ -119,8 +122,12 @@ impl Remote {
             Ok(etcd)
         };
         in_time(connect).await.map_err(|why| {
+            let plain = match url.strip_prefix("https://") {
+                Some(address) => format!(". If it has no TLS, write --{flag} http://{address}"),
+                None => String::new(),
+            };
             CommandError::failed(format!(
-                "cannot use etcd at {url}: {why}; for TLS and users see the flags --{flag}-*"
+                "cannot use etcd at {url}: {why}; for TLS and users see the flags --{flag}-*{plain}"
             ))
         })
     }
@@ -153,4 +160,24 @@ fn read_password(path: &std::path::Path) -> Result<String, CommandError> {
         .map(|text| text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
     line.filter(|line| !line.is_empty())
         .map_or_else(|| read_token(path), |line| Ok(line.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_goes_without_tls_only_to_loopback_or_a_written_scheme() {
+        let root = Some(("root".to_owned(), PathBuf::from("password")));
+        for (given, user, url) in [
+            ("etcd-1:2379", &root, "https://etcd-1:2379"),
+            ("http://etcd-1:2379", &root, "http://etcd-1:2379"),
+            ("127.0.0.1:2379", &root, "http://127.0.0.1:2379"),
+            ("etcd-1:2379", &None, "http://etcd-1:2379"),
+        ] {
+            let remote =
+                Remote::new("from", given.to_owned(), ClientFiles::default(), user.clone());
+            assert_eq!(remote.url, url);
+        }
+    }
 }

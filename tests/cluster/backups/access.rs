@@ -101,17 +101,19 @@ async fn protected() -> Site {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_are_restored_without_tokens_and_an_open_result_is_named() {
+async fn users_are_restored_without_tokens_and_an_open_cluster_is_refused() {
     let (old, new) = tokio::join!(protected(), Site::start());
     let (place, ann) = (old.path("backups"), new.path("old-ann"));
     old.run(&format!("auth create-token --out {ann} ann")).await;
     old.run(&format!("backup create {place}")).await;
 
-    let refused = new.try_as("admin", &format!("backup restore --users {place}")).await;
-    assert!(!refused.success && refused.stderr.contains("auth require"), "{refused:?}");
-    assert!(!new.run("ns list").await.stdout.contains("orders"));
-    let open = new.run(&format!("backup restore --json --ns orders=copy {place}")).await;
-    assert!(open.stderr.contains("OPEN TO EVERYBODY"), "{open:?}");
+    for restore in ["backup restore", "backup restore --users"] {
+        let refused = new.try_as("admin", &format!("{restore} {place}")).await;
+        assert!(!refused.success && refused.stderr.contains("auth require"), "{refused:?}");
+        assert!(!new.run("ns list").await.stdout.contains("orders"));
+    }
+    let open =
+        new.run(&format!("backup restore --json --allow-open --ns orders=copy {place}")).await;
     let access = &serde_json::from_str::<Value>(&open.stdout).unwrap()["access"];
     assert_eq!((&access["open"], &access["backup_required_tokens"]), (&json!(true), &json!(true)));
 

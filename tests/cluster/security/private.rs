@@ -4,9 +4,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
+use tetrarch::runtime::Env;
+use tetrarch_etcd_client::EtcdClient;
+use tetrarch_etcd_client::messages::PutRequest;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch};
+use crate::support::wait::wait_until;
 
 async fn run(args: &[&str]) -> ProgramOutput {
     let ran = tetrarch(args).await;
@@ -103,6 +107,107 @@ async fn each_of_two_clusters_gets_its_own_token() {
         let refused = tetrarch(&[&command[..], &own].concat()).await;
         let names_cluster = refused.stderr.contains(&format!("the other cluster at {there}"));
         assert!(!refused.success && names_cluster, "{}", refused.stderr);
+        // A node says this only to a client that has presented nothing.
+        assert!(refused.stderr.contains("requires a token"), "{}", refused.stderr);
         run(&[&command[..], &own, &["--other-token-file", &other_token]].concat()).await;
     }
+}
+
+/// Starts a node that serves the namespace `config` through etcd's API, and has the eventual namespace `notes`.
+async fn site() -> Cluster {
+    let cluster =
+        Cluster::start(&Shape { etcd_namespaces: vec!["config"], ..Shape::one_node() }).await;
+    let at = cluster.url(1);
+    run(&["ns", "create", "--layout=etcd", "config", "--endpoint", &at]).await;
+    run(&["ns", "create", "--mode=eventual", "--type=lww", "notes", "--endpoint", &at]).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protected_data_is_copied_into_an_open_cluster_only_on_request() {
+    let (protected, open) = tokio::join!(site(), site());
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let token = root.path().join("token").display().to_string();
+    let (closed_at, open_at) = (protected.url(1), open.url(1));
+    let (closed_etcd, open_etcd) = (protected.etcd_url(1, "config"), open.etcd_url(1, "config"));
+    let etcd = EtcdClient::connect(&closed_etcd, None, &Env::system()).await.unwrap();
+    let put = PutRequest { key: "k".into(), value: "hunter2".into(), ..PutRequest::default() };
+    etcd.call(&put).await.unwrap();
+    run(&["kv", "put", "--ns", "notes", "k", "hunter2", "--endpoint", &closed_at]).await;
+    run(&["auth", "require", "--endpoint", &closed_at, "--out", &token]).await;
+    let (from_closed, from_open) =
+        (format!("--endpoint={closed_at} --token-file={token}"), format!("--endpoint={open_at}"));
+    let password = format!("--from-user=admin --from-password-file={token}");
+    let copies = [
+        ("notes", format!("ns bridge --once {from_closed} --to={open_at}")),
+        (
+            "notes",
+            format!("ns bridge --once {from_open} --to={closed_at} --other-token-file={token}"),
+        ),
+        ("config", format!("etcd copy {from_closed} --to={open_etcd}")),
+        ("copy", format!("etcd copy {from_open} --from={closed_etcd} {password}")),
+    ];
+    let read = async |namespace| tetrarch(&["kv", "get", "--ns", namespace, "k", &from_open]).await;
+    for (namespace, line) in &copies {
+        let refused = tetrarch(&line.split(' ').chain([*namespace]).collect::<Vec<_>>()).await;
+        assert!(!refused.success && refused.stderr.contains("--allow-open"), "{line}: {refused:?}");
+        assert!(!read(namespace).await.success, "{line}");
+    }
+    for (namespace, line) in &copies {
+        run(&line.split(' ').chain([*namespace, "--allow-open"]).collect::<Vec<_>>()).await;
+        assert_eq!(read(namespace).await.stdout.trim(), "hunter2", "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_goes_to_a_plain_node_beyond_loopback_only_with_a_written_scheme() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let token = root.path().join("token").display().to_string();
+    run(&["auth", "require", "--endpoint", &cluster.url(1), "--out", &token]).await;
+    // It is no loopback address, but leads to this machine.
+    let address = cluster.url(1).replace("http://127.0.0.1", "0.0.0.0");
+    let refused = tetrarch(&["ns", "list", "--token-file", &token, "--endpoint", &address]).await;
+    assert!(!refused.success && refused.stderr.contains("http://HOST:PORT"), "{refused:?}");
+    run(&["ns", "list", "--token-file", &token, "--endpoint", &format!("http://{address}")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_show_no_secret() {
+    const SECRET: &str = "0123456789abcdef0123456789abcdef01234567";
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let (config, data) = (root.path().join("node.toml"), root.path().join("data"));
+    let check =
+        format!("serve --check --config={} --data-dir={}", config.display(), data.display());
+    for (setting, line) in [
+        (format!("admin_token = \"{SECRET}\""), check.clone()),
+        (format!("admin_token = {SECRET}"), check.clone()),
+        (format!("admin_token_file = \"{SECRET}\""), check.clone()),
+        (format!("admin_token_sha256 = \"{SECRET}\""), check.clone()),
+        (format!("backup_to = \"s3://key:{SECRET}@bucket\""), check.clone()),
+        (format!("join = \"http://admin:{SECRET}@127.0.0.1:1\""), check.clone()),
+        (String::new(), format!("ns list --token-file {SECRET}")),
+        (String::new(), format!("ns list --json --token-file tetrarch_{SECRET}")),
+        (String::new(), format!("ns list tetrarch_{SECRET}")),
+        (String::new(), format!("ns list --endpoint admin:{SECRET}@127.0.0.1:1")),
+        (String::new(), format!("backup list s3://key:{SECRET}@bucket")),
+    ] {
+        std::fs::write(&config, &setting).unwrap();
+        let ran = tetrarch(&line.split(' ').collect::<Vec<_>>()).await;
+        assert!(!ran.success && ran.stderr.contains("error"), "{setting} {line}: {ran:?}");
+        assert!(!format!("{ran:?}").contains(SECRET), "{setting} {line}: {ran:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_shows_no_token() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let data_dirs = [(1, root.path().join("tetrarch_0123456789abcdef"))].into();
+    let cluster = Cluster::start(&Shape { data_dirs, ..Shape::one_node() }).await;
+    let has_directory = async || {
+        let log = cluster.node(1).log();
+        if log.contains("tetrarch_***") { Ok(log) } else { Err(log) }
+    };
+    let log = wait_until("the node logs its data directory", has_directory).await;
+    assert!(!log.contains("0123456789abcdef"), "{log}");
 }

@@ -1,19 +1,17 @@
 //! The part of `tetrarch backup restore` about access: users, roles, and who can read the result.
 //!
-//! Promises: the command says whether the cluster is open to everybody. If the cluster of the backup was not, it
-//! says so before it writes; with `--users` it then writes nothing.
+//! Promises: the command says whether the cluster is open to everybody. It writes nothing to an open cluster unless the
+//! cluster of the backup is known to have been open too, or the user allows it.
 
 use clap::Args;
 use serde_json::{Value, json};
 
 use crate::backup::failed;
+use crate::other_cluster::open_target::{OpenTargetArgs, REQUIRE_TOKENS};
 use crate::{CommandError, print};
 use tetrarch_backup::{AccessPlan, BackupError, SavedAccess, Selection};
 use tetrarch_client::Client;
 use tetrarch_runtime::causes;
-
-/// How an operator protects a cluster.
-const REQUIRE: &str = "run `tetrarch auth require --out admin.token`";
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct AccessArgs {
@@ -23,6 +21,8 @@ pub(super) struct AccessArgs {
     /// Creates these users and roles, and restores no namespace.
     #[arg(long, conflicts_with = "users")]
     pub(super) users_only: bool,
+    #[command(flatten)]
+    open_target: OpenTargetArgs,
 }
 
 /// The access to the cluster of a restore, and what the restore does about it.
@@ -41,13 +41,15 @@ pub(super) struct AccessRestore {
 }
 
 impl AccessRestore {
-    /// Looks at the cluster, and warns if protected data is about to become readable. Writes nothing.
+    /// Looks at the cluster, and fails if protected data would become readable. Writes nothing. `sources` has the
+    /// access in each backup that the restore uses, the lead first.
     pub(super) async fn prepare(
         args: AccessArgs,
-        saved: Option<&SavedAccess>,
+        sources: &[Option<&SavedAccess>],
         selection: &Selection,
         client: &Client,
     ) -> Result<Self, CommandError> {
+        let saved = sources.first().copied().flatten();
         let wants_users = args.users || args.users_only;
         let present = match SavedAccess::read(client).await {
             // The administrator of a namespace may restore it, and may not list users.
@@ -74,24 +76,22 @@ impl AccessRestore {
         };
         let restore = Self {
             is_open: !present.required,
-            was_required: saved.map(|saved| saved.required),
+            was_required: was_required(sources),
             saved_users: saved.map_or(0, |saved| saved.users.len()),
             plan,
             wanted: saved.filter(|_| wants_users).map(|saved| (saved.clone(), selection.clone())),
         };
-        if restore.is_open && restore.was_required == Some(true) && !args.users_only {
-            let danger =
-                "the cluster of the backup required tokens, and this cluster is OPEN TO EVERYBODY";
-            if args.users {
-                return Err(CommandError::failed(format!(
-                    "{danger}, so nothing was restored: {REQUIRE}, and run the command again with \
-                     --token-file admin.token"
-                )));
-            }
-            print::note(format!(
-                "WARNING: {danger}: every client can read and change the restored keys. To prevent that, \
-                 {REQUIRE} now"
-            ));
+        if restore.is_open && restore.was_required != Some(false) && !args.users_only {
+            let source = match restore.was_required {
+                Some(_) => "the cluster of the backup required tokens",
+                None => "the backup is too old to say whether its cluster required tokens",
+            };
+            args.open_target.permit(
+                &format!("{source}, and this cluster is open to everybody"),
+                &format!(
+                    "{REQUIRE_TOKENS}, and run the command again with --token-file admin.token"
+                ),
+            )?;
         }
         Ok(restore)
     }
@@ -138,14 +138,14 @@ impl AccessRestore {
         let state = match (self.is_open, self.was_required) {
             (false, _) => "the cluster requires tokens".to_owned(),
             (true, Some(true)) => format!(
-                "the cluster is OPEN TO EVERYBODY, although that of the backup required tokens: {REQUIRE}"
+                "the cluster is OPEN TO EVERYBODY, although that of the backup required tokens: {REQUIRE_TOKENS}"
             ),
             (true, Some(false)) => format!(
-                "the cluster is open to everybody, as that of the backup was; to protect it, {REQUIRE}"
+                "the cluster is open to everybody, as that of the backup was; to protect it, {REQUIRE_TOKENS}"
             ),
             (true, None) => format!(
                 "the cluster is open to everybody, and the backup does not say whether its cluster was; \
-                 to protect it, {REQUIRE}"
+                 to protect it, {REQUIRE_TOKENS}"
             ),
         };
         let users = match (&self.plan, self.saved_users) {
@@ -190,6 +190,14 @@ impl AccessRestore {
     }
 }
 
+/// Returns whether the cluster required tokens at the time of any of these backups; `None` if they do not say.
+fn was_required(sources: &[Option<&SavedAccess>]) -> Option<bool> {
+    if sources.iter().flatten().any(|saved| saved.required) {
+        return Some(true);
+    }
+    sources.iter().all(Option::is_some).then_some(false)
+}
+
 /// Returns the error of a command that has restored its namespaces, but not all users and roles.
 fn missing(error: &(dyn std::error::Error + 'static)) -> CommandError {
     CommandError::failed(format!(
@@ -231,13 +239,24 @@ mod tests {
         Client::new(options, &Env::system()).unwrap()
     }
 
+    #[test]
+    fn source_is_open_only_if_each_backup_says_so() {
+        let open = SavedAccess::default();
+        let protected = SavedAccess { required: true, ..SavedAccess::default() };
+        assert_eq!(was_required(&[Some(&open), Some(&open)]), Some(false));
+        assert_eq!(was_required(&[Some(&open), Some(&protected)]), Some(true));
+        assert_eq!(was_required(&[Some(&open), None]), None);
+    }
+
     #[tokio::test]
     async fn a_user_who_was_created_during_the_restore_keeps_the_roles() {
         let ann = |role: &str| AuthUser { user: "ann".to_owned(), roles: vec![role.to_owned()] };
         let saved = SavedAccess { required: true, users: vec![ann("admin")], roles: Vec::new() };
         let (before, after) = (cluster_with(Vec::new()), cluster_with(vec![ann("reader")]));
-        let (args, all) = (AccessArgs { users: true, users_only: false }, Selection::new());
-        let mut restore = AccessRestore::prepare(args, Some(&saved), &all, &before).await.unwrap();
+        let open_target = OpenTargetArgs::default();
+        let args = AccessArgs { users: true, users_only: false, open_target };
+        let (sources, all) = ([Some(&saved)], Selection::new());
+        let mut restore = AccessRestore::prepare(args, &sources, &all, &before).await.unwrap();
         assert_eq!(restore.plan.as_ref().unwrap().users, saved.users);
         restore.finish(&after).await.unwrap();
         let plan = restore.plan.unwrap();
