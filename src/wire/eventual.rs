@@ -267,8 +267,8 @@ pub struct ImportView {
     pub known: u64,
     /// Writes that have to wait: for writes that they build on, or because their clock is ahead.
     pub waiting: u64,
-    /// Whether the export held rows instead of writes, because the log of its node did not reach
-    /// back far enough.
+    /// Whether the export held rows instead of writes, because it is a full export or the log of its node did not
+    /// reach back far enough.
     pub by_rows: bool,
     /// The vector of what the node has received now.
     pub vector: String,

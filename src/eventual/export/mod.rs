@@ -1,7 +1,7 @@
 //! Export and import: a replica's content as a stream of bytes that any other replica can read.
 //!
 //! ```text
-//!   writer   operations that the receiver lacks, or all rows if the log does not reach back
+//!   writer   operations that the receiver lacks, or all rows if it lacks all or the log does not reach back
 //!     |
 //!   format   magic, version | header | sections ... | end, with a hash over all before it
 //!     |

@@ -1,7 +1,8 @@
 //! Writes an export file.
 //!
 //! Promises: the file contains only what is flushed and applied (rule R4). It contains operations
-//! if the log reaches back to what the receiver has (R2), and rows otherwise. All rows are of one
+//! if the receiver has some of the writes and the log reaches back to them (R2). Otherwise it contains rows, which
+//! unlike the log have no deleted or overwritten values. All rows are of one
 //! moment, that of a checkpoint: no operations follow them that could cover versions of a later one,
 //! and versions that no vector covers can never be removed. The writer holds one batch or page in
 //! memory, and keeps no part of the log from being trimmed. If that happens, the file ends without its
@@ -87,6 +88,21 @@ impl NamespaceExport {
 
     /// Begins an export of what the shard has and the receiver lacks. Blocks.
     pub fn begin(shard: Shard, name: &str, cluster: u64, request: ExportRequest) -> Self {
+        let vector = shard.vector();
+        let writes = Vector::default().missing(&vector);
+        // A shard without writes has no head row to export.
+        let is_full = writes > 0 && request.since.missing(&vector) == writes;
+        Self::begin_as(shard, name, cluster, request, !is_full)
+    }
+
+    /// Begins an export, which has rows unless `may_use_log`.
+    pub(crate) fn begin_as(
+        shard: Shard,
+        name: &str,
+        cluster: u64,
+        request: ExportRequest,
+        may_use_log: bool,
+    ) -> Self {
         let ExportRequest { since, is_extended } = request;
         let since = proven_since(&shard, since);
         let vector = (*shard.vector()).clone();
@@ -99,7 +115,8 @@ impl NamespaceExport {
             vector: vector.clone(),
             rows: None,
         };
-        let (mut ready, from) = (VecDeque::new(), shard.first_missing_entry(&since));
+        let mut ready = VecDeque::new();
+        let from = shard.first_missing_entry(&since).filter(|_| may_use_log);
         let remaining = match from {
             Some(from) => {
                 // All that the vector covers is in the log by now.

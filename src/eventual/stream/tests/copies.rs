@@ -21,8 +21,13 @@ pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Byte
     export_of(world, node, ExportRequest { since: since.clone(), is_extended: false }).await
 }
 
+/// Exports operations while the log has them, even all of them, as releases up to 0.6.0 do.
 pub(super) async fn export_of(world: &World, node: u64, request: ExportRequest) -> Vec<Bytes> {
-    let mut writer = NamespaceExport::begin(world.shard(node), "space", world.homes(), request);
+    let shard = world.shard(node);
+    written(NamespaceExport::begin_as(shard, "space", world.homes(), request, true)).await
+}
+
+async fn written(mut writer: NamespaceExport) -> Vec<Bytes> {
     let mut copy = Vec::new();
     while let Some(bytes) = writer.next().await.unwrap() {
         copy.push(bytes);
@@ -332,5 +337,52 @@ fn old_format_is_refused_while_a_counter_needs_a_reset() {
         world.write(1, "hits", KeyChange::Delete).await.unwrap();
         assert_eq!(world.shard(1).stats().extended_counters, 0);
         downgrade(&world).await.unwrap();
+    });
+}
+
+/// Exports what the receiver lacks, as a node does.
+async fn export_for(from: &World, receiver: &World) -> Vec<Bytes> {
+    let request = ExportRequest { since: (*receiver.shard(1).vector()).clone(), is_extended: true };
+    written(NamespaceExport::begin(from.shard(1), "space", from.homes(), request)).await
+}
+
+#[test]
+fn full_export_has_no_deleted_or_overwritten_value() {
+    for_seeds(0..2, |seed| async move {
+        for data_type in [DataType::Lww, DataType::Mv] {
+            let (one, other) = two(seed, data_type).await;
+            one.put(1, "gone", "deleted-secret").await;
+            one.write(1, "gone", KeyChange::Delete).await.unwrap();
+            one.put(1, "kept", "old-secret").await;
+            one.write(1, "kept", KeyChange::Delete).await.unwrap();
+            one.put(1, "kept", "current").await;
+            // The receiver's own writes do not make the export a partial one.
+            other.put(1, "own", "v").await;
+            let file = export_for(&one, &other).await;
+            let text = String::from_utf8_lossy(&file.concat()).into_owned();
+            assert!(text.contains("current") && !text.contains("secret"), "{text:?}");
+            import(&other, 1, &file).await.unwrap();
+            assert_eq!(other.value(1, "kept").as_deref(), Some("current"));
+            assert_eq!(other.value(1, "gone"), None);
+        }
+    });
+}
+
+#[test]
+fn counters_stay_exact_after_a_full_export() {
+    for_seeds(0..2, |seed| async move {
+        let (one, other) = two(seed, DataType::Counter).await;
+        import(&other, 1, &export_for(&one, &other).await).await.expect("an empty export");
+        one.add(1, "k", 100).await;
+        one.write(1, "k", KeyChange::Delete).await.unwrap();
+        one.add(1, "k", 5).await;
+        other.add(1, "k", 2).await;
+        let full = export_for(&one, &other).await;
+        assert!(import(&other, 1, &full).await.unwrap().pages > 0);
+        one.add(1, "k", 10).await;
+        let partial = import(&other, 1, &export_for(&one, &other).await).await.unwrap();
+        assert_eq!(partial.pages, 0, "later writes come from the log");
+        import(&other, 1, &full).await.unwrap();
+        assert_eq!(other.value(1, "k").as_deref(), Some("17"));
     });
 }
