@@ -62,8 +62,9 @@ async function ask(path, { method = "GET", headers = {}, body, signal, silenceMs
     throw error;
   });
   if (response.ok || response.status === 300) return response;
+  if (response.status === 401 && access.isKnown) signIn.leave();
   const problem = await jsonOf(response, signal).catch(() => null);
-  if (response.status === 401 && !signIn.isTrying) signIn.open();
+  if (response.status === 401 && !signIn.isTrying && !signIn.isLeaving) signIn.open();
   throw new Refused(response.status, problem ?? {});
 }
 
@@ -175,7 +176,9 @@ const keyPath = (ns, id) => `${spacePath(ns)}/key?key64=${id}`;
 const access = { user: null, rules: [], isKnown: false };
 
 async function learnAccess(signal) {
-  Object.assign(access, await askJson("/v1/auth/self", { signal }), { isKnown: true });
+  const own = await askJson("/v1/auth/self", { signal });
+  if (access.isKnown && own.user !== access.user) return signIn.leave();
+  Object.assign(access, own, { isKnown: true });
 }
 
 function fits(pattern, name) {
@@ -192,6 +195,7 @@ function may(right, ns, key = "") {
 
 const signIn = {
   isTrying: false,
+  isLeaving: false,
   open(reason = "This cluster requires a token. It is kept only until you close this browser tab.") {
     const dialog = document.querySelector("#sign-in");
     if (dialog.open) return;
@@ -216,9 +220,13 @@ const signIn = {
       el("div.row", {}, el("button.first", { type: "submit" }, "Sign in"), el("button", { type: "button", onclick: leave }, "Cancel"))));
     dialog.showModal();
   },
+  /** Forgets the user, and all that the user has seen or typed. Only a new page is sure to have none of that. */
   leave() {
+    signIn.isLeaving = true;
     sessionStorage.removeItem(TOKEN);
-    Object.assign(access, { user: null, rules: [], isKnown: false });
+    // The query has the key and the search.
+    window.history.replaceState(null, "", location.hash.split("?")[0]);
+    document.body.replaceChildren();
     location.reload();
   },
 };

@@ -53,6 +53,7 @@ function draw() {
   isDrawn = true;
   requestAnimationFrame(() => {
     isDrawn = false;
+    if (signIn.isLeaving) return;
     const { view } = state;
     show(document.querySelector("#top"), top(view));
     const main = document.querySelector("#view");
@@ -72,6 +73,15 @@ function connection() {
   return doc ? [severity(doc), `node ${doc.answered_by}, live`] : ["none", "connecting"];
 }
 
+const openProblem = (doc) => doc?.problems.find(({ code }) => code === "open");
+
+/** Says that the cluster is open, with a link to the problem if the node reports one. */
+function openNotice() {
+  const needsNoToken = access.isKnown && access.user === null;
+  if (openProblem(state.doc)) return el("a.open", { key: "open", href: "#/" }, needsNoToken ? "Open to everybody" : "No TLS");
+  return needsNoToken && el("span", { key: "no-token" }, "no token required");
+}
+
 function top(view) {
   const link = ([name, { title }]) => el("a", { href: address(name), "aria-current": name === view ? "page" : null }, title);
   const [colour, text] = connection();
@@ -79,7 +89,7 @@ function top(view) {
     el("a.brand", { href: "#/" }, "Tetrarch"),
     state.doc?.name && el("span.cluster", { key: "name", title: state.doc.name }, state.doc.name),
     el("nav", { key: "views", "aria-label": "Views" }, Object.entries(VIEWS).map(link)),
-    el("div.live", { key: "live" }, el("span", {}, el(`i.dot.${colour}`), text),
+    el("div.live", { key: "live" }, el("span", {}, el(`i.dot.${colour}`), text), openNotice(),
       access.user && [el("span", {}, access.user), sessionStorage.getItem(TOKEN) && el("button.plain", { onclick: signIn.leave }, "Sign out")]),
   ];
 }
@@ -93,10 +103,12 @@ async function follow() {
   const mine = (stream = new AbortController());
   for (let tries = 0; !mine.signal.aborted; tries += 1) {
     try {
-      if (!access.isKnown) await learnAccess(mine.signal);
+      await learnAccess(mine.signal);
       for await (const doc of lines("/v1/cluster/overview?follow=1", mine.signal)) {
         const names = (one) => one?.namespaces.map(({ name }) => name).join();
         const hasOtherNamespaces = names(doc) !== names(state.doc);
+        // A stream goes on when the cluster is opened, but no longer as that of a user.
+        if (state.doc && openProblem(doc)?.title !== openProblem(state.doc)?.title) await learnAccess(mine.signal);
         Object.assign(state, { doc, heardAt: Date.now(), failure: null });
         tries = 0;
         addSample(doc);
@@ -117,7 +129,7 @@ async function follow() {
 
 const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.!?]$/.test(text) ? "" : "."}`;
 
-/** Starts again, with other rights. */
+/** Starts again after a sign-in. */
 function restart() {
   Object.assign(state, { doc: null, failure: null });
   leave();
@@ -153,7 +165,8 @@ document.querySelector("#skip").addEventListener("click", (event) => {
   document.querySelector("#view").focus();
 });
 addEventListener("beforeunload", (event) => {
-  if (entry.isDirty || drafts.size > 0 || isRollbackUnfinished()) event.preventDefault();
+  const hasUnsavedWork = entry.isDirty || drafts.size > 0 || isRollbackUnfinished();
+  if (hasUnsavedWork && !signIn.isLeaving) event.preventDefault();
 });
 document.addEventListener("keydown", (event) => {
   const isTyping = event.target.matches("input, textarea, select");
