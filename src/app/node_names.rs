@@ -2,9 +2,11 @@
 //! overlook a member of an existing one.
 //!
 //! Promises: an outage of DNS never counts as the absence of a node. A node is absent if the name server says that its
-//! name does not exist. In Kubernetes without upstream name servers, the lookup of an absent pod fails instead. There
-//! the parent domain, a headless Service, has the addresses of all pods. So a node is also absent if that domain
-//! resolves, and each of its addresses belongs to another node.
+//! name does not exist, in any search domain. In Kubernetes without upstream name servers, the lookup of an absent pod
+//! fails instead. There the parent domain, a headless Service, has the addresses of all pods. So a node is also absent
+//! if that domain resolves, and each of its addresses belongs to another node with the same port.
+
+mod search_list;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,7 +29,7 @@ pub(super) enum Presence {
 }
 
 /// The result of the lookup of one name.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 enum Lookup {
     Found(BTreeSet<IpAddr>),
     NoSuchName,
@@ -67,8 +69,11 @@ impl NodeNames {
             return false;
         };
         let mut of_others = BTreeSet::new();
-        for lookup in self.nodes.values() {
-            if let Lookup::Found(addresses) = lookup {
+        for (other, lookup) in &self.nodes {
+            // A node with another port may share the machine of this one.
+            if let Lookup::Found(addresses) = lookup
+                && port(other) == port(address)
+            {
                 of_others.extend(addresses);
             }
         }
@@ -81,12 +86,53 @@ fn parent(address: &str) -> Option<&str> {
     address.split_once('.').map(|(_, parent)| parent)
 }
 
+fn port(address: &str) -> Option<&str> {
+    address.rsplit_once(':').map(|(_, port)| port)
+}
+
 async fn look_up_all(addresses: BTreeSet<&str>) -> BTreeMap<String, Lookup> {
-    let lookups = join_all(addresses.iter().map(|address| look_up_one(address))).await;
+    let domains = search_list::read();
+    let lookups = addresses.iter().map(|address| look_up_one(address, domains.as_deref(), resolve));
+    let lookups = join_all(lookups).await;
     addresses.into_iter().map(str::to_owned).zip(lookups).collect()
 }
 
-async fn look_up_one(address: &str) -> Lookup {
+/// Looks up a `HOST:PORT`. `domains` is the resolver's search list, or `None` if that is not known.
+///
+/// The resolver tries several names, and may report only what the last one has brought: glibc says "no such name"
+/// although the query for the right one has timed out. So each of them is asked for again, as an absolute name.
+async fn look_up_one<F: Future<Output = Lookup>>(
+    address: &str,
+    domains: Option<&[String]>,
+    resolve: impl Fn(String) -> F,
+) -> Lookup {
+    let lookup = resolve(address.to_owned()).await;
+    if lookup != Lookup::NoSuchName {
+        return lookup;
+    }
+    let Some(domains) = domains else { return Lookup::Failed };
+    let mut result = Lookup::NoSuchName;
+    for lookup in join_all(absolute_names(address, domains).into_iter().map(resolve)).await {
+        match lookup {
+            Lookup::Found(_) => return lookup,
+            Lookup::Failed => result = Lookup::Failed,
+            Lookup::NoSuchName => {}
+        }
+    }
+    result
+}
+
+/// Returns all that the resolver may try for a `HOST:PORT`; nothing if its host is absolute already.
+fn absolute_names(address: &str, domains: &[String]) -> Vec<String> {
+    let Some((host, port)) = address.rsplit_once(':') else { return Vec::new() };
+    if host.ends_with('.') {
+        return Vec::new();
+    }
+    let in_domains = domains.iter().map(|domain| format!("{host}.{domain}.:{port}"));
+    in_domains.chain([format!("{host}.:{port}")]).collect()
+}
+
+async fn resolve(address: String) -> Lookup {
     match tokio::time::timeout(FOUNDING_LOOKUP_MAX, lookup_host(address)).await {
         Ok(Ok(found)) => Lookup::Found(found.map(|address| address.ip()).collect()),
         Ok(Err(error)) if NO_SUCH_NAME.iter().any(|text| error.to_string().contains(text)) => {
@@ -110,6 +156,34 @@ mod tests {
             [("kv-0.nodes:1".to_owned(), found(&[1])), ("kv-3.nodes:1".to_owned(), of_node)];
         let parents = [("nodes:1".to_owned(), of_parent)];
         NodeNames { nodes: nodes.into(), parents: parents.into() }.presence("kv-3.nodes:1")
+    }
+
+    /// Looks up a pod for which the resolver says "no such name", as it does for all absolute names but one.
+    async fn look_up_pod(in_own_domain: fn() -> Lookup) -> Lookup {
+        let domains = ["default.svc.cluster.local".to_owned(), "cluster.local".to_owned()];
+        let resolve = |name: String| {
+            let is_own = name == "kv-3.nodes.default.svc.cluster.local.:1";
+            std::future::ready(if is_own { in_own_domain() } else { Lookup::NoSuchName })
+        };
+        look_up_one("kv-3.nodes:1", Some(&domains), resolve).await
+    }
+
+    #[tokio::test]
+    async fn name_is_absent_only_if_each_search_domain_says_so() {
+        assert_eq!(look_up_pod(|| Lookup::NoSuchName).await, Lookup::NoSuchName);
+        assert_eq!(look_up_pod(|| Lookup::Failed).await, Lookup::Failed);
+        assert_eq!(look_up_pod(|| found(&[4])).await, found(&[4]));
+        let no_such_name = |_name| std::future::ready(Lookup::NoSuchName);
+        assert_eq!(look_up_one("kv-3.nodes:1", None, no_such_name).await, Lookup::Failed);
+    }
+
+    #[test]
+    fn node_with_another_port_does_not_explain_an_address_of_the_domain() {
+        let nodes =
+            [("kv-0.nodes:2".to_owned(), found(&[1])), ("kv-3.nodes:1".to_owned(), Lookup::Failed)];
+        let parents = [("nodes:1".to_owned(), found(&[1]))];
+        let names = NodeNames { nodes: nodes.into(), parents: parents.into() };
+        assert_eq!(names.presence("kv-3.nodes:1"), Presence::Unknown);
     }
 
     #[test]
