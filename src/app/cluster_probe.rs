@@ -2,10 +2,13 @@
 //!
 //! The *founders*, the nodes that create a cluster, must not create a second one beside an existing one. So they first
 //! wait until each node in the setting `founding-probe` has answered that it has no cluster, or is absent from DNS.
+//! Then they look for backups (`backups`).
 //!
 //! Promises: a node that is still reading its files is not taken for one without a cluster. The requests need no token,
 //! and work with nodes of release 0.3.0 and later. A node in `founding-probe` has to answer only once, since one that
 //! cannot join may exit and restart meanwhile.
+
+mod backups;
 
 use std::time::Duration;
 
@@ -17,6 +20,7 @@ use super::join;
 use super::node_names::{NodeNames, Presence};
 use super::own_cluster::address_of;
 use crate::app::limits::FOUNDING_PROBE_MAX;
+use backups::BackupProbe;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_config::{BootstrapSettings, Config};
 use tetrarch_consensus::membership::bootstrap::{ClusterProbe, ProbeResult};
@@ -37,13 +41,15 @@ pub(super) async fn cluster_at(
     client.read_cluster_at(url, timeout).await
 }
 
-/// The probe of the nodes that the setting `founding-probe` names.
+/// The probe of the nodes that the setting `founding-probe` names, and of the backup location.
 pub(super) struct FoundingProbe {
     /// `None` if the setting names no node.
     client: Option<Client>,
     unanswered: Vec<String>,
     /// The `HOST:PORT` of the founders, and of all nodes in the setting.
     known: Vec<String>,
+    /// `None` without `backup-to`.
+    backups: Option<BackupProbe>,
 }
 
 impl FoundingProbe {
@@ -56,10 +62,20 @@ impl FoundingProbe {
         let client = if urls.is_empty() { None } else { Some(join::client(config, urls, env)?) };
         let founders = settings.members.iter().map(|(_, address)| address.clone());
         let known = founders.chain(urls.iter().map(|url| address_of(url).to_owned())).collect();
-        Ok(Self { client, unanswered: urls.clone(), known })
+        let location = config.backup.as_ref().map(|backup| backup.schedule.place.clone());
+        let backups = location.map(|location| BackupProbe::new(location, env));
+        Ok(Self { client, unanswered: urls.clone(), known, backups })
     }
 
     async fn ask_all(&mut self) -> ProbeResult {
+        let of_nodes = self.ask_nodes().await;
+        match &mut self.backups {
+            Some(backups) if of_nodes == ProbeResult::NoCluster => backups.run().await,
+            _ => of_nodes,
+        }
+    }
+
+    async fn ask_nodes(&mut self) -> ProbeResult {
         let Some(client) = &self.client else { return ProbeResult::NoCluster };
         let urls = self.unanswered.clone();
         let names = NodeNames::look_up(&self.known).await;
@@ -70,7 +86,13 @@ impl FoundingProbe {
                 Answer::NoSuchNode => {}
                 Answer::NoCluster => self.unanswered.retain(|other| *other != url),
                 Answer::Member { cluster } => return ProbeResult::Member { url, cluster },
-                Answer::Unknown { reason } => result = ProbeResult::Unanswered { reason },
+                Answer::Unknown { reason } => {
+                    let reason = format!(
+                        "it creates no cluster before all nodes in `founding-probe` have answered, since one may \
+                         belong to an existing cluster. Start this one, or remove it from the setting: {reason}"
+                    );
+                    result = ProbeResult::Unanswered { reason };
+                }
             }
         }
         result

@@ -24,6 +24,12 @@ pub const FOUNDING_LOOKUP_MAX: Duration = Duration::from_secs(120);
 /// How long each request to a node in `founding-probe` may take.
 pub const FOUNDING_PROBE_MAX: Duration = Duration::from_secs(15);
 
+/// How long the first founder waits for its backup location before it reports that there is no answer.
+pub const FOUNDING_BACKUPS_MAX: Duration = Duration::from_secs(10);
+
+/// The pause before it reads a backup location again that has failed.
+pub const FOUNDING_BACKUPS_RETRY: Duration = Duration::from_secs(2);
+
 /// How long a planned stop waits for the transfer of its leaderships.
 pub const STOP_LEADER_TRANSFER_MAX: Duration = Duration::from_secs(2);
 

@@ -61,6 +61,17 @@ pub enum BootstrapError {
         /// The id of its cluster.
         cluster: String,
     },
+    /// This node would create a cluster, and its backup location has backups.
+    #[error(
+        "this node creates no cluster, because its data directory is empty while {location} (backup-to) has \
+         backups: check first that the volumes of all nodes are mounted and --data-dir is right. If all disks are \
+         lost, or this is meant to be another cluster, set backup-to to a new location on all nodes. \
+         `tetrarch backup restore` then gets the data from the old one"
+    )]
+    BackupsExist {
+        /// The backup location.
+        location: String,
+    },
     /// The bootstrap record or a refusal could not be stored.
     #[error("cannot store the identity of the data directory")]
     Storage(#[from] StorageError),

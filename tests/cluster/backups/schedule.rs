@@ -124,9 +124,9 @@ async fn old_backups_are_pruned_while_others_postpone_the_schedule() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_scheduled_backup_is_logged() {
-    let flags = vec!["--backup-to", "/dev/null/backups", "--backup-every", "1s"];
-    let shape = Shape { groups: Some(1), flags, ..Shape::one_node() };
-    let cluster = Cluster::start(&shape).await;
+    // No cluster is created with such a location.
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    restart_with(&mut cluster, &["--backup-to", "/dev/null/backups", "--backup-every", "1s"]).await;
     wait_until("the error is logged", async || {
         let log = cluster.node(1).log();
         let is_there = log.contains("ERROR") && log.contains("a scheduled backup failed");
@@ -159,18 +159,14 @@ async fn node_serves_and_stops_while_its_backup_directory_hangs() {
 async fn new_cluster_neither_counts_nor_removes_older_backups() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let dir: &'static str = root.path().display().to_string().leak();
-    let flags = vec!["--backup-to", dir, "--backup-every", "24h", "--backup-keep", "1"];
-    let shape = Shape { groups: Some(1), flags, ..Shape::one_node() };
-    let old =
-        Cluster::start(&Shape { flags: Vec::new(), groups: Some(1), ..Shape::one_node() }).await;
+    let shape = Shape { groups: Some(1), ..Shape::one_node() };
+    let old = Cluster::start(&shape).await;
     let made = tetrarch(&["backup", "create", "--endpoint", &old.url(1), dir]).await;
     assert!(made.success, "{made:?}");
-    let new = Cluster::start(&shape).await;
-    wait_until("the new cluster has made a backup and cleaned up", async || {
-        let is_done = new.node(1).count_in_log("checked for old backups") > 0;
-        if is_done { Ok(()) } else { Err(new.node(1).tail()) }
-    })
-    .await;
+    let mut new = Cluster::start(&shape).await;
+    let flags = ["--backup-to", dir, "--backup-every", "24h", "--backup-keep", "1"];
+    restart_with(&mut new, &flags).await;
+    wait_pruned(&new).await;
     let ids = backups(dir).await;
     assert!(ids.len() == 2 && ids.iter().any(|id| id == made.stdout.trim()), "{ids:?}");
 }

@@ -1,5 +1,5 @@
-//! Founders create no cluster beside the members of an existing one, and a directory that has never been in a cluster
-//! follows the present settings.
+//! Founders create no cluster beside the members or backups of an existing one, and a directory that has never been in
+//! a cluster follows the present settings.
 
 use std::fs;
 use std::path::Path;
@@ -163,6 +163,48 @@ async fn probe_finds_a_member_that_cannot_call_and_the_advice_works() {
         assert_eq!(cluster.api.get(&cluster.url(1), b"key").await.unwrap().text(), "value");
         cluster.kill(1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn founders_create_no_cluster_beside_backups_and_the_advice_works() {
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;
+    cluster.api.put_surely(&cluster.url(1), b"key", "value".into()).await;
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let old = root.path().join("old").display().to_string();
+    let made = tetrarch(&["backup", "create", &old, "--endpoint", &cluster.url(1)]).await;
+    assert!(made.success, "{}", made.stderr);
+    lose_founders(&mut cluster);
+    start_founders(&mut cluster, &["--backup-to", &old]);
+    assert_refused(cluster.node_mut(1), "(backup-to) has backups").await;
+
+    let port = ports::free(1)[0];
+    let flags = [format!("--founders=1=127.0.0.1:{port}"), format!("--backup-to={old}")];
+    let data_dir = root.path().join("single");
+    let mut single = Node::new(1, port, &data_dir, root.path(), &flags);
+    single.start();
+    assert_refused(&mut single, "(backup-to) has backups").await;
+
+    cluster.kill(2);
+    cluster.kill(3);
+    let new = root.path().join("new").display().to_string();
+    start_founders(&mut cluster, &["--backup-to", &new]);
+    cluster.wait_all_ready().await;
+    let restored = tetrarch(&["backup", "restore", &old, "--endpoint", &cluster.url(1)]).await;
+    assert!(restored.success, "{}", restored.stderr);
+    assert_eq!(cluster.api.get(&cluster.url(1), b"key").await.unwrap().text(), "value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn founders_wait_for_a_backup_location_that_cannot_be_read() {
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;
+    lose_founders(&mut cluster);
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let (link, unmounted) = (root.path().join("backups"), root.path().join("unmounted"));
+    std::os::unix::fs::symlink(&unmounted, &link).unwrap();
+    start_founders(&mut cluster, &["--backup-to", link.to_str().unwrap()]);
+    wait_unready(&cluster, &cluster.url(1), "before it can use the backup location").await;
+    fs::create_dir(&unmounted).unwrap();
+    cluster.wait_all_ready().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

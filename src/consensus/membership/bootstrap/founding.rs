@@ -10,7 +10,7 @@
 //! 1. All founders are connected. One that a member has refused stops, and stays refused after a restart.
 //! 2. They have been connected for [`BootstrapPlan::wait`], in which every member that reaches a founder calls it.
 //!    A member that knows another node at this address cannot refuse the founder, so its call restarts the wait.
-//! 3. The [`ClusterProbe`] finds no member among the other nodes that the settings name.
+//! 3. The [`ClusterProbe`] finds no member among the other nodes that the settings name, and no backup.
 //!
 //! Promises: a directory that has met a member of an existing cluster creates none. A member that neither calls in time
 //! nor is probed remains unknown; health reports it when it calls later.
@@ -28,16 +28,16 @@ use tetrarch_runtime::{Instant, boxed};
 const MISDIRECTED_CALLS: &str = "it creates no cluster while nodes keep calling another node at its address: they may \
     belong to an existing cluster that has lost this disk. Recover that cluster, or stop its nodes (founding-wait)";
 
-/// Asks nodes that are no founders whether they belong to a cluster.
+/// Looks for signs of an existing cluster: at nodes that are no founders, and in the backup location.
 pub trait ClusterProbe: Send {
-    /// Asks the nodes that have not answered yet.
+    /// Asks those that have not answered yet.
     fn run(&mut self) -> BoxFuture<'_, ProbeResult>;
 }
 
 /// What a [`ClusterProbe`] has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// All nodes that exist have answered, and none belongs to a cluster.
+    /// All nodes that exist have answered, none belongs to a cluster, and there is no backup.
     NoCluster,
     /// A node belongs to a cluster.
     Member {
@@ -46,9 +46,14 @@ pub enum ProbeResult {
         /// The id of its cluster.
         cluster: String,
     },
-    /// A node exists, and has not answered.
+    /// The backup location has backups.
+    Backups {
+        /// The location.
+        location: String,
+    },
+    /// A node or the backup location has not answered.
     Unanswered {
-        /// Which one, and what has failed.
+        /// What this node waits for, and what an operator can do.
         reason: String,
     },
 }
@@ -119,12 +124,12 @@ impl Bootstrap {
                 self.store_refusal(RefusalCode::ClusterExists, &error.to_string())?;
                 return Err(error);
             }
+            // No refusal is stored: each start finds the backups again, until the location is changed.
+            ProbeResult::Backups { location } => {
+                return Err(BootstrapError::BackupsExist { location });
+            }
             ProbeResult::Unanswered { reason } => {
-                self.report(&format!(
-                    "it creates no cluster before all nodes in `founding-probe` have answered, since \
-                     one may belong to an existing cluster. Start this one, or remove it from the \
-                     setting: {reason}"
-                ));
+                self.report(&reason);
                 return Ok(());
             }
         }
