@@ -162,15 +162,15 @@ impl Catalog {
             );
         }
         if u64::try_from(left).is_ok_and(|left| left < copies) {
-            let nodes =
-                if left == 1 { "is 1 node".to_owned() } else { format!("are {left} nodes") };
-            return refuse(
-                RejectionCode::TooFewNodes,
+            let reason = if left == 1 {
+                format!("without node {node} each key would have a single copy; add a node first")
+            } else {
                 format!(
-                    "without node {node} there {nodes} for {copies} copies of each key; add a node \
+                    "without node {node} there are {left} nodes for {copies} copies of each key; add a node \
                      first, or lower the number of copies: tetrarch cluster set --replicas {left}"
-                ),
-            );
+                )
+            };
+            return refuse(RejectionCode::TooFewNodes, reason);
         }
         Ok(())
     }

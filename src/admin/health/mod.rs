@@ -11,6 +11,7 @@
 mod backup_location;
 mod changes;
 mod clocks;
+mod copies;
 mod divergence;
 mod drains;
 mod forks;
@@ -228,6 +229,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(groups::problems(facts, &groups));
     found.extend(homes::problems(facts, &groups));
     found.extend(nodes::problems(facts, &groups));
+    found.extend(copies::problem(facts));
     found.extend(sick::problems(facts));
     found.extend(changes::problems(facts));
     found.extend(drains::problems(facts));

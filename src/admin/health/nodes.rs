@@ -1,19 +1,15 @@
-//! Problems of nodes: unreachable ones, releases, too few of them.
+//! Problems of nodes: unreachable ones, and releases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::groups::{Assessment, Availability};
-use super::text::{capitalized, count, count_groups, names, nodes};
+use super::text::{capitalized, count_groups, nodes};
 use super::{Facts, Problem, Severity, Subject, links, sick};
 use crate::cluster::NodeInfo;
 use tetrarch_model::NodeId;
 use tetrarch_model::zone::is_in_zone;
 use tetrarch_placement::NodeState;
 use tetrarch_placement::waits::Wait;
-use tetrarch_runtime::CollectBTree;
-
-/// The fewest voters of which one can fail.
-const VOTERS_FOR_A_FAILURE: usize = 3;
 
 pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     let mut found = Vec::from_iter(starting(facts));
@@ -26,7 +22,6 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     found.extend(super::clocks::problems(facts));
     found.extend(releases(facts));
     found.extend(upgrade(facts));
-    found.extend(too_few(facts));
     found
 }
 
@@ -264,68 +259,4 @@ fn upgrade(facts: &Facts) -> Option<Problem> {
         },
         command: upgrade.waits_for.is_none().then(|| "tetrarch cluster finalize".to_owned()),
     })
-}
-
-fn too_few(facts: &Facts) -> Option<Problem> {
-    let holds = |node: &&NodeInfo| {
-        matches!(node.state, NodeState::Active | NodeState::Joining) && !node.is_reader
-    };
-    let holders: BTreeSet<&NodeId> =
-        facts.present_nodes().filter(holds).map(|n| &n.id).collect_btree();
-    let (nodes, wanted) = (holders.len(), usize::try_from(facts.replicas).unwrap_or(usize::MAX));
-    if nodes == 0 || nodes >= wanted {
-        return None;
-    }
-    let holders: Vec<&NodeId> = holders.into_iter().collect();
-    let readers = facts.present_nodes().filter(|node| node.is_reader).map(|node| node.id);
-    let readers: Vec<NodeId> = readers.collect();
-    if nodes < VOTERS_FOR_A_FAILURE && !readers.is_empty() {
-        return Some(too_few_voters(&holders, readers));
-    }
-    let effect = match nodes {
-        1 => {
-            "If the disk of this node is lost, all data is lost. While the node is down, nothing is served."
-        }
-        2 => "Each write needs both nodes: if one of them fails, nothing can be written.",
-        _ => "The cluster survives fewer failures than intended.",
-    };
-    Some(Problem {
-        code: "too_few_nodes",
-        severity: Severity::Notice,
-        subject: Subject::default(),
-        title: format!(
-            "Each key has {nodes} instead of {wanted} copies: {} hold{} all data",
-            names(&holders),
-            if nodes == 1 { "s" } else { "" }
-        ),
-        since_ms: None,
-        effect: effect.to_owned(),
-        remedy: format!(
-            "Start {} more with `tetrarch serve --join`: the replicas are then created automatically. If a lower \
-             replication factor is enough, change the setting.",
-            count(wanted - nodes, "node")
-        ),
-        command: Some(format!("tetrarch cluster set --replicas {nodes}")),
-    })
-}
-
-/// Returns the problem that the cluster survives no failure, although readers could vote.
-fn too_few_voters(voters: &[&NodeId], readers: Vec<NodeId>) -> Problem {
-    let (vote, one) = if voters.len() == 1 { ("votes", "it") } else { ("vote", "one of them") };
-    Problem {
-        code: "too_few_nodes",
-        severity: Severity::Warning,
-        subject: Subject::default(),
-        title: format!("Only {} {vote}", names(voters)),
-        since_ms: None,
-        effect: format!(
-            "While {one} is down, nothing can be written to linearizable namespaces. Read replicas have copies, but \
-             do not take over."
-        ),
-        remedy: format!(
-            "Restart {} without `--reader`, or start more nodes with `tetrarch serve --join`.",
-            nodes(readers)
-        ),
-        command: None,
-    }
 }

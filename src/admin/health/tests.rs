@@ -13,6 +13,7 @@ use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::testing::status;
 
 mod changes;
+mod copies;
 pub(crate) mod homes;
 
 const NOW: u64 = 1_700_000_000_000;

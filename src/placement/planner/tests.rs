@@ -355,6 +355,15 @@ fn a_removal_that_would_cost_copies_is_refused() {
 }
 
 #[test]
+fn refusal_of_a_removal_advises_no_single_copy() {
+    let mut cluster = Cluster::new(2, 4, 3);
+    let remove = CatalogCommand::Placement(PlacementCommand::RemoveNode { node: NodeId(1) });
+    let reply = cluster.catalog.apply(&remove);
+    let CatalogReply::Refused { reason, .. } = reply else { panic!("{reply:?}") };
+    assert!(reason.ends_with("a single copy; add a node first"), "{reason}");
+}
+
+#[test]
 fn hot_groups_get_different_leaders() {
     let mut cluster = Cluster::new(3, 6, 3);
     // Groups 1 and 4 are led by the same node.

@@ -88,10 +88,12 @@ fn costs_copy(before: &Forecast, after: &Forecast, node: NodeId) -> Option<Strin
         entry.replicas.iter().filter(|node| before.facts.silent_ms(**node) == 0).count()
     });
     let copies = live.max()?.min(usize::try_from(after.catalog.replicas).unwrap_or(usize::MAX));
+    let other_ways =
+        if left > 1 { "add a node, or lower the number of copies" } else { "or add a node" };
     (left < copies && !silent.is_empty()).then(|| {
         format!(
             "without node {node}, too few nodes answer for {copies} copies of each key: start {} \
-             first, add a node, or lower the number of copies",
+             first, {other_ways}",
             listed("node", &silent)
         )
     })
