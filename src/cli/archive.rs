@@ -31,12 +31,17 @@ pub(super) struct ArchiveArgs {
     #[arg(long, default_value = "1m", value_parser = super::duration)]
     every: Duration,
     /// The interval between full backups. A restore reads one backup and all changes after it.
-    #[arg(long, default_value = "24h", value_parser = super::duration)]
+    #[arg(long, default_value = "24h", value_parser = backup_interval)]
     backup_every: Duration,
     /// The backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX.
     #[arg(value_name = "LOCATION")]
     place: OsString,
+}
+
+/// Parses the interval between full backups. It needs a unit, since a prune keeps only the newest ones.
+fn backup_interval(text: &str) -> Result<Duration, String> {
+    super::duration(tetrarch_units::require_unit(text).map_err(|error| error.to_string())?)
 }
 
 /// What the next step needs.

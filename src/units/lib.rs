@@ -17,6 +17,11 @@ pub enum UnitError {
     /// The text is no duration.
     #[error("not a duration; give for example 500ms, 5s, 1h30m or 30d")]
     Duration,
+    /// The text is a plain number, where a duration needs a unit.
+    #[error(
+        "this duration needs a unit, since a wrong guess loses data; give for example 30m, 24h or 7d"
+    )]
+    NoUnit,
     /// The text is no size.
     #[error("not a size; give for example 4096, 512KiB, 100MB or 1GiB")]
     Size,
@@ -37,6 +42,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     let is_safe = !text.contains('M') && !sum_may_overflow(text);
     let composed = || is_safe.then(|| humantime::parse_duration(text).ok()).flatten();
     simple.or_else(composed).ok_or(UnitError::Duration)
+}
+
+/// Refuses a plain number other than zero, and returns any other text for [`parse_duration`] to judge.
+///
+/// It guards each duration after which data is deleted: whoever means days by `7` must not get seconds.
+pub fn require_unit(text: &str) -> Result<&str, UnitError> {
+    match one_unit(text, SECOND) {
+        Some(_) if text.contains(|digit| matches!(digit, '1'..='9')) => Err(UnitError::NoUnit),
+        _ => Ok(text),
+    }
 }
 
 /// Parses how long ago something was. It needs a unit, since a bare number could be a Unix time.
@@ -104,6 +119,16 @@ mod tests {
         ];
         for (text, ms) in cases {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_zero_needs_no_unit_where_data_is_deleted() {
+        for text in ["1", "24", "+7", "0.5", "7.", "0.0000000001"] {
+            assert_eq!(require_unit(text), Err(UnitError::NoUnit), "{text}");
+        }
+        for text in ["0", "0.0", "0s", "1s", "1h30m", "7d", "never"] {
+            assert_eq!(require_unit(text), Ok(text));
         }
     }
 

@@ -58,6 +58,9 @@ fn mistakes_get_the_right_advice() {
         ("--endpoint a:1 dev", "unexpected argument '--endpoint'"),
         ("--endpoint", "Usage:"),
         ("lease grant 60 --ttl 5", "cannot be used with"),
+        ("ns set orders --history 7", "needs a unit"),
+        ("cluster set --replace-after 15", "needs a unit"),
+        ("backup archive --backup-every 1 /backups", "needs a unit"),
     ] {
         let error = meaning(typed).unwrap_err();
         assert!(error.contains(advice), "{typed}: {error}");

@@ -20,7 +20,7 @@ use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::idempotency;
 use crate::request::parse::refuse_query;
-use crate::request::parse::time::{duration_of, duration_text};
+use crate::request::parse::time::{duration_text, history_of};
 use crate::request::response_headers::KvHeaders;
 use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Right};
@@ -195,7 +195,7 @@ pub(crate) fn parse_create_with_home(
         Some(_) => homes::layout_of(mode, layout)?,
         None => layout.unwrap_or(Layout::Spread),
     };
-    let history = history.map(|text| duration_of("history", &text)).transpose()?;
+    let history = history.map(|text| history_of(&text)).transpose()?;
     let usual = match mode {
         Mode::Linearizable => Duration::from_millis(HISTORY_MS_DEFAULT),
         Mode::Eventual => Duration::ZERO,
@@ -222,7 +222,7 @@ fn parse_layout(name: &str) -> Result<Layout, HttpError> {
 fn parse_change(requested: wire::NamespaceChangeOrder) -> Result<NamespaceChange, HttpError> {
     let (requested, home) = requested.into_parts();
     let wire::NamespaceChange { limits, quota, history, topology } = requested;
-    let history = history.map(|text| duration_of("history", &text)).transpose()?;
+    let history = history.map(|text| history_of(&text)).transpose()?;
     let limits = limits.unwrap_or_default();
     let (key_bytes_max, value_bytes_max) = (limits.key_bytes, limits.value_bytes);
     let topology = topology.map(topology::from_wire).transpose()?;

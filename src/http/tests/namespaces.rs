@@ -44,6 +44,7 @@ async fn invalid_namespaces_are_refused() {
         (json!(["a"]), 400),
         (json!({"name": "a", "layout": "heap"}), 400),
         (json!({"name": "a", "history": "long"}), 400),
+        (json!({"name": "a", "history": "7"}), 400),
         (json!({"name": "a", "limits": {"bytes": 1}}), 400),
         (json!({"name": "a", "colour": "red"}), 400),
     ] {

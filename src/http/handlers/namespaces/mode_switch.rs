@@ -16,7 +16,7 @@ use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::idempotency;
 use crate::request::key_selection::text_or_64;
-use crate::request::parse::time::duration_of;
+use crate::request::parse::time::history_of;
 use tetrarch_jobs as jobs;
 use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
 use tetrarch_placement::{Layout, Mode, ModeSwitchPhase, ModeSwitchTarget, Right, Siblings};
@@ -133,7 +133,7 @@ fn parse_switch(
             return Err(HttpError::invalid(format!("siblings {other:?} is not refuse or latest")));
         }
     };
-    let history = history.map(|text| duration_of("history", &text)).transpose()?;
+    let history = history.map(|text| history_of(&text)).transpose()?;
     Ok(ModeSwitchTarget {
         mode,
         layout,

@@ -11,7 +11,7 @@ use httpdate::HttpDate;
 use time::OffsetDateTime;
 
 use crate::request::error::HttpError;
-use tetrarch_units::{parse_age, parse_duration, parse_time};
+use tetrarch_units::{parse_age, parse_duration, parse_time, require_unit};
 
 /// The last second of the year 9999: the formats have four digits for a year.
 const LAST_SECOND: u64 = 253_402_300_799;
@@ -28,6 +28,13 @@ pub(crate) fn duration_of(name: &str, text: &str) -> Result<Duration, HttpError>
             "{name} is a time such as 250ms, 30s, 1h30m or 7d, not {text:?}"
         ))
     })
+}
+
+/// Parses how long a namespace keeps its history. It needs a unit, since older changes are deleted.
+pub(crate) fn history_of(text: &str) -> Result<Duration, HttpError> {
+    let text =
+        require_unit(text).map_err(|error| HttpError::invalid(format!("history: {error}")))?;
+    duration_of("history", text)
 }
 
 /// Parses a time that is not in the future into milliseconds since 1970: one with a zone, or an age with a unit.
