@@ -37,9 +37,17 @@ async fn verify_and_restore(archive: &Path) {
     let verified = tetrarch(&["backup", "verify", place, id]).await;
     assert!(verified.success, "{}{}", verified.stdout, verified.stderr);
     let zones = vec![HOME_ZONE.to_owned()];
-    let cluster = Cluster::start(&Shape { groups: Some(2), zones, ..Shape::one_node() }).await;
+    // A home needs a node in its zone for each replica.
+    let shape = Shape { groups: Some(2), zones, flags: vec!["--replicas=1"], ..Shape::one_node() };
+    let cluster = Cluster::start(&shape).await;
     let url = cluster.url(1);
-    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place, id]).await;
+    let mut restore = vec!["backup", "restore", "--endpoint", &url, place, id];
+    if archive.ends_with("0.2.0.tar.zst") {
+        let refused = tetrarch(&restore).await;
+        assert!(!refused.success && refused.stderr.contains("too old to say"), "{refused:?}");
+        restore.push("--allow-open");
+    }
+    let restored = tetrarch(&restore).await;
     assert!(restored.success, "{}{}", restored.stdout, restored.stderr);
 
     let expected = fs::read(archive.with_extension("").with_extension("json")).unwrap();
