@@ -14,10 +14,11 @@ use tetrarch_config::Config;
 use tetrarch_http::HttpService;
 use tetrarch_http::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
 use tetrarch_http::request::access::is_token;
+use tetrarch_peer::ClusterSecret;
 use tetrarch_placement::{
     AccessCommand, AccessState, Feature, RejectionCode, TokenEntry, TokenHash,
 };
-use tetrarch_runtime::{causes, read_secret};
+use tetrarch_runtime::{causes, read_secret, redacted_path};
 use tetrarch_service::{Context, ErrorKind, Outcome, token_hash};
 
 /// The user whom the token proves.
@@ -38,12 +39,17 @@ impl fmt::Debug for AdminToken {
 }
 
 impl AdminToken {
-    /// Reads the token that the settings name.
+    /// Reads the token that the settings name, or derives it from the cluster secret.
     pub(super) fn load(config: &Config) -> Result<Option<Self>, AppError> {
-        let Some(file) = &config.security.admin_token_file else {
-            return Ok(config.security.admin_token_hash.map(|hash| Self { hash, text: None }));
+        let security = &config.security;
+        let secret = security.secret.as_ref().filter(|_| security.derives_admin_token);
+        let text = match (&security.admin_token_file, secret) {
+            (Some(file), _) => read_token(file, "admin-token-file")?,
+            (None, Some(secret)) => ClusterSecret::load(&secret.file)?.admin_token(),
+            (None, None) => {
+                return Ok(security.admin_token_hash.map(|hash| Self { hash, text: None }));
+            }
         };
-        let text = read_token(file, "admin-token-file")?;
         Ok(Some(Self { hash: token_hash(text.as_bytes()), text: Some(text) }))
     }
 
@@ -54,7 +60,11 @@ impl AdminToken {
 
 /// Reads the token in the file that a setting names.
 pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, AppError> {
-    let failed = |reason| AppError::Token { setting, file: file.display().to_string(), reason };
+    let failed = |reason| AppError::Token {
+        setting,
+        file: redacted_path(file).display().to_string(),
+        reason,
+    };
     let read = read_secret(file, 4 * TOKEN_BYTES_MAX);
     let token = read.map_err(|error| failed(causes(&error)))?;
     match token.text() {

@@ -12,27 +12,29 @@ use super::administrator::{AdminToken, read_token};
 use super::limits::CHECK_BACKUPS_MAX;
 use tetrarch_backup::{Location, Repository};
 use tetrarch_config::{Config, Findings};
+use tetrarch_http::AuditLog;
 use tetrarch_peer::ClusterSecret;
 use tetrarch_runtime::{Env, boxed, causes};
-use tetrarch_tls::NodeTls;
 
 /// Returns all problems that the node would meet.
 #[boxed(?Send)]
 pub async fn check(config: Config) -> Findings {
     let (env, security) = (Env::system(), &config.security);
     let (mut errors, mut warnings) = (Vec::new(), Vec::new());
-    if let Some(tls) = &security.tls {
-        match NodeTls::load_with_etcd_ca(
-            tls.files.clone(),
-            config.etcd.trusted_ca.as_deref(),
-            config.node,
-            &*env.clock,
-        ) {
-            Ok(certificate) => {
-                warnings.extend(certificate.missing_hosts(&super::security::hosts(&config)));
+    // The node creates a new secret when it starts, so nothing can be wrong with that one.
+    if !security.secret.as_ref().is_some_and(|secret| secret.is_new) {
+        match super::security::certificates(&config, &env) {
+            Ok(tls) => {
+                let hosts = super::security::hosts(&config);
+                warnings.extend(tls.iter().flat_map(|tls| tls.missing_hosts(&hosts)));
             }
             Err(error) => errors.push(causes(&error)),
         }
+        let secrets = security.secret.iter();
+        errors.extend(secrets.filter_map(|secret| failure(ClusterSecret::load(&secret.file))));
+        errors.extend(failure(AdminToken::load(&config)));
+        // All three may read the secret.
+        errors.dedup();
     }
     warnings.extend(super::etcd::shared_ca_warning(&config));
     if config.etcd.requires_client_cert && !security.requires_tokens() {
@@ -41,8 +43,8 @@ pub async fn check(config: Config) -> Findings {
             super::etcd::OPEN_WARNING
         ));
     }
-    errors.extend(security.secret.iter().filter_map(|it| failure(ClusterSecret::load(&it.file))));
-    errors.extend(failure(AdminToken::load(&config)));
+    errors.extend(failure(super::missing_files::check_first_start(&config.data_dir)));
+    errors.extend(security.audit.iter().filter_map(|audit| failure(AuditLog::check(&audit.file))));
     if let Some(file) = config.backup.as_ref().and_then(|backup| backup.token_file.as_ref()) {
         errors.extend(failure(read_token(file, "backup-token-file")));
     }
@@ -71,7 +73,7 @@ fn failure<T>(result: Result<T, impl std::error::Error + 'static>) -> Option<Str
 }
 
 /// Returns why this user cannot write a path, of which the node creates at most the last `created` parts.
-fn unwritable(setting: &str, path: &Path, created: usize) -> Option<String> {
+pub(super) fn unwritable(setting: &str, path: &Path, created: usize) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
     let mut candidates = path.ancestors().take(created.saturating_add(1));
     let Some(existing) = candidates.find(|part| !matches!(part.try_exists(), Ok(false))) else {

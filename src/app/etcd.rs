@@ -61,7 +61,7 @@ impl EtcdListeners {
         config: &Config,
         node: &Node,
     ) -> Vec<(Arc<str>, TcpListener, http::HttpService)> {
-        let is_https = config.security.tls.as_ref().is_some_and(|tls| !tls.accepts_plain);
+        let is_https = config.security.requires_tls();
         let (service, tasks) = (&node.service, &node.env.tasks);
         let url = |bound: &SocketAddr| {
             let scheme =

@@ -44,9 +44,12 @@ pub(super) fn http_options(
     };
     Ok(HttpOptions {
         watches_max: config.watches_max.unwrap_or(tetrarch_service::limits::WATCHES_MAX),
-        is_https: security.tls.as_ref().is_some_and(|tls| !tls.accepts_plain),
+        is_https: security.requires_tls(),
         has_open_metrics: security.has_open_metrics,
         host_names: security.host_names.clone(),
+        checks_host_names: security.checks_host_names(),
+        admits_backups_by_nodes: security.admin_token_hash.is_some()
+            && config.backup.as_ref().is_some_and(|backup| backup.token_file.is_none()),
         cors_origins: security.cors_origins.clone(),
         must_require_auth: security.requires_tokens(),
         audit: security.audit.as_ref().map(open).transpose()?,

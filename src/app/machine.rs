@@ -8,6 +8,7 @@ use tetrarch_admin::health::{
     BackupLocation, BackupReport, DescribeMachine, MachineReport, RefusedPeer,
 };
 use tetrarch_backup::ScheduleStatus;
+use tetrarch_config::Config;
 use tetrarch_consensus::Groups;
 use tetrarch_consensus::membership::peer_verifier::PeerVerifier;
 use tetrarch_runtime::machine::{disk_space, memory_bytes};
@@ -16,6 +17,7 @@ use tetrarch_tls::NodeTls;
 /// Returns the function that describes this node. `root` is the data directory; without one, nothing is
 /// known of the machine.
 pub(super) fn describe(
+    config: &Config,
     root: Option<PathBuf>,
     certificate: Option<NodeTls>,
     backups: Option<&Backups>,
@@ -24,7 +26,13 @@ pub(super) fn describe(
 ) -> DescribeMachine {
     let (backups, groups) = (backups.map(|backups| backups.status().clone()), Arc::clone(groups));
     let verifier = Arc::clone(verifier);
+    let security = &config.security;
+    let lacks_tls = security.is_exposed && !security.requires_tls();
+    let may_lack_tokens = security.is_exposed && !security.requires_tokens();
+    let catalog = groups.catalog();
     Box::new(move || {
+        let requires_tokens =
+            catalog.borrow().as_ref().is_some_and(|known| known.access.is_required);
         let space = root
             .as_deref()
             .and_then(|root| Some(super::disk_quota::limit(disk_space(root)?, root)));
@@ -47,6 +55,8 @@ pub(super) fn describe(
             log_failure: groups.log().poisoned(),
             certificate_ends_ms: certificate.as_ref().map(|tls| tls.end().0),
             backups: backups.as_ref().map(backup_report),
+            lacks_tls,
+            lacks_tokens: may_lack_tokens && !requires_tokens,
         }
     })
 }

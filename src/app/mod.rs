@@ -99,7 +99,6 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     let data_dir = config.data_dir.display();
     let page = security::web_page(&config, listen);
     tracing::info!(node = %config.node, %listen, %data_dir, page, "listening");
-    security::warn_if_open(&config, listen);
     env.tasks.progress().set("it reads its files");
     let built = tokio::select! {
         built = Node::build(&config, platform, &env) => built,
@@ -108,6 +107,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
         () = &mut stop_signal => return Ok(()),
     };
     let node = built.map_err(blame_owner)?;
+    security::record_protection(&config);
     watch_for_panics(&env);
     abort_if_stop_hangs(&env);
     server.listeners.connections.report_to(&node.admin);

@@ -12,7 +12,7 @@ use super::from_config::{
 };
 use super::node_storage::{NodeStorage, close_files};
 use super::platform::Platform;
-use super::{join, machine};
+use super::{join, machine, security};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_admin::Admin;
 use tetrarch_admin::timeline::Recorder;
@@ -80,6 +80,10 @@ impl Node {
         let (root, certificate) = (platform.index_root.clone(), platform.security.tls.clone());
         let (platform, node_storage) = NodeStorage::open(config, platform, env, &metrics).await?;
         let Platform { disk, address, admin_token, security, build_peer_pool, .. } = platform;
+        if let Some(tls) = &certificate {
+            // The address may be the stored one, which no setting has.
+            tls.add_host(security::host_of(&address), &*env.clock)?;
+        }
         let rollback_detector = Arc::new(RollbackDetector::open(node_storage.log.clone()));
         let inputs = verifier_inputs(&node_storage, &*disk, &rollback_detector, env)?;
         let shards = shards(config, &node_storage, &rollback_detector, env, &metrics);
@@ -107,7 +111,8 @@ impl Node {
         GroupCollector::register(&metrics, &groups);
         let eventual = (Arc::clone(&shards), Arc::clone(&streams));
         let service = service(config, &groups, eventual, transport, env, &metrics);
-        let machine = machine::describe(root, certificate, backups.as_ref(), &groups, &verifier);
+        let machine =
+            machine::describe(config, root, certificate, backups.as_ref(), &groups, &verifier);
         let admin =
             Admin::new(service.clone(), Box::new(move || node_storage.log.poisoned()), machine);
         let jobs = Jobs::new(service.clone());

@@ -1,4 +1,4 @@
-//! Loads the certificates and the secret of a node, warns if it has none, and protects its files.
+//! Loads the certificates and the secret of a node, records its protection, and protects its files.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,28 +7,25 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use super::error::AppError;
-use tetrarch_config::Config;
+use tetrarch_config::{Certificates, Config, IssuerSettings};
+use tetrarch_consensus::membership::protection::{self, Protection};
 use tetrarch_http::ServerTls;
 use tetrarch_peer::{ClusterSecret, PeerSecurity};
-use tetrarch_runtime::Env;
 use tetrarch_runtime::private_files::restrict_to_owner;
-use tetrarch_tls::{ClientFiles, ClientTls, NodeTls, TlsError};
+use tetrarch_runtime::{Env, causes};
+use tetrarch_storage::disk::RealDisk;
+use tetrarch_tls::{ClientFiles, ClientTls, NodeIssuer, NodeTls};
 
 /// The directory with the events and the load that a node has recorded.
 pub(super) const TIMELINE_DIR: &str = "timeline";
 
+/// The names by which clients on the node's own machine reach it, as through a port that a container publishes.
+const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
 /// Reads the files that the settings name. New certificates are used without a restart.
 pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError> {
     let settings = &config.security;
-    let tls = match &settings.tls {
-        Some(tls) => Some(NodeTls::load_with_etcd_ca(
-            tls.files.clone(),
-            config.etcd.trusted_ca.as_deref(),
-            config.node,
-            &*env.clock,
-        )?),
-        None => None,
-    };
+    let tls = certificates(config, env)?;
     if let Some(tls) = &tls {
         tls.follow_files(env, hosts(config));
     }
@@ -41,18 +38,69 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
     })
 }
 
+/// Reads or issues the node's certificate, if it uses TLS.
+pub(super) fn certificates(config: &Config, env: &Env) -> Result<Option<NodeTls>, AppError> {
+    let Some(tls) = &config.security.tls else { return Ok(None) };
+    let etcd_ca = config.etcd.trusted_ca.as_deref();
+    Ok(Some(match &tls.certificates {
+        Certificates::Files(files) => {
+            NodeTls::load_with_etcd_ca(files.clone(), etcd_ca, config.node, &*env.clock)?
+        }
+        Certificates::Issued(settings) => {
+            NodeTls::issued(issuer(config, settings)?, etcd_ca, &*env.clock)?
+        }
+    }))
+}
+
+fn issuer(config: &Config, settings: &IssuerSettings) -> Result<NodeIssuer, AppError> {
+    let authority = ClusterSecret::load(&settings.secret_file)?.authority(&settings.secret_file);
+    let mut names = hosts(config);
+    names.extend(LOCAL_HOSTS.map(str::to_owned));
+    let etcd_listeners = config.etcd.listeners.iter().map(|(_, address)| address);
+    let addresses = etcd_listeners.chain([&config.listen]).map(SocketAddr::ip);
+    names.extend(addresses.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+    let etcd_urls = config.etcd.advertised_urls.iter().filter_map(|(_, url)| url.split_once("://"));
+    names.extend(etcd_urls.map(|(_scheme, address)| host_of(address).to_owned()));
+    names.sort_unstable();
+    names.dedup();
+    Ok(NodeIssuer::new(
+        authority,
+        settings.further_ca.clone(),
+        config.node,
+        names,
+        settings.lifetime,
+    ))
+}
+
 /// Returns the names by which clients reach the node.
 pub(super) fn hosts(config: &Config) -> Vec<String> {
-    let advertised = config.advertise.iter().filter_map(|it| Some(it.rsplit_once(':')?.0));
-    advertised.map(str::to_owned).chain(config.security.host_names.iter().cloned()).collect()
+    let advertised = config.advertise.iter().map(|address| host_of(address).to_owned());
+    advertised.chain(config.security.host_names.iter().cloned()).collect()
+}
+
+/// Returns the host of `HOST:PORT`, as a certificate has it.
+pub(super) fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
+    host.trim_matches(['[', ']']).trim_end_matches('.')
+}
+
+/// Records in the data directory whether the node requires TLS, for the check of its next start.
+pub(super) fn record_protection(config: &Config) {
+    let protection =
+        if config.security.requires_tls() { Protection::Tls } else { Protection::Plain };
+    // A node on a full disk must start, so that its clients can free space.
+    if let Err(error) = protection.save(&RealDisk::existing(config.data_dir.clone())) {
+        tracing::warn!(error = causes(&error), "cannot record whether the node requires TLS");
+    }
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 13] = [
+pub(super) const DATA: [&str; 14] = [
     "LOCK",
     "identity",
     "founded",
     "starts",
+    protection::FILE,
     "divergence",
     super::missing_files::END_MARK,
     "state.clean",
@@ -113,31 +161,19 @@ pub(super) fn etcd_server(config: &Config, native: &ServerTls, namespace: &str) 
 }
 
 /// Returns the TLS of the requests that the node sends as a client, with its own certificate.
-pub(super) fn client(config: &Config) -> Result<Option<ClientTls>, TlsError> {
+pub(super) fn client(config: &Config) -> Result<Option<ClientTls>, AppError> {
     let Some(tls) = &config.security.tls else { return Ok(None) };
-    let files = ClientFiles::default()
-        .authority(&tls.files.authority)
-        .certificate(&tls.files.certificate, &tls.files.key);
-    ClientTls::load(&files).map(Some)
+    Ok(Some(match &tls.certificates {
+        Certificates::Files(files) => {
+            let trusting = ClientFiles::default().authority(&files.authority);
+            ClientTls::load(&trusting.certificate(&files.certificate, &files.key))?
+        }
+        Certificates::Issued(settings) => issuer(config, settings)?.client()?,
+    }))
 }
 
 /// Returns the address of the node's web page.
 pub(super) fn web_page(config: &Config, listen: SocketAddr) -> String {
-    let needs_tls = config.security.tls.as_ref().is_some_and(|tls| !tls.accepts_plain);
-    let scheme = if needs_tls { "https" } else { "http" };
+    let scheme = if config.security.requires_tls() { "https" } else { "http" };
     format!("{scheme}://{}/ui", config.advertised(listen))
-}
-
-/// Warns of a node that any program in its network can stop.
-pub(super) fn warn_if_open(config: &Config, listen: SocketAddr) {
-    let settings = &config.security;
-    let is_protected = settings.tls.is_some() || settings.secret.is_some();
-    if is_protected || settings.is_insecure || listen.ip().is_loopback() {
-        return;
-    }
-    tracing::warn!(
-        %listen,
-        "anyone who can reach this address can impersonate a node, change all data, and make healthy nodes stop \
-         permanently: set tls-cert or cluster-secret-file, or insecure = true if you trust the network"
-    );
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::quote::argument;
 use super::{CommandError, print};
 use tetrarch_config::units::{DAYS, duration_in};
 use tetrarch_model::NodeId;
@@ -68,7 +69,7 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
         CertCommand::Ca { dir } => {
             let created = directory(&dir).create_authority().map_err(failed)?;
             report(&created.certificate, &created.key);
-            let dir = dir.display();
+            let dir = argument(dir.display());
             print::note("keep ca-key.pem secret: its owner can impersonate any node and user");
             print::note(format!("next: tetrarch cert node 1 --host NAME_OR_IP {dir}"));
         }
@@ -80,9 +81,9 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
             print::note(format!(
                 "next: replace the files of a running node with these, or start one: tetrarch serve --node {node} \
                  --tls-cert {} --tls-key {} --tls-ca {} ...",
-                created.certificate.display(),
-                created.key.display(),
-                created.authority.display()
+                argument(created.certificate.display()),
+                argument(created.key.display()),
+                argument(created.authority.display())
             ));
         }
         CertCommand::Client(ClientArgs { user, dir, validity }) => {
@@ -93,9 +94,9 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
             print::note(format!(
                 "next: tetrarch cluster status --endpoint https://HOST:PORT --ca-file {} --cert-file {} \
                  --key-file {}",
-                directory.authority().display(),
-                created.certificate.display(),
-                created.key.display()
+                argument(directory.authority().display()),
+                argument(created.certificate.display()),
+                argument(created.key.display())
             ));
         }
     }

@@ -10,15 +10,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
-use clap::builder::FalseyValueParser;
+use clap::builder::{FalseyValueParser, PathBufValueParser, TypedValueParser};
 
+use super::secret::Derived;
 use super::{CommandError, print};
 use crate::limits;
 use tetrarch_client::{
     Client, ClientError, ClientFiles, ClientOptions, ClientTls, ConnectionOptions, RetryPolicy,
 };
 use tetrarch_local_cluster::Credentials;
-use tetrarch_runtime::{Env, SecretFile, causes};
+use tetrarch_runtime::{Env, SecretFile, causes, redacted_path};
 
 /// The default timeout of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +32,7 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConnectionArgs {
     /// Nodes of the cluster, as HOST:PORT or URLs, separated by commas or given several times.
-    /// With --ca-file or --cert-file, HOST:PORT means https://, and a token is only sent with TLS.
+    /// HOST:PORT means https:// with --ca-file or --cert-file, and with a token unless HOST is loopback.
     #[arg(long = "endpoint", env = "TETRARCH_ENDPOINTS", value_delimiter = ',')]
     #[arg(default_value = "127.0.0.1:7101")]
     pub(super) endpoints: Vec<String>,
@@ -64,7 +65,11 @@ pub(super) struct CredentialArgs {
     /// A file with the token to authenticate with [default: the token in TETRARCH_TOKEN].
     #[arg(long, env = "TETRARCH_TOKEN_FILE", value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
-    /// The token from that file, if it is a pipe. A command may create several clients, but can read a pipe only once.
+    /// The cluster secret, which gives the CA to trust and the admin token, unless other flags do.
+    #[arg(long, env = "TETRARCH_SECRET_FILE", value_name = "FILE")]
+    #[arg(value_parser = PathBufValueParser::new().try_map(|file| Derived::read(&file).map(Arc::new)))]
+    pub(super) secret_file: Option<Arc<Derived>>,
+    /// The token from the token file, if it is a pipe. A command may create several clients, but can read a pipe only once.
     #[arg(skip)]
     pub(super) token_of_file: ReadToken,
 }
@@ -92,11 +97,14 @@ impl CredentialArgs {
         files.authority.clone_from(&self.ca_file);
         files.certificate.clone_from(&self.cert_file);
         files.key.clone_from(&self.key_file);
-        if files == ClientFiles::default() {
-            return Ok(connections);
-        }
-        let tls = ClientTls::load(&files).map_err(|error| CommandError::usage(causes(&error)))?;
-        connections.tls = Some(tls);
+        let tls = match self.secret_file.as_ref().filter(|_| self.ca_file.is_none()) {
+            Some(secret) => {
+                secret.authority.client(self.cert_file.as_deref().zip(self.key_file.as_deref()))
+            }
+            None if files == ClientFiles::default() => return Ok(connections),
+            None => ClientTls::load(&files),
+        };
+        connections.tls = Some(tls.map_err(|error| CommandError::usage(causes(&error)))?);
         Ok(connections)
     }
 
@@ -116,14 +124,21 @@ impl CredentialArgs {
         }
         // The variable may have been filled from a file with a byte-order mark.
         let token = std::env::var("TETRARCH_TOKEN").ok().filter(|token| !token.is_empty());
-        Ok(token.and_then(|token| SecretFile::from(token.into_bytes()).text()))
+        match (token, &self.secret_file) {
+            (None, Some(secret)) if self.cert_file.is_none() => {
+                Ok(Some(secret.admin_token.clone()))
+            }
+            (token, _) => Ok(token.and_then(|token| SecretFile::from(token.into_bytes()).text())),
+        }
     }
 }
 
 /// Reads the token in a file.
 pub(super) fn read_token(path: &Path) -> Result<String, CommandError> {
-    let bytes = std::fs::read(path)
-        .map_err(|error| CommandError { code: 2, ..CommandError::file("read", path, &error) })?;
+    let bytes = std::fs::read(path).map_err(|error| CommandError {
+        code: 2,
+        ..CommandError::file("read", &redacted_path(path), &error)
+    })?;
     let refused = |why| CommandError::usage(format!("{} has no token: {why}", path.display()));
     match SecretFile::from(bytes).text() {
         None => Err(refused("it is neither UTF-8 nor UTF-16")),

@@ -186,6 +186,10 @@ tetrarch lock nightly-report --wait 5m -- ./report.sh
 tetrarch lock --get nightly-report
 # List the locks with a prefix
 tetrarch locks --prefix jobs/
+# Create the one file that all nodes of a cluster need for TLS and tokens
+tetrarch secret create cluster.secret
+# Write admin/admin.env, which connects your shell to these nodes, and admin/ca.pem for clients
+tetrarch secret credentials cluster.secret --out admin 10.0.0.1 10.0.0.2 10.0.0.3
 # Create a CA in the directory certs
 tetrarch cert ca certs
 # Issue the certificate of node 1

@@ -1,11 +1,11 @@
-//! `tetrarch init`: writes the files of a production cluster, or those of further nodes for it.
+//! `tetrarch init`: writes the files of a cluster whose nodes have separate keys, or those of further nodes for it.
 //!
 //! Promises: no existing file is changed, and no machine is contacted. Directories are written under a temporary
 //! name, and appear only when they are complete and their settings pass the checks of `serve`.
 
 mod address;
 mod environment;
-mod files;
+pub(crate) mod files;
 mod node;
 mod prometheus;
 #[cfg(test)]
@@ -17,8 +17,10 @@ use clap::Args;
 use serde_json::json;
 use toml::Table;
 
-use self::address::Address;
-use self::node::{ADMIN_ENV, ADMIN_TOKEN, CA_DIR, Cluster, ENVIRONMENT, Node, SECRET};
+pub(crate) use self::address::Address;
+pub(crate) use self::node::{ADMIN_ENV, ADMIN_TOKEN, CA, admin_env};
+use self::node::{CA_DIR, Cluster, ENVIRONMENT, Node, SECRET, hash_of};
+use super::quote::argument;
 use super::{CommandError, auth, cert, print};
 use crate::connection::print_warning;
 use tetrarch_runtime::Env;
@@ -42,13 +44,13 @@ pub(super) struct InitArgs {
     dir: PathBuf,
     /// The location of scheduled backups: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a
     /// directory that all nodes share.
-    #[arg(long, value_name = "LOCATION", required_unless_present = "add")]
+    #[arg(long, value_name = "LOCATION")]
     backup_to: Option<String>,
     /// The time between two scheduled backups.
-    #[arg(long, value_name = "DURATION", default_value = "24h")]
+    #[arg(long, value_name = "DURATION", default_value = "24h", requires = "backup_to")]
     backup_every: String,
     /// The number of backups to keep.
-    #[arg(long, value_name = "N", default_value_t = 14)]
+    #[arg(long, value_name = "N", default_value_t = 14, requires = "backup_to")]
     backup_keep: u32,
     /// A file with NAME=VALUE lines for the nodes' environment: the credentials of the bucket.
     #[arg(long, value_name = "FILE")]
@@ -85,7 +87,7 @@ pub(super) fn run(args: &InitArgs, env: &Env) -> Result<(), CommandError> {
     for node in &nodes {
         print::line(format!("{}  {}", dir_of(node).display(), node.address));
     }
-    let dir = args.dir.display();
+    let dir = argument(args.dir.display());
     print::note(match cluster.is_local {
         true => {
             format!("next: start each with `tetrarch serve --config {dir}/node-N/tetrarch.toml`")
@@ -119,16 +121,20 @@ fn create(args: &InitArgs, dir: PathBuf, env: &Env) -> Result<(Cluster, Vec<Node
         )));
     }
     let founders: Vec<_> = nodes.iter().map(|it| format!("{}={}", it.id, it.address)).collect();
-    let settings = Table::from_iter([
+    let admin_token = auth::token()?;
+    let mut settings = Table::from_iter([
         ("founders".to_owned(), founders.into()),
-        ("backup_to".to_owned(), backup_to.as_str().into()),
-        ("backup_every".to_owned(), args.backup_every.as_str().into()),
-        ("backup_keep".to_owned(), args.backup_keep.into()),
+        ("admin_token_sha256".to_owned(), hash_of(&admin_token).into()),
     ]);
+    if args.backup_to.is_some() {
+        settings.insert("backup_to".to_owned(), backup_to.as_str().into());
+        settings.insert("backup_every".to_owned(), args.backup_every.as_str().into());
+        settings.insert("backup_keep".to_owned(), args.backup_keep.into());
+    }
     let staged = files::stage(dir.parent().filter(|_| !dir.exists()).unwrap_or(&dir))?;
     let ca = CertificateDirectory::new(staged.path().join(CA_DIR), &*env.clock);
     ca.create_authority().map_err(cert::failed)?;
-    let mut for_admin = vec![(ADMIN_TOKEN, auth::token()? + "\n")];
+    let mut for_admin = Vec::new();
     if let Some(file) = &args.env_file {
         for_admin.push((ENVIRONMENT, environment::read(file)?));
     }
@@ -136,7 +142,8 @@ fn create(args: &InitArgs, dir: PathBuf, env: &Env) -> Result<(Cluster, Vec<Node
     let endpoints = nodes.iter().map(|node| node.address.url()).collect();
     let mut cluster = Cluster { dir, is_local: args.local, settings, shared, endpoints };
     cluster.add_hosts(&args.hosts);
-    for_admin.push((ADMIN_ENV, cluster.admin_env(&cluster.dir, &cluster.dir.join(CA_DIR))));
+    for_admin.push((ADMIN_TOKEN, admin_token + "\n"));
+    for_admin.push((ADMIN_ENV, cluster.admin_env()));
     files::write_all(staged.path(), &for_admin)?;
     prometheus::write(staged.path(), &files::read(&ca.authority())?)?;
     for node in &nodes {

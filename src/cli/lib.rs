@@ -19,6 +19,7 @@ mod bridge;
 mod cert;
 mod cluster;
 mod cluster_grid;
+mod confirm;
 mod connection;
 mod deadline_clock;
 mod dev;
@@ -62,6 +63,7 @@ mod recover;
 mod resume;
 mod rollback;
 mod scan;
+mod secret;
 mod serve;
 mod signals;
 mod source;
@@ -101,7 +103,10 @@ enum Command {
     Serve(Box<serve::ServeArgs>),
     /// Runs a local cluster of child processes, for development and tests.
     Dev(dev::DevArgs),
-    /// Writes the settings, certificates and credentials of a production cluster.
+    /// Creates the cluster secret, from which nodes get TLS and tokens, and the credentials that follow from it.
+    #[command(subcommand)]
+    Secret(secret::SecretCommand),
+    /// Writes the settings, certificates and credentials of a cluster whose nodes have separate keys.
     Init(init::InitArgs),
     /// Reads and writes keys, one or many.
     #[command(subcommand)]
@@ -212,17 +217,17 @@ pub fn run(serve: ServeNode, check: CheckNode) -> ExitCode {
     }
     let matches = match syntax::parse(std::env::args_os()) {
         Ok(matches) => matches,
-        Err(error) if error.use_stderr() => error.exit(),
+        Err(error) if error.use_stderr() => return print::usage_error(&error),
         // Help or the version was requested.
         Err(help) => {
-            print::coloured(&help.render().ansi().to_string());
+            print::help(&help);
             return print::written()
                 .map_or_else(|lost| report(&lost, false), |()| ExitCode::SUCCESS);
         }
     };
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
-        Err(error) => error.exit(),
+        Err(error) => return print::usage_error(&error),
     };
     // The command that a lock runs keeps the user's umask. Certificates and reports are for others too.
     if !matches!(cli.command, Command::Lock(_) | Command::Cert(_) | Command::Bench(_)) {
@@ -280,6 +285,7 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
             Ok(())
         }
         Command::Dev(args) => dev::run(args, env).await,
+        Command::Secret(command) => secret::run(command),
         Command::Init(args) => init::run(&args, env),
         Command::Kv(command) => run_kv(command, env).await,
         Command::Ns(command) => namespaces::run(command, env).await,

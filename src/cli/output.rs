@@ -27,6 +27,8 @@ const PURPOSES: &[(&str, Purpose)] = &[
     // Only `--print-config`: a node has its own end.
     ("serve", Purpose::Read),
     ("dev", Purpose::Read),
+    ("secret create", Purpose::Change),
+    ("secret credentials", Purpose::Change),
     ("init", Purpose::Change),
     ("kv get", Purpose::Read),
     ("kv ttl", Purpose::Read),

@@ -13,12 +13,12 @@ use std::time::Duration;
 use clap::Args;
 use tracing_subscriber::EnvFilter;
 
-use super::{CommandError, ServeNode, print};
+use super::{CommandError, ServeNode, print, secret};
 use crate::connection::print_warning;
 use tetrarch_config::units::{MS, duration_in};
 use tetrarch_config::{
-    Config, FaultInjectionSettings, Findings, LogFormat, Machine, SettingArgs, SettingsFile,
-    resolve, sample,
+    Certificates, Config, FaultInjectionSettings, Findings, LogFormat, Machine, SettingArgs,
+    SettingsFile, TlsSettings, resolve, sample,
 };
 use tetrarch_local_cluster::limits;
 use tetrarch_model::NodeId;
@@ -64,6 +64,9 @@ pub(super) struct ServeArgs {
     #[arg(long, hide = true, requires = "lab_seed", value_name = "NODE=MS,..")]
     #[arg(value_delimiter = ',', value_parser = link_delay)]
     lab_delay_to: Vec<(NodeId, Duration)>,
+    /// How long the certificates that the node issues are valid, for tests of their renewal.
+    #[arg(long, hide = true, value_parser = duration_in(MS, 1_000..=86_400_000))]
+    lab_certificate_ms: Option<Duration>,
 }
 
 /// Parses `4=12.5`: a node, and the delay of the link to it.
@@ -104,6 +107,12 @@ pub(super) fn settings(args: &ServeArgs) -> Result<Option<Config>, CommandError>
         delay_to: args.lab_delay_to.clone(),
         seed,
     });
+    if let Some(lifetime) = args.lab_certificate_ms
+        && let Some(TlsSettings { certificates: Certificates::Issued(issuer), .. }) =
+            &mut config.security.tls
+    {
+        issuer.lifetime = lifetime;
+    }
     Ok(Some(config))
 }
 
@@ -129,6 +138,14 @@ pub(super) async fn run(
     }
     if config.fault_injection.is_some() {
         tracing::warn!("fault injection is enabled: do not store data that matters on this node");
+    }
+    if let Some(new) = config.security.secret.as_ref().filter(|secret| secret.is_new) {
+        secret::create(&new.file)?;
+        tracing::info!(
+            file = %new.file.display(),
+            "created the cluster secret: copy the file, and run `tetrarch secret credentials FILE` for the admin \
+             token and the CA"
+        );
     }
     if args.stop_with_stdin {
         stop_with_stdin();
@@ -192,7 +209,7 @@ pub struct WrongSettings(pub String);
 
 fn start_log_lines(config: &Config) {
     let filter = EnvFilter::new(tetrarch_config::with_moved_modules(&config.log_level));
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| print::LogWriter);
     // A line that cannot be written is dropped. The report of that error would go to standard error too, and panic.
     let lines = lines.log_internal_errors(false);
     // A second subscriber can only be that of a test, which then receives the log lines.

@@ -8,6 +8,7 @@
 
 mod entry;
 mod etcd;
+mod exposure;
 mod security;
 
 use std::collections::BTreeMap;
@@ -43,8 +44,7 @@ pub fn resolve(
         resolver.given.insert(raw.setting.clone(), raw.clone());
     }
     let all = given.iter().chain(resolver.given.values());
-    resolver.empty =
-        all.filter(|raw| raw.text.trim().is_empty()).map(|r| r.setting.clone()).collect();
+    resolver.empty = all.filter(|raw| raw.text.trim().is_empty()).cloned().collect();
     resolver.given.retain(|_, raw| !raw.text.trim().is_empty());
     let config = resolver.config();
     if resolver.problems.is_empty() {
@@ -61,7 +61,7 @@ pub(super) struct SettingsResolver {
     problems: Vec<SettingError>,
     machine: Machine,
     /// The settings that were given without a value.
-    empty: Vec<String>,
+    empty: Vec<RawSetting>,
 }
 
 impl SettingsResolver {
@@ -107,7 +107,8 @@ impl SettingsResolver {
             };
             self.problems.push(SettingError {
                 setting: key,
-                value: text,
+                // It may be a secret.
+                value: None,
                 source: source.clone(),
                 problem: problem.to_owned(),
                 remedy,
@@ -165,11 +166,12 @@ impl SettingsResolver {
             let remedy = "let the reader join the cluster with --join";
             self.problem("reader", "founding members vote", remedy);
         }
-        let security = self.security(&values);
-        let backup = self.backup(&values);
-        let etcd = self.etcd(&values);
+        let security = self.security(&values, &identity.data_dir);
+        let backup = self.backup(&values, security.tls.is_some());
+        let etcd = self.etcd(&values, security.tls.is_some());
         if self.problems.is_empty() {
             self.refuse_empty(&identity);
+            self.refuse_unprotected(&values, &security, &identity.data_dir);
         }
         Config {
             data_dir: identity.data_dir,
@@ -203,7 +205,7 @@ impl SettingsResolver {
         }
     }
 
-    fn backup(&mut self, values: &Values) -> Option<BackupSettings> {
+    fn backup(&mut self, values: &Values, has_tls: bool) -> Option<BackupSettings> {
         for setting in ["backup-every", "backup-keep", "backup-token-file"] {
             if self.is_given(setting) && !self.is_given("backup-to") {
                 let remedy = "give --backup-to LOCATION too, or remove the setting";
@@ -211,6 +213,12 @@ impl SettingsResolver {
             }
         }
         let place = values.backup_to.clone()?;
+        let has_credentials = values.backup_token_file.is_some() || has_tls;
+        if values.admin_token_sha256.is_some() && !has_credentials {
+            let remedy =
+                "give --backup-token-file FILE, with the token of a user with the role backup";
+            self.problem("backup-to", "scheduled backups have no token", remedy);
+        }
         Some(BackupSettings {
             schedule: Schedule { place, every: values.backup_every, keep: values.backup_keep },
             token_file: values.backup_token_file.clone(),

@@ -6,6 +6,7 @@
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
+use super::security_names::{SECURITY_SETTINGS, resembled_setting};
 use super::settings::DECLARATIONS;
 use super::{RawSetting, Source, variable};
 
@@ -80,6 +81,19 @@ impl Declaration {
     }
 }
 
+/// Returns the variables about security that clap does not pass on: misspelt ones, and empty ones. Their values are left
+/// out, since they may be secrets.
+fn unread_variables() -> impl Iterator<Item = RawSetting> {
+    std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        let setting = match SECURITY_SETTINGS.into_iter().find(|known| variable(known) == name) {
+            Some(known) => value.is_empty().then(|| known.to_owned())?,
+            None => resembled_setting(&name).map(|_| name)?,
+        };
+        Some(RawSetting { setting, text: String::new(), source: Source::Environment })
+    })
+}
+
 /// Returns the name of the setting that has this key in the file.
 pub(super) fn name_of_key(key: &str) -> String {
     key.replace('_', "-")
@@ -101,7 +115,8 @@ impl Args for SettingArgs {
 
 impl FromArgMatches for SettingArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self(DECLARATIONS.iter().filter_map(|setting| setting.given(matches)).collect()))
+        let settings = DECLARATIONS.iter().filter_map(|setting| setting.given(matches));
+        Ok(Self(settings.chain(unread_variables()).collect()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -20,6 +20,8 @@ mod log_targets;
 mod machine;
 mod parsers;
 mod sample;
+mod security;
+mod security_names;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -35,8 +37,6 @@ use std::time::Duration;
 use crate::limits::QUIESCE_HEARTBEAT;
 use tetrarch_backup::Schedule;
 use tetrarch_model::NodeId;
-use tetrarch_placement::TokenHash;
-use tetrarch_tls::NodeFiles;
 
 pub use checks::Findings;
 pub use checks::resolve;
@@ -44,6 +44,9 @@ pub use declaration::SettingArgs;
 pub use log_targets::with_moved_modules;
 pub use machine::Machine;
 pub use sample::sample;
+pub use security::{
+    AuditSettings, Certificates, IssuerSettings, SecretSettings, SecuritySettings, TlsSettings,
+};
 
 /// The names of all settings, as in the flags; the TOML file has `_` in place of `-`.
 pub static SETTINGS: LazyLock<Vec<&str>> =
@@ -106,36 +109,6 @@ pub struct Config {
     pub fault_injection: Option<FaultInjectionSettings>,
 }
 
-/// How a node protects its connections. By default it does not.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SecuritySettings {
-    /// The settings of TLS, if the node uses it.
-    pub tls: Option<TlsSettings>,
-    /// The cluster secret, if the node has it.
-    pub secret: Option<SecretSettings>,
-    /// Whether the operator knows that every program in the network can do everything.
-    pub is_insecure: bool,
-    /// The file with the token of an administrator: the cluster must require tokens.
-    pub admin_token_file: Option<PathBuf>,
-    /// The hash of such a token, for a node that must not know the token.
-    pub admin_token_hash: Option<TokenHash>,
-    /// Whether `/metrics` answers without a token.
-    pub has_open_metrics: bool,
-    /// Names by which web pages reach this node, besides its own.
-    pub host_names: Vec<String>,
-    /// Other origins whose web pages may use this node.
-    pub cors_origins: Vec<String>,
-    /// The audit log, if the node writes one.
-    pub audit: Option<AuditSettings>,
-}
-
-impl SecuritySettings {
-    /// Returns whether the node lets the cluster require tokens, and serves no client until it does.
-    pub fn requires_tokens(&self) -> bool {
-        self.admin_token_file.is_some() || self.admin_token_hash.is_some()
-    }
-}
-
 /// The settings of etcd's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdSettings {
@@ -157,15 +130,6 @@ pub struct EtcdSettings {
     pub trusted_ca: Option<PathBuf>,
 }
 
-/// The settings of the audit log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuditSettings {
-    /// The file.
-    pub file: PathBuf,
-    /// Whether it has requests for keys too.
-    pub includes_data: bool,
-}
-
 /// The settings of backups that the cluster makes by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSettings {
@@ -173,24 +137,6 @@ pub struct BackupSettings {
     pub schedule: Schedule,
     /// The file with the token that proves the right to read everything.
     pub token_file: Option<PathBuf>,
-}
-
-/// The settings of TLS.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsSettings {
-    /// The certificates and the key.
-    pub files: NodeFiles,
-    /// Whether the node also uses connections without TLS.
-    pub accepts_plain: bool,
-}
-
-/// The settings of the cluster secret.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SecretSettings {
-    /// The file with the secret.
-    pub file: PathBuf,
-    /// Whether the node also works with nodes that do not prove that they have it.
-    pub accepts_unproven: bool,
 }
 
 /// How a node enters a cluster. If the data directory already belongs to a cluster, the node
@@ -288,7 +234,7 @@ impl Config {
 /// A setting before the check: its text and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawSetting {
-    /// The name, one of [`SETTINGS`].
+    /// The name, one of [`SETTINGS`]; or that of an environment variable which resembles a setting.
     pub setting: String,
     /// The text.
     pub text: String,
@@ -358,6 +304,9 @@ impl fmt::Display for SettingError {
         }
         match source {
             Source::Flag => write!(f, " (flag --{setting})")?,
+            Source::Environment if !SETTINGS.contains(&setting.as_str()) => {
+                write!(f, " (environment)")?;
+            }
             Source::Environment => write!(f, " (environment {})", variable(setting))?,
             Source::File(path) => write!(f, " (file {})", path.display())?,
             Source::Absent => {}

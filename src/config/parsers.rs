@@ -17,7 +17,7 @@ use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::zone::check_node_zone;
 use tetrarch_placement::{TokenHash, token_hash};
 use tetrarch_runtime::CollectBTree;
-use tetrarch_units::parse_duration;
+use tetrarch_units::{parse_duration, require_unit};
 
 type Parsed<T> = Result<T, ValueError>;
 
@@ -158,7 +158,17 @@ pub(super) fn backup_place(text: &str) -> Parsed<Location> {
 }
 
 pub(super) fn backup_interval(text: &str) -> Parsed<Duration> {
-    interval(text, BACKUP_EVERY_MIN, "give for example 30m or 24h")
+    interval(with_unit(text)?, BACKUP_EVERY_MIN, "give for example 30m or 24h")
+}
+
+pub(super) fn finalization_delay(text: &str) -> Parsed<Option<Duration>> {
+    duration_or_never(with_unit(text)?)
+}
+
+/// Refuses a plain number for a duration after which data is deleted, or a step cannot be undone.
+fn with_unit(text: &str) -> Parsed<&str> {
+    require_unit(text)
+        .map_err(|_no_unit| ValueError::new("it has no unit", "give for example 30m, 24h or 7d"))
 }
 
 fn interval(text: &str, least: Duration, examples: &str) -> Parsed<Duration> {
@@ -208,7 +218,7 @@ pub(super) fn etcd_request_size(text: &str) -> Parsed<usize> {
 pub(super) fn etcd_age(text: &str) -> Parsed<Option<Duration>> {
     // etcd says `never` with a time of 0.
     let is_zero = text.trim_end_matches(['s', 'm', 'h']) == "0";
-    let text = if is_zero { "never" } else { text };
+    let text = if is_zero { "never" } else { with_unit(text)? };
     duration_or_never(text)?.map(|_| etcd_interval(text)).transpose()
 }
 

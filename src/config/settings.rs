@@ -22,9 +22,9 @@ use super::checks::SettingsResolver;
 use super::declaration::{Declaration, declare_settings, name_of_key};
 use super::parsers::{
     Requirement, backup_interval, backup_place, count, duration_or_never, duration_or_zero,
-    etcd_age, etcd_interval, etcd_listeners, etcd_request_size, etcd_urls, host_names, idle_time,
-    log_filter, log_format, number, origins, path, requirement, segment_size, socket_address,
-    source_address, switch, text, token_sha256, zone,
+    etcd_age, etcd_interval, etcd_listeners, etcd_request_size, etcd_urls, finalization_delay,
+    host_names, idle_time, log_filter, log_format, number, origins, path, requirement,
+    segment_size, socket_address, source_address, switch, text, token_sha256, zone,
 };
 use crate::units::{KIB, MIB, MS, duration_in, size_in};
 use tetrarch_backup::Location;
@@ -78,22 +78,28 @@ declare_settings! {
     /// The private key of the certificate.
     tls_key: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1-key.pem";
 
-    /// The CA certificates that nodes and client certificates are verified with.
+    /// The CA certificates that nodes and client certificates are verified with; without --tls-cert, beside the CA
+    /// of the cluster secret.
     tls_ca: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/ca.pem";
 
-    /// Whether TLS is required or optional, for a cluster that is changing to TLS [default:
-    /// required with --tls-cert].
+    /// Whether TLS is required or optional, for a cluster that is changing to TLS [default: required with --tls-cert,
+    /// and with --cluster-secret-file beyond loopback unless --insecure].
     tls: Option<Requirement> = requirement, "required|optional", example "required";
 
-    /// A file with a secret of at least 32 bytes, the same for all nodes: without TLS, nodes
-    /// authenticate each other with it.
+    /// A file from `tetrarch secret create`, the same for all nodes. Without --tls-cert, the node issues its own
+    /// certificate from it, and requires tokens. Without TLS, nodes authenticate each other with it.
     cluster_secret_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/cluster.secret";
+
+    /// Lets a single node beyond loopback that has no other protection create and use the cluster secret
+    /// `cluster.secret` in its data directory.
+    create_secret: bool = switch, "BOOL", default false;
 
     /// Whether other nodes must prove that they have the secret: required, or optional for a
     /// cluster whose nodes are getting it [default: required with --cluster-secret-file].
     peer_proof: Option<Requirement> = requirement, "required|optional", example "required";
 
-    /// Does not warn that anybody in the network can impersonate a node.
+    /// Lets the node listen beyond loopback without TLS or without tokens. Anybody in the network can then read and
+    /// change all data.
     insecure: bool = switch, "BOOL", default false;
 
     /// A file with the token of an administrator: the cluster then requires tokens, and a node that
@@ -108,7 +114,8 @@ declare_settings! {
     /// Serves `/metrics` without a token.
     open_metrics: bool = switch, "BOOL", default false;
 
-    /// Names by which browsers reach this node, besides its own address.
+    /// Names by which clients reach this node, besides its own address. They are in the certificate that it issues.
+    /// A node without TLS and tokens answers no other name, if it has these or listens only on loopback.
     host_names: Option<Vec<String>> = host_names, "NAME,...", example "kv.example";
 
     /// Other origins whose web pages may use this node, such as https://app.example (CORS).
@@ -131,7 +138,7 @@ declare_settings! {
     backup_keep: Option<usize> = count(1..=1_000_000), "N", example 7;
 
     /// A file with an existing token for scheduled backups, of a user with the role backup or admin
-    /// [default: that of --admin-token-file].
+    /// [default: the admin token, or else the node's certificate].
     backup_token_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/backup.token";
 
     /// The node's id, at least 1, never used before [default: that of the data directory]; required
@@ -167,7 +174,7 @@ declare_settings! {
     // Until then every node can go back to the older release.
     /// How long every node must have run before an upgrade is finalized without `tetrarch cluster
     /// finalize`, or never; the longest time of all nodes counts [default].
-    finalize_after: Option<Duration> = duration_or_never, "TIME|never", default "24h";
+    finalize_after: Option<Duration> = finalization_delay, "TIME|never", default "24h";
 
     /// The time between two background comparisons of the replicas of a group that this node leads, or
     /// never [default].

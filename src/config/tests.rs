@@ -1,5 +1,7 @@
 //! Tests of the accepted settings, the refused settings, and the error messages.
 
+mod exposure;
+
 use super::*;
 
 fn flags(pairs: &[(&str, &str)]) -> Vec<RawSetting> {
@@ -71,7 +73,7 @@ fn durations_and_sizes_may_have_units() {
     let plain = with(&[
         ("heartbeat-ms", "1500"),
         ("quiesce", "90000"),
-        ("finalize-after", "2592000"),
+        ("finalize-after", "2592000s"),
         ("segment-mib", "96"),
         ("checkpoint-after-mib", "1024"),
         ("eventual-log-kib", "2048"),
@@ -156,7 +158,7 @@ fn problems_are_reported_at_once_with_their_source() {
         "\"3\" is not ID=HOST:PORT",
         "groups = \"0\" (file t.toml): it is out of bounds; give a number from 1 to 16384",
         "(flag --log-level)",
-        "data_dirr = \"x\" (file t.toml): there is no such setting",
+        "data_dirr (file t.toml): there is no such setting",
     ] {
         assert!(error.contains(expected), "{expected:?} is missing in:\n{error}");
     }
@@ -226,7 +228,8 @@ fn a_segment_must_hold_the_longest_value() {
 fn security_and_backup_settings_are_checked() {
     let files = [("tls-cert", "c"), ("tls-key", "k"), ("tls-ca", "a")];
     let tls = with(&files).unwrap().security.tls.unwrap();
-    assert_eq!((tls.files.authority, tls.accepts_plain), ("a".into(), false));
+    let Certificates::Files(given) = tls.certificates else { panic!("{tls:?}") };
+    assert_eq!((given.authority, tls.accepts_plain), ("a".into(), false));
     let optional = with(&[files.as_slice(), &[("tls", "optional")]].concat()).unwrap();
     assert!(optional.security.tls.unwrap().accepts_plain);
     let error = with(&[("tls-cert", "c")]).unwrap_err().to_string();
@@ -245,6 +248,9 @@ fn security_and_backup_settings_are_checked() {
         ("backup-every", "1h", "no scheduled backups"),
         ("backup-every", "100ms", "too short"),
         ("backup-every", "daily", "not a duration"),
+        ("backup-every", "1", "it has no unit"),
+        ("etcd-compact-after", "1", "it has no unit"),
+        ("finalize-after", "1", "it has no unit"),
         ("backup-keep", "0", "out of bounds"),
         ("backup-token-file", "t", "no scheduled backups"),
     ] {
@@ -263,7 +269,6 @@ fn security_and_backup_settings_are_checked() {
     let origins = [("cors-origins", "HTTPS://App.example:443, http://[::1]:8080")];
     let origins = with(&origins).unwrap().security.cors_origins;
     assert_eq!(origins, ["https://app.example", "http://[::1]:8080"]);
-    assert!(with(&[("insecure", "true")]).unwrap().security.is_insecure);
 }
 
 #[test]
@@ -289,7 +294,7 @@ fn admin_token_hash_is_checked() {
 }
 
 fn started(pairs: &[(&str, &str)]) -> (NodeId, ClusterEntry) {
-    let config = resolved(&flags(pairs), None).unwrap();
+    let config = resolved(&flags(&[pairs, &[("insecure", "true")]].concat()), None).unwrap();
     (config.node, config.entry)
 }
 

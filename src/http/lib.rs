@@ -40,6 +40,7 @@ use request::trace::TraceRecorder;
 use tetrarch_admin::Admin;
 use tetrarch_jobs::Jobs;
 use tetrarch_peer::handshake::candidate::CandidateCheck;
+use tetrarch_placement::Grant;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_service::Service;
 
@@ -88,6 +89,10 @@ pub(crate) struct ApiParts {
     has_open_metrics: bool,
     /// Names by which web pages may reach this node, besides its own.
     host_names: Vec<String>,
+    /// Whether it answers no other name while the cluster requires no tokens.
+    checks_host_names: bool,
+    /// What the certificate of a node allows beyond the requests that nodes make to join.
+    node_grant: Option<Arc<Grant>>,
     /// The origins whose web pages may use this node.
     cors: ChosenOrigins,
     /// Whether this node serves no client before the cluster requires authentication.
@@ -109,6 +114,10 @@ pub struct HttpOptions {
     pub has_open_metrics: bool,
     /// Names by which web pages may reach this node, besides its own and `localhost`.
     pub host_names: Vec<String>,
+    /// Whether it answers no other name while the cluster requires no tokens.
+    pub checks_host_names: bool,
+    /// Whether the certificate of a node has the role `backup`, for scheduled backups without a token.
+    pub admits_backups_by_nodes: bool,
     /// Other origins whose web pages may use this node, such as `https://app.example`.
     pub cors_origins: Vec<String>,
     /// Whether this node serves no client before the cluster requires authentication.
@@ -127,6 +136,8 @@ impl Default for HttpOptions {
             is_https: false,
             has_open_metrics: false,
             host_names: Vec::new(),
+            checks_host_names: false,
+            admits_backups_by_nodes: false,
             cors_origins: Vec::new(),
             must_require_auth: false,
             audit: None,
@@ -162,6 +173,8 @@ pub fn router(
         node_urls: NodeUrls::new(options.is_https),
         has_open_metrics: options.has_open_metrics,
         host_names: options.host_names,
+        checks_host_names: options.checks_host_names,
+        node_grant: options.admits_backups_by_nodes.then(request::access::backup_grant),
         cors: options.cors_origins.into(),
         must_require_auth: options.must_require_auth,
         audit: options.audit,
@@ -171,6 +184,8 @@ pub fn router(
     let router = connection::routes::router()
         .layer(from_fn_with_state(state.clone(), connection::middleware::gate))
         .with_state(state.clone())
-        .merge(internal);
+        .merge(
+            internal.layer(from_fn_with_state(state.clone(), connection::middleware::guard_lab)),
+        );
     HttpService::new(state, router)
 }

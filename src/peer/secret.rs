@@ -1,4 +1,5 @@
-//! The cluster secret: how nodes without TLS prove to each other that they belong together.
+//! The cluster secret: how nodes without TLS prove to each other that they belong together. `derived` has the CA and
+//! the admin token that follow from it.
 //!
 //! ```text
 //!   connecting node                                    accepting node
@@ -14,6 +15,8 @@
 //! Promises: the secret never leaves the node. A recorded proof is of no use: the accepting node
 //! takes each of its numbers once, and only for a moment. It keeps nothing for a connecting node that
 //! has proven nothing. Does not promise: to protect what is sent after the proof. That takes TLS.
+
+mod derived;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,7 +41,7 @@ pub enum SecretError {
     /// The secret is too short or too long.
     #[error(
         "the cluster secret in {path} has {bytes} bytes, not {CLUSTER_SECRET_BYTES_MIN} to \
-         {CLUSTER_SECRET_BYTES_MAX}: create one with `openssl rand -hex 32`, the same for all nodes"
+         {CLUSTER_SECRET_BYTES_MAX}: create one with `tetrarch secret create FILE`, the same for all nodes"
     )]
     Length {
         /// The file.

@@ -16,6 +16,7 @@ use super::resharding::refill;
 use super::salvage::GroupRows;
 use super::shards::{Merged, merge};
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
+use tetrarch_consensus::membership::protection::Protection;
 use tetrarch_consensus::raft::offline::{self, EntryId};
 use tetrarch_eventual::{LogStart, begin_log, storage_group_id};
 use tetrarch_model::floor::IndexOffset;
@@ -50,7 +51,7 @@ pub(super) fn check_empty(root: &Path) -> Result<(), RecoveryError> {
     };
     let is_other = |name: &std::ffi::OsStr| EMPTY.iter().all(|known| name != *known);
     if !names.any(|name| name.map_or(true, |name| is_other(&name.file_name()))) {
-        return Ok(());
+        return Identity::check_temporary_file(root).map_err(opened);
     }
     let disk = RealDisk::new(root).map_err(opened)?;
     match Identity::read(&disk) {
@@ -82,6 +83,8 @@ impl RecoveryPlan {
         };
         identity.save(&*disk).map_err(failed)?;
         remove_parts(root).map_err(opened)?;
+        // The new cluster has no clients yet, so it may start with any protection.
+        Protection::Plain.save(&*disk).map_err(failed)?;
         self.write_groups(&disk)?;
         let shards = self.write_shards(&disk)?;
         self.write_log(&disk, &shards).map_err(failed)?;

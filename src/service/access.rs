@@ -33,8 +33,8 @@ pub enum Credentials<'a> {
     Certificate(&'a str),
     /// The certificate of a node, which proves no user.
     Node,
-    /// A certificate from the CA of etcd's clients, with what its listener allows.
-    EtcdClient(&'a Arc<Grant>),
+    /// A certificate that names no user, with what the node's settings allow it.
+    Granted(&'a Arc<Grant>),
 }
 
 /// What a client may do.

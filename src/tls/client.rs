@@ -65,19 +65,39 @@ impl ClientTls {
     ///
     /// When a file cannot be read or used, or there is no authority to trust.
     pub fn load(files: &ClientFiles) -> Result<Self, TlsError> {
-        let source = Arc::new(ClientSource::load(files.clone())?);
+        Ok(Self::of(ClientSource::load(files.clone())?, *files != ClientFiles::default()))
+    }
+
+    /// Creates the configuration from authorities and a certificate that no file has. Errors name `path`.
+    #[cfg(feature = "node")]
+    pub(super) fn of_contents(
+        authorities: &Contents,
+        certificate: Option<CertifiedKey>,
+        path: &Path,
+    ) -> Result<Self, TlsError> {
+        let loaded = Loaded {
+            versions: [None; 3],
+            verifier: verifier(authorities.authorities(path)?)?,
+            trusted: authorities.certificates(path)?,
+            certificate: certificate.map(Arc::new),
+        };
+        let current = RwLock::new(Arc::new(loaded));
+        Ok(Self::of(ClientSource { files: ClientFiles::default(), current }, true))
+    }
+
+    fn of(source: ClientSource, has_files: bool) -> Self {
+        let source = Arc::new(source);
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports both versions of TLS")
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&source) as Arc<_>)
             .with_client_cert_resolver(source);
-        let has_files = *files != ClientFiles::default();
         if has_files {
             // Each connection proves both ends anew, so that exchanged files take effect.
             config.resumption = Resumption::disabled();
         }
-        Ok(Self { config: Arc::new(config), has_files, server_name: None })
+        Self { config: Arc::new(config), has_files, server_name: None }
     }
 
     /// Returns the configuration for connections to one node: its certificate must have the node's internal
@@ -191,9 +211,7 @@ fn configure(files: &ClientFiles, versions: [Option<FileVersion>; 3]) -> Result<
             (system_authorities(&certificates)?, certificates)
         }
     };
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
-        .build()
-        .map_err(|_why| TlsError::NoAuthority)?;
+    let verifier = verifier(roots)?;
     let certificate = match (&files.certificate, &files.key) {
         (Some(path), Some(key_path)) => {
             let (contents, key) = (Contents::read(path)?, Contents::read(key_path)?);
@@ -204,6 +222,11 @@ fn configure(files: &ClientFiles, versions: [Option<FileVersion>; 3]) -> Result<
     Ok(Loaded { versions, verifier, trusted, certificate })
 }
 
+fn verifier(roots: RootCertStore) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
+    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
+    builder.build().map_err(|_why| TlsError::NoAuthority)
+}
+
 impl ResolvesClientCert for ClientSource {
     fn resolve(&self, _hints: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let certificate = self.current().certificate.clone()?;
@@ -211,7 +234,7 @@ impl ResolvesClientCert for ClientSource {
     }
 
     fn has_certs(&self) -> bool {
-        self.files.certificate.is_some()
+        self.current.read().certificate.is_some()
     }
 }
 

@@ -9,6 +9,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -141,9 +142,7 @@ impl CertificateDirectory {
         let date = self.time().date();
         let (year, month, day) = (date.year(), u8::from(date.month()), date.day());
         let name = format!("Tetrarch cluster CA {year}-{month:02}-{day:02}");
-        let mut params = self.params(&name, AUTHORITY_VALID);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let params = for_authority(self.params(&name, AUTHORITY_VALID));
         let key = self.key()?;
         let certificate = params.self_signed(&key).map_err(|error| self.unsigned(&error))?;
         self.write("ca", &certificate.pem(), &key)
@@ -160,19 +159,8 @@ impl CertificateDirectory {
         hosts: &[String],
         valid: Duration,
     ) -> Result<NodeFiles, CreateError> {
-        for host in hosts {
-            check_host(host)?;
-        }
         let name = format!("node-{}", node.0);
-        let names = [vec![node_name(node)], hosts.to_vec()].concat();
-        let named = CertificateParams::new(names).map_err(|_why| CreateError::Name {
-            name: hosts.join(", "),
-            remedy: "give host names and IP addresses",
-        })?;
-        let mut params = self.params(&name, valid);
-        params.subject_alt_names = named.subject_alt_names;
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let params = for_node(self.params(&name, valid), node, hosts)?;
         let CreatedFiles { certificate, key } = self.sign(&name, params)?;
         Ok(NodeFiles { certificate, key, authority: self.authority() })
     }
@@ -204,13 +192,7 @@ impl CertificateDirectory {
 
     fn params(&self, common_name: &str, valid: Duration) -> CertificateParams {
         let now = self.time();
-        let mut params = CertificateParams::default();
-        params.not_before = now - CERTIFICATE_VALID_BEFORE;
-        params.not_after = now + valid;
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, common_name);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params
+        params(common_name, now - CERTIFICATE_VALID_BEFORE..now + valid)
     }
 
     fn key(&self) -> Result<KeyPair, CreateError> {
@@ -265,6 +247,44 @@ impl CertificateDirectory {
         })?;
         Ok(files)
     }
+}
+
+/// Returns the fields that every certificate has.
+pub(super) fn params(common_name: &str, valid: Range<OffsetDateTime>) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.not_before = valid.start;
+    params.not_after = valid.end;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params
+}
+
+/// Adds the fields of an authority.
+pub(super) fn for_authority(mut params: CertificateParams) -> CertificateParams {
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+/// Adds the fields of a node, which clients reach by these names and IP addresses.
+pub(super) fn for_node(
+    mut params: CertificateParams,
+    node: NodeId,
+    hosts: &[String],
+) -> Result<CertificateParams, CreateError> {
+    for host in hosts {
+        check_host(host)?;
+    }
+    let names = [vec![node_name(node)], hosts.to_vec()].concat();
+    let named = CertificateParams::new(names).map_err(|_why| CreateError::Name {
+        name: hosts.join(", "),
+        remedy: "give host names and IP addresses",
+    })?;
+    params.subject_alt_names = named.subject_alt_names;
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    Ok(params)
 }
 
 fn read(path: &Path) -> Result<Contents, CreateError> {

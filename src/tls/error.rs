@@ -65,6 +65,12 @@ pub enum TlsError {
         /// The file with the authority.
         path: PathBuf,
     },
+    /// A node cannot issue its certificate.
+    #[error("cannot issue the node's certificate from the cluster secret: {reason}")]
+    Issue {
+        /// Why not, and what to do.
+        reason: String,
+    },
     /// Neither the user nor the system names an authority to trust.
     #[error("the system has no CA certificates: give the cluster's CA with --ca-file FILE")]
     NoAuthority,

@@ -27,6 +27,12 @@ impl fmt::Debug for Contents {
     }
 }
 
+impl From<String> for Contents {
+    fn from(pem: String) -> Self {
+        Self(pem.into_bytes())
+    }
+}
+
 impl Contents {
     pub(super) fn read(path: &Path) -> Result<Self, TlsError> {
         let failed = |source| TlsError::Read { path: path.to_owned(), source };
@@ -38,6 +44,13 @@ impl Contents {
             return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, text)));
         }
         Ok(Self(bytes))
+    }
+
+    /// Returns these contents with others after them.
+    #[cfg(feature = "node")]
+    pub(super) fn followed_by(mut self, others: &Self) -> Self {
+        self.0.extend(&others.0);
+        self
     }
 
     /// Returns the text of the file, with each marker of PEM at the start of a line. PEM is ASCII: all

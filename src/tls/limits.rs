@@ -25,3 +25,10 @@ pub const CERTIFICATE_WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Longest time for which a wait for the end of a certificate does not read the wall clock.
 pub const CERTIFICATE_END_CHECK: Duration = Duration::from_secs(1);
+
+/// How long a certificate that a node issues to itself is valid. The node renews it after half of that time.
+pub const ISSUED_VALID: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// How long such a certificate is valid before it is issued: the clock of the node may be ahead. The sum of both is
+/// below the 398 days that every browser accepts.
+pub const ISSUED_VALID_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);

@@ -7,8 +7,9 @@
 //! written, or if they are unfit, the node keeps those that it has. No TLS session is resumed, so each
 //! connection proves both certificates anew.
 
+mod follower;
+
 use std::fmt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,18 +25,21 @@ use rustls::server::{
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
+use self::follower::{Follower, warn_of_public_key};
 use super::chain::Authorities;
 use super::end::CertificateEnd;
 use super::error::TlsError;
 use super::files::Contents;
-use super::limits::{CERTIFICATE_WARN_BEFORE, CERTIFICATE_WARN_EVERY, TLS_FILES_CHECK};
+use super::issuer::NodeIssuer;
+use super::limits::TLS_FILES_CHECK;
 use super::misdirected::CountingResolver;
 use super::node_name::node_name;
 use super::owner::{CertificateOwner, common_name};
 use super::provider;
 use super::refusal::refusal_reason;
+use super::secret_authority::IssuedPair;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Instant, causes};
+use tetrarch_runtime::{Clock, Env};
 use tetrarch_types::NodeId;
 
 /// The files of a node, in PEM format.
@@ -58,13 +62,23 @@ struct AllContents {
 }
 
 impl AllContents {
-    fn read(files: &NodeFiles, etcd_ca: Option<&Path>) -> Result<Self, TlsError> {
-        Ok(Self {
-            certificate: Contents::read(&files.certificate)?,
-            key: Contents::read(&files.key)?,
-            authority: Contents::read(&files.authority)?,
-            etcd_authority: etcd_ca.map(Contents::read).transpose()?,
-        })
+    fn read(
+        files: &NodeFiles,
+        issuer: Option<&NodeIssuer>,
+        etcd_ca: Option<&Path>,
+        clock: &dyn Clock,
+    ) -> Result<Self, TlsError> {
+        let etcd_authority = etcd_ca.map(Contents::read).transpose()?;
+        let Some(issuer) = issuer else {
+            return Ok(Self {
+                certificate: Contents::read(&files.certificate)?,
+                key: Contents::read(&files.key)?,
+                authority: Contents::read(&files.authority)?,
+                etcd_authority,
+            });
+        };
+        let IssuedPair { certificate, key } = issuer.current(clock)?;
+        Ok(Self { certificate, key, authority: issuer.authorities()?, etcd_authority })
     }
 }
 
@@ -121,6 +135,8 @@ pub struct EtcdCertificate {
 struct Inner {
     node: NodeId,
     files: NodeFiles,
+    /// It stands in for the files, which then only name the cluster secret in messages.
+    issuer: Option<NodeIssuer>,
     etcd_ca: Option<PathBuf>,
     current: RwLock<Loaded>,
     /// When the present certificate ends, in seconds since the Unix epoch.
@@ -156,13 +172,37 @@ impl NodeTls {
         node: NodeId,
         clock: &dyn Clock,
     ) -> Result<Self, TlsError> {
-        let contents = AllContents::read(&files, etcd_ca)?;
+        Self::new(files, None, etcd_ca, node, clock)
+    }
+
+    /// Takes the node's certificates from an issuer, in place of files.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::load_with_etcd_ca`], or when a host cannot be in a certificate.
+    pub fn issued(
+        issuer: NodeIssuer,
+        etcd_ca: Option<&Path>,
+        clock: &dyn Clock,
+    ) -> Result<Self, TlsError> {
+        let node = issuer.node;
+        Self::new(issuer.files(), Some(issuer), etcd_ca, node, clock)
+    }
+
+    fn new(
+        files: NodeFiles,
+        issuer: Option<NodeIssuer>,
+        etcd_ca: Option<&Path>,
+        node: NodeId,
+        clock: &dyn Clock,
+    ) -> Result<Self, TlsError> {
+        let contents = AllContents::read(&files, issuer.as_ref(), etcd_ca, clock)?;
         let configurations = configure(&contents, &files, etcd_ca, node, clock)?;
         let end = Gauge::default();
         end.set(configurations.end_seconds());
         let current = RwLock::new(Loaded { contents, configurations });
         let etcd_ca = etcd_ca.map(Path::to_owned);
-        Ok(Self(Arc::new(Inner { node, files, etcd_ca, current, end }), Port::Native))
+        Ok(Self(Arc::new(Inner { node, files, issuer, etcd_ca, current, end }), Port::Native))
     }
 
     /// Returns the certificates for a listener of etcd's API that requires client certificates.
@@ -206,6 +246,19 @@ impl NodeTls {
         let own = chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
         let name = ServerName::try_from(host.trim_matches(['[', ']'])).ok();
         own.zip(name).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
+    }
+
+    /// Lets a certificate that the node issues itself cover a further host.
+    ///
+    /// # Errors
+    ///
+    /// When the host cannot be in a certificate.
+    pub fn add_host(&self, host: &str, clock: &dyn Clock) -> Result<(), TlsError> {
+        let Some(issuer) = self.0.issuer.as_ref().filter(|_| !self.covers(host)) else {
+            return Ok(());
+        };
+        issuer.add_host(host);
+        self.read_again(clock).map(drop).map_err(|unfit| unfit.error)
     }
 
     /// Returns a warning for each of these hosts that the certificate lacks. Other nodes would not notice that.
@@ -276,8 +329,8 @@ impl NodeTls {
     /// Reads the files, and uses them if they have changed and are fit. Returns whether they are
     /// new.
     pub(super) fn read_again(&self, clock: &dyn Clock) -> Result<bool, UnfitFiles> {
-        let Inner { node, files, etcd_ca, current, end } = &*self.0;
-        let contents = AllContents::read(files, etcd_ca.as_deref())
+        let Inner { node, files, issuer, etcd_ca, current, end } = &*self.0;
+        let contents = AllContents::read(files, issuer.as_ref(), etcd_ca.as_deref(), clock)
             .map_err(|error| UnfitFiles { contents: None, error })?;
         if current.read().contents == contents {
             return Ok(false);
@@ -299,75 +352,6 @@ pub(super) struct UnfitFiles {
     /// `None` if they cannot be read.
     contents: Option<Box<AllContents>>,
     error: TlsError,
-}
-
-/// What was reported of the files.
-#[derive(Debug, Default)]
-struct Follower {
-    /// The unfit state of the files, and whether it was reported. It is reported only when it is
-    /// found twice: files are exchanged one after the other.
-    unfit: Option<(Option<Box<AllContents>>, bool)>,
-    warned_at: Option<Instant>,
-    /// Whether the certificate had ended at the last check.
-    has_ended: bool,
-}
-
-impl Follower {
-    fn report(&mut self, tls: &NodeTls, read: Result<bool, UnfitFiles>) {
-        match read {
-            Ok(is_new) => {
-                let was_reported = matches!(self.unfit.take(), Some((_, true)));
-                if was_reported && !is_new {
-                    tracing::info!("the TLS files match those in use again");
-                }
-                if is_new {
-                    self.warned_at = None;
-                    let file = tls.0.files.certificate.display();
-                    tracing::info!(%file, "new connections use the new TLS files");
-                    warn_of_public_key(&tls.0.files.key);
-                }
-            }
-            Err(UnfitFiles { contents, error }) => match &mut self.unfit {
-                Some((known, is_reported)) if *known == contents => {
-                    if !std::mem::replace(is_reported, true) {
-                        let error = causes(&error);
-                        tracing::warn!(error, "cannot use the new TLS files: keeping the old ones");
-                    }
-                }
-                unfit => *unfit = Some((contents, false)),
-            },
-        }
-    }
-
-    fn warn_of_end(&mut self, tls: &NodeTls, clock: &dyn Clock) {
-        let (left, now) = (tls.end().left(clock), clock.now());
-        let is_due = self.warned_at.is_none_or(|at| now.since(at) >= CERTIFICATE_WARN_EVERY);
-        let had_ended = std::mem::replace(&mut self.has_ended, left.is_zero());
-        if left >= CERTIFICATE_WARN_BEFORE || (!is_due && had_ended == self.has_ended) {
-            return;
-        }
-        self.warned_at = Some(now);
-        let NodeFiles { certificate, authority, .. } = &tls.0.files;
-        let (file, ca_file) = (certificate.display(), authority.display());
-        if self.has_ended {
-            tracing::error!(%file, %ca_file, "the TLS certificate has expired, or another one in its chain: rotate it");
-        } else {
-            let days = left.as_secs() / 86_400;
-            tracing::warn!(%file, %ca_file, days, "the TLS certificate expires soon, or another one in its chain: rotate it");
-        }
-    }
-}
-
-/// Warns of a key that every user of the machine can read.
-fn warn_of_public_key(key: &Path) {
-    if std::fs::metadata(key).is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
-        let file = key.display();
-        tracing::warn!(
-            %file,
-            "other users may read the TLS key: run `chmod 600` on the file, or in Kubernetes give \
-             the secret's volume `defaultMode: 0440`"
-        );
-    }
 }
 
 fn unix_time(clock: &dyn Clock) -> UnixTime {

@@ -1,5 +1,6 @@
 //! Tests of certificates: made, loaded, exchanged, refused.
 
+mod issued;
 mod kinds;
 
 use std::fs;

@@ -1,5 +1,7 @@
 //! Problems of disks, logs, certificates, tokens, open transactions and backups.
 
+mod open;
+
 use std::time::Duration;
 
 use super::text::{size, time};
@@ -21,6 +23,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
             .extend(report.transactions.and_then(|open| old_intent(facts, *node, open.oldest_ms?)));
     }
     found.extend(full_disks(facts));
+    found.extend(open::problem(facts));
     found.extend(token(facts));
     found.extend(backup(facts));
     found

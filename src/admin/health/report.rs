@@ -70,7 +70,7 @@ pub struct HealthReport {
     /// The namespaces whose requests it keeps refusing. They come after a version byte; release 0.4.0 sends none.
     #[serde(skip)]
     pub refusals: Vec<SustainedRefusals>,
-    /// The groups that it leads and that complete no writes, and for how many milliseconds. They come last, after a
+    /// The groups that it leads and that complete no writes, and for how many milliseconds. They come after a
     /// version byte; release 0.5.0 sends none.
     #[serde(skip)]
     pub stalled_groups: Vec<(GroupId, u64)>,
@@ -118,6 +118,13 @@ pub struct MachineReport {
     /// The peers that it has refused, which follow the inodes.
     #[serde(skip)]
     pub refused_peers: Vec<super::RefusedPeer>,
+    /// Whether a listener beyond loopback accepts connections without TLS. It comes last, after a version byte; release
+    /// 0.6.0 sends none.
+    #[serde(skip)]
+    pub lacks_tls: bool,
+    /// Whether such a listener serves clients without a token. It follows that.
+    #[serde(skip)]
+    pub lacks_tokens: bool,
 }
 
 /// The backups that the nodes make at intervals.
@@ -150,7 +157,8 @@ impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::encode(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
-        let since_0_6 = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[]);
+        let since_0_7 = codec::encode(&(self.machine.lacks_tls, self.machine.lacks_tokens), &[]);
+        let since_0_6 = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[&since_0_7]);
         let since_0_5 = codec::encode(
             &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
             &[&since_0_6],
@@ -176,8 +184,11 @@ impl HealthReport {
         }
         let ((refusals, inodes, refused_peers), rest) =
             if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)? };
-        let (stalled_groups, degraded_links) =
-            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)?.0 };
+        let ((stalled_groups, degraded_links), rest) =
+            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)? };
+        if !rest.is_empty() {
+            (report.machine.lacks_tls, report.machine.lacks_tokens) = codec::decode(WHAT, &rest)?.0;
+        }
         Ok(Self {
             stalled_groups,
             degraded_links,

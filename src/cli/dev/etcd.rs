@@ -50,6 +50,16 @@ impl EtcdArgs {
         self.address(node).map(|address| format!("--etcd-listen={NAMESPACE}={address}"))
     }
 
+    /// Says how to create the namespace in a cluster for which `dev` has no token.
+    pub(super) fn note_namespace(&self) {
+        if self.port.is_some() {
+            let layout = self.etcd_layout.as_deref().unwrap_or("etcd");
+            crate::print::note(format!(
+                "unless it exists, create etcd's namespace: tetrarch ns create {NAMESPACE} --layout {layout}"
+            ));
+        }
+    }
+
     /// Creates the namespace, unless it exists.
     pub(super) async fn create_namespace(&self, client: &Client) -> Result<(), CommandError> {
         if self.port.is_none() {

@@ -9,7 +9,8 @@ use futures_util::future::join_all;
 
 use super::super::{CommandError, print};
 use super::settings::{self, DevSettings};
-use tetrarch_client::{Client, ClientOptions};
+use crate::connection::read_token;
+use tetrarch_client::ClientOptions;
 use tetrarch_local_cluster::{Regions, SecureFiles};
 use tetrarch_runtime::Env;
 use tetrarch_wire::LabOrder;
@@ -18,7 +19,12 @@ use tetrarch_wire::LabOrder;
 const ORDER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Cuts each of these regions off from all others, and restores all other links.
-pub(super) async fn cut_off(dir: &Path, names: &[String], env: &Env) -> Result<(), CommandError> {
+pub(super) async fn cut_off(
+    dir: &Path,
+    names: &[String],
+    token_file: Option<&Path>,
+    env: &Env,
+) -> Result<(), CommandError> {
     let (settings, regions) = running_cluster(dir)?;
     if let Some(unknown) = names.iter().find(|name| !regions.names().contains(name)) {
         let known = regions.names().join(", ");
@@ -27,9 +33,15 @@ pub(super) async fn cut_off(dir: &Path, names: &[String], env: &Env) -> Result<(
         )));
     }
     let files = SecureFiles::existing(settings::secure_dir(dir), settings.protection());
+    let mut credentials = super::credentials(&files)?;
+    if credentials.token.is_none() {
+        credentials.token = token_file.map(read_token).transpose()?;
+    }
     let mut orders = Vec::new();
     for node in 1..=settings.nodes {
-        let client = client_of(files.url(&settings.address(node)), &files, env)?;
+        let endpoints = vec![files.url(&settings.address(node))];
+        let options = ClientOptions { endpoints, timeout: ORDER_WITHIN, pinned: true };
+        let client = super::client_with(options, &credentials, env)?;
         let cut = Some(regions.unreachable_from(node, names));
         orders
             .push(async move { client.order_lab(&LabOrder { cut, ..LabOrder::default() }).await });
@@ -37,7 +49,8 @@ pub(super) async fn cut_off(dir: &Path, names: &[String], env: &Env) -> Result<(
     let results = join_all(orders).await;
     if let Some(Err(error)) = results.first().filter(|_| results.iter().all(Result::is_err)) {
         return Err(CommandError::failed(format!(
-            "no node of the cluster in {} answers ({error}); start it with `tetrarch dev` and this --data-dir",
+            "no node of the cluster in {} takes the order ({error}); start it with `tetrarch dev` and this --data-dir, \
+             and give --token-file if it requires tokens",
             dir.display()
         )));
     }
@@ -72,12 +85,4 @@ fn running_cluster(dir: &Path) -> Result<(DevSettings, Regions), CommandError> {
         return Err(refuse("a cluster that does not run"));
     }
     Ok((settings, regions))
-}
-
-fn client_of(url: String, files: &SecureFiles, env: &Env) -> Result<Client, CommandError> {
-    super::client_with(
-        ClientOptions { endpoints: vec![url], timeout: ORDER_WITHIN, pinned: true },
-        files,
-        env,
-    )
 }

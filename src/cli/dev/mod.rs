@@ -27,7 +27,9 @@ use self::settings::{DevSettings, GivenSettings};
 use super::{CommandError, print};
 use tetrarch_client::{Client, ClientOptions};
 use tetrarch_config::units::duration_ms;
-use tetrarch_local_cluster::{LocalClusterError, NodeProcess, SecureFiles, limits, wait_ready};
+use tetrarch_local_cluster::{
+    Credentials, LocalClusterError, NodeProcess, SecureFiles, limits, wait_ready,
+};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -65,6 +67,9 @@ pub(super) struct DevArgs {
     /// Connects all regions of the running cluster again, and exits.
     #[arg(long, conflicts_with = "cut_off", conflicts_with_all = START_FLAGS)]
     heal: bool,
+    /// For --cut-off and --heal after `auth require`: a file with the token of an administrator.
+    #[arg(long, env = "TETRARCH_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
 }
 
 /// The flags that only the start of a cluster uses.
@@ -73,23 +78,26 @@ const START_FLAGS: [&str; 9] =
 
 pub(super) async fn run(args: DevArgs, env: &Env) -> Result<(), CommandError> {
     if args.heal || !args.cut_off.is_empty() {
-        return links::cut_off(&args.data_dir, &args.cut_off, env).await;
+        return links::cut_off(&args.data_dir, &args.cut_off, args.token_file.as_deref(), env)
+            .await;
     }
     let DevArgs { nodes, rtt_ms, groups, base_port, secure, .. } = args;
     let regions = args.regions.as_deref();
     let given = GivenSettings { nodes, regions, rtt_ms, groups, base_port, secure };
     let settings = DevSettings::resolve(&args.data_dir, given)?;
     let regions = settings.regions()?;
+    settings.check_names(&args.data_dir)?;
     let _lock = settings::lock(&args.data_dir)?;
     settings.check_ports()?;
     args.etcd.check_ports(
         &(1..=settings.nodes).map(|node| settings.address(node)).collect::<Vec<_>>(),
     )?;
+    // The file marks the directory as that of `dev`, so it comes first.
+    settings.save(&args.data_dir)?;
     let secure_dir = settings::secure_dir(&args.data_dir);
     let files =
         SecureFiles::prepare(secure_dir, settings.protection(), settings.nodes, &*env.clock);
     let files = files.map_err(|error| CommandError::failed(error.to_string()))?;
-    settings.save(&args.data_dir)?;
     // The handlers exist before the first child, so that no signal leaves a child without its
     // parent.
     let mut stop = Stop::listen()?;
@@ -152,16 +160,18 @@ fn client(settings: &DevSettings, files: &SecureFiles, env: &Env) -> Result<Clie
         timeout: limits::DEV_REQUEST_WITHIN,
         pinned: false,
     };
-    client_with(options, files, env)
+    client_with(options, &credentials(files)?, env)
+}
+
+fn credentials(files: &SecureFiles) -> Result<Credentials, CommandError> {
+    files.credentials().map_err(|error| CommandError::failed(error.to_string()))
 }
 
 fn client_with(
     options: ClientOptions,
-    files: &SecureFiles,
+    credentials: &Credentials,
     env: &Env,
 ) -> Result<Client, CommandError> {
-    let credentials =
-        files.credentials().map_err(|error| CommandError::failed(error.to_string()))?;
     credentials.client(options, env).map_err(|error| CommandError::usage(error.to_string()))
 }
 
@@ -174,9 +184,18 @@ async fn ready_then_watch(
     env: &Env,
 ) -> Result<(), CommandError> {
     wait_ready(std::slice::from_ref(client), children, env).await.map_err(failed)?;
-    args.etcd.create_namespace(client).await?;
-    let view = client.cluster().await.map_err(|error| CommandError::read(&error))?;
-    table::print(&view, settings, files, children, args)?;
+    let view = match client.cluster().await {
+        Ok(view) => Some(view),
+        // The user has run `auth require`, and only the user has the token.
+        Err(error) if error.code() == Some("unauthenticated") => None,
+        Err(error) => return Err(CommandError::read(&error)),
+    };
+    if view.is_some() {
+        args.etcd.create_namespace(client).await?;
+    } else {
+        args.etcd.note_namespace();
+    }
+    table::print(view.as_ref(), settings, files, children, args)?;
     print::written()?;
     watch(children).await
 }

@@ -13,6 +13,7 @@ use crate::limits;
 use tetrarch_local_cluster::{NodeCommand, Protection, Regions, SecureFiles};
 use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced};
 use tetrarch_runtime::limits::GROUPS_MAX;
+use tetrarch_runtime::own_files::check_unused;
 
 const FILE: &str = "dev.toml";
 
@@ -142,6 +143,18 @@ impl DevSettings {
 
     pub(super) fn protection(&self) -> Protection {
         if self.secure { Protection::FULL } else { Protection::default() }
+    }
+
+    /// Refuses a directory without `dev.toml` in which a name that `dev` needs is in use.
+    pub(super) fn check_names(&self, dir: &Path) -> Result<(), CommandError> {
+        if dir.join(FILE).exists() {
+            return Ok(());
+        }
+        let mut names = vec!["secure".to_owned()];
+        for node in 1..=self.nodes {
+            names.extend([format!("node-{node}"), format!("node-{node}.log")]);
+        }
+        check_unused(dir, names).map_err(|error| CommandError::usage(error.to_string()))
     }
 
     pub(super) fn save(&self, dir: &Path) -> Result<(), CommandError> {

@@ -11,12 +11,14 @@ use super::super::{CommandError, print};
 use super::DevArgs;
 use super::settings::DevSettings;
 use crate::cluster_grid::{data_groups, groups_led};
+use crate::quote::argument;
 use tetrarch_local_cluster::{NodeProcess, Regions, SecureFiles};
-use tetrarch_wire::ClusterView;
+use tetrarch_wire::{ClusterView, GroupView};
 
 /// What `dev` shows of its cluster.
 struct Summary<'a> {
-    view: &'a ClusterView,
+    /// `None` if the cluster requires a token that `dev` does not have.
+    view: Option<&'a ClusterView>,
     settings: &'a DevSettings,
     files: &'a SecureFiles,
     children: &'a [NodeProcess],
@@ -29,7 +31,7 @@ struct Summary<'a> {
 
 /// Prints the table, or the same as one JSON line.
 pub(super) fn print(
-    view: &ClusterView,
+    view: Option<&ClusterView>,
     settings: &DevSettings,
     files: &SecureFiles,
     children: &[NodeProcess],
@@ -66,7 +68,8 @@ impl Summary<'_> {
     }
 
     fn node_json(&self, child: &NodeProcess) -> serde_json::Value {
-        let leads = self.view.groups.iter().filter(|g| g.leader == Some(child.node)).count();
+        let is_led = |group: &&GroupView| group.leader == Some(child.node);
+        let leads = self.view.map(|view| view.groups.iter().filter(is_led).count());
         let mut node = json!({"node": child.node, "url": self.url(child.node), "pid": child.pid,
             "leads": leads, "log": child.log, "data_dir": child.dir});
         if let Some((fields, zone)) = node.as_object_mut().zip(self.zone(child.node)) {
@@ -79,8 +82,8 @@ impl Summary<'_> {
         let nodes: Vec<_> = self.children.iter().map(|child| self.node_json(child)).collect();
         let mut fields = serde_json::Map::new();
         fields.insert("nodes".to_owned(), json!(nodes));
-        fields.insert("groups".to_owned(), json!(self.view.groups.len()));
-        fields.insert("cluster".to_owned(), json!(self.view.cluster));
+        fields.insert("groups".to_owned(), json!(self.view.map(|view| view.groups.len())));
+        fields.insert("cluster".to_owned(), json!(self.view.map(|view| &view.cluster)));
         if let Some((ca_file, token_file)) = &self.secure {
             fields.insert("ca_file".to_owned(), json!(ca_file));
             fields.insert("token_file".to_owned(), json!(token_file));
@@ -103,9 +106,10 @@ impl Summary<'_> {
         table.load_style(comfy_table::presets::NOTHING);
         let zone_title = self.regions.as_ref().map(|_| "zone");
         table.set_header(["node", "URL", "pid", "groups led"].into_iter().chain(zone_title));
-        let groups = data_groups(self.view).count();
         for NodeProcess { node, pid, .. } in self.children {
-            let led = format!("{} of {groups}", groups_led(self.view, *node));
+            let led = self.view.map_or("unknown".to_owned(), |view| {
+                format!("{} of {}", groups_led(view, *node), data_groups(view).count())
+            });
             let cells = [node.to_string(), self.url(*node), pid.to_string(), led];
             table.add_row(cells.into_iter().chain(self.zone(*node)));
         }
@@ -127,14 +131,14 @@ impl Summary<'_> {
             further = region_commands(regions, &url, data_dir);
         }
         let secure = self.secure.as_ref().map(|(ca, token)| (ca.as_path(), token.as_path()));
-        print::lines(advice(&url, secure, &further));
+        print::lines(advice(&url, secure, self.view.is_none(), &further));
     }
 }
 
 /// Returns commands that give a namespace a home in the first region, and cut that region off.
 fn region_commands(regions: &Regions, url: &str, data_dir: &Path) -> String {
     let region = regions.names().first().map_or("", String::as_str);
-    let dir = shell_word(data_dir);
+    let dir = argument(data_dir.display());
     format!(
         "  tetrarch ns create orders --home {region} --endpoint {url}\n  \
          tetrarch dev --data-dir {dir} --cut-off {region}\n  \
@@ -143,15 +147,20 @@ fn region_commands(regions: &Regions, url: &str, data_dir: &Path) -> String {
 }
 
 /// Returns commands for the first node, with the files that they need, and then the further ones.
-fn advice(url: &str, secure: Option<(&Path, &Path)>, further: &str) -> String {
+fn advice(url: &str, secure: Option<(&Path, &Path)>, lacks_token: bool, further: &str) -> String {
     let mut text = "\nThe cluster is ready".to_owned();
     match secure {
+        None if lacks_token => {
+            text.push_str(
+                ", and requires a token. Name its file in TETRARCH_TOKEN_FILE, and try\n",
+            );
+        }
         None => text.push_str(". Try\n"),
         Some((ca_file, token_file)) => {
             text.push_str(", with TLS, and requires a token. Try\n  export TETRARCH_CA_FILE=");
-            text.push_str(&shell_word(ca_file));
+            text.push_str(&argument(ca_file.display()));
             text.push_str("\n  export TETRARCH_TOKEN_FILE=");
-            text.push_str(&shell_word(token_file));
+            text.push_str(&argument(token_file.display()));
             text.push('\n');
         }
     }
@@ -169,25 +178,4 @@ fn advice(url: &str, secure: Option<(&Path, &Path)>, further: &str) -> String {
     text.push_str(further);
     text.push_str(&format!("The web UI is at {url}/ui\nCtrl-C stops it."));
     text
-}
-
-/// Returns a path as one word of a shell command.
-fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+@:,".contains(c);
-    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_is_one_word_for_a_shell() {
-        for path in ["/home/a/dev-data/ca.pem", "/tmp/my data/it's $HOME/ca.pem", "/tmp/a;b*"] {
-            let script = format!("printf %s {}", shell_word(Path::new(path)));
-            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-            assert_eq!(String::from_utf8_lossy(&output.stdout), path);
-        }
-    }
 }

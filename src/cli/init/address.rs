@@ -9,7 +9,7 @@ const DEFAULT_PORT: u16 = 7101;
 
 /// Where other nodes and clients reach a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Address {
+pub(crate) struct Address {
     /// A DNS name in lower case, or an IP address without brackets.
     pub(super) host: String,
     port: u16,
@@ -60,7 +60,7 @@ impl Address {
         self.host.parse().ok()
     }
 
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("https://{self}")
     }
 

@@ -11,7 +11,7 @@ use crate::CommandError;
 use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced, sync_parent};
 
 /// Returns the path of a directory as settings files can name it.
-pub(super) fn absolute(dir: &Path) -> Result<PathBuf, CommandError> {
+pub(crate) fn absolute(dir: &Path) -> Result<PathBuf, CommandError> {
     let path = dir.canonicalize().or_else(|_absent| std::path::absolute(dir));
     let path = path.map_err(|error| CommandError::file("read", dir, &error))?;
     match path.to_str() {
@@ -31,7 +31,7 @@ pub(super) fn is_unused(dir: &Path) -> bool {
 }
 
 /// Reads a text file.
-pub(super) fn read(path: &Path) -> Result<String, CommandError> {
+pub(crate) fn read(path: &Path) -> Result<String, CommandError> {
     let unreadable = |error| CommandError::usage(CommandError::file("read", path, &error).text);
     tetrarch_runtime::text::decode(&fs::read(path).map_err(unreadable)?).map_err(|reason| {
         CommandError::usage(format!("cannot read {}: {reason}; save it as UTF-8", path.display()))

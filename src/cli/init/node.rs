@@ -14,15 +14,16 @@ use crate::connection::print_warning;
 use crate::{CommandError, cert};
 use tetrarch_config::{Machine, SETTINGS, SettingsFile, Source, resolve};
 use tetrarch_model::NodeId;
+use tetrarch_placement::token_hash;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_tls::CertificateDirectory;
 
-pub(super) const ADMIN_ENV: &str = "admin.env";
-pub(super) const ADMIN_TOKEN: &str = "admin.token";
+pub(crate) const ADMIN_ENV: &str = "admin.env";
+pub(crate) const ADMIN_TOKEN: &str = "admin.token";
 pub(super) const CA_DIR: &str = "ca";
 pub(super) const ENVIRONMENT: &str = "environment";
 pub(super) const SECRET: &str = "cluster.secret";
-const CA: &str = "ca.pem";
+pub(crate) const CA: &str = "ca.pem";
 const INSTALL: &str = "install.sh";
 const SETTINGS_FILE: &str = "tetrarch.toml";
 
@@ -92,7 +93,12 @@ impl Cluster {
             ));
         }
         let environment = newest.join(ENVIRONMENT).exists().then_some(ENVIRONMENT);
-        let names = [ADMIN_TOKEN, SECRET].into_iter().chain(environment);
+        // An added node gets only the hash, also if the others have the token.
+        if settings.remove("admin_token_file").is_some() {
+            let hash = hash_of(files::read(&newest.join(ADMIN_TOKEN))?.trim());
+            settings.insert("admin_token_sha256".to_owned(), hash.into());
+        }
+        let names = [SECRET].into_iter().chain(environment);
         let shared = names.map(|name| files::read(&newest.join(name)).map(|text| (name, text)));
         let shared = shared.collect::<Result<_, _>>()?;
         let is_local = !newest.join(INSTALL).exists();
@@ -113,22 +119,16 @@ impl Cluster {
         names.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect_btree()
     }
 
-    /// Returns the administrator's environment variables, for files that will be in these directories.
-    pub(super) fn admin_env(&self, dir: &Path, ca_dir: &Path) -> String {
-        let path = |path: PathBuf| quoted(&path.to_string_lossy());
+    /// Returns the administrator's environment variables, with those for the backups.
+    pub(super) fn admin_env(&self) -> String {
+        let ca = self.dir.join(CA_DIR).join(CA);
+        let connection = admin_env(&self.endpoints, &ca, &self.dir.join(ADMIN_TOKEN));
         let location = self.settings.get("backup_to").and_then(Value::as_str).unwrap_or_default();
         format!(
-            "# Connects the command line as the user admin: `. ./{ADMIN_ENV}`\n\
-             export TETRARCH_ENDPOINTS={}\n\
-             export TETRARCH_CA_FILE={}\n\
-             export TETRARCH_TOKEN_FILE={}\n\
-             export BACKUP_LOCATION={}\n\
+            "{connection}export BACKUP_LOCATION={}\n\
              if [ -r {environment} ]; then set -a; . {environment}; set +a; fi\n",
-            quoted(&self.endpoints.join(",")),
-            path(ca_dir.join(CA)),
-            path(dir.join(ADMIN_TOKEN)),
             quoted(location),
-            environment = path(dir.join(ENVIRONMENT)),
+            environment = quoted(&self.dir.join(ENVIRONMENT).to_string_lossy()),
         )
     }
 
@@ -145,7 +145,6 @@ impl Cluster {
         contents.extend([
             (SETTINGS_FILE, checked(self.settings_of(node, &etc))?),
             (CA, files::read(&ca.authority())?),
-            (ADMIN_ENV, self.admin_env(&etc, &etc)),
         ]);
         if !self.is_local {
             contents.push((INSTALL, include_str!("../../packaging/install.sh").to_owned()));
@@ -176,7 +175,6 @@ impl Cluster {
             ("tls_key", file(&format!("{}-key.pem", node.name()))),
             ("tls_ca", file(CA)),
             ("cluster_secret_file", file(SECRET)),
-            ("admin_token_file", file(ADMIN_TOKEN)),
         ];
         settings.extend(own.map(|(key, value)| (key.to_owned(), Value::from(value))));
         let mut entries: Vec<_> = settings.into_iter().filter(|(key, _)| key != "node").collect();
@@ -189,6 +187,24 @@ impl Cluster {
             node.id
         )
     }
+}
+
+/// Returns the variables that connect the command line as the administrator.
+pub(crate) fn admin_env(endpoints: &[String], ca: &Path, token: &Path) -> String {
+    format!(
+        "# Connects the command line as the user admin: `. ./{ADMIN_ENV}`\n\
+         export TETRARCH_ENDPOINTS={}\n\
+         export TETRARCH_CA_FILE={}\n\
+         export TETRARCH_TOKEN_FILE={}\n",
+        quoted(&endpoints.join(",")),
+        quoted(&ca.to_string_lossy()),
+        quoted(&token.to_string_lossy()),
+    )
+}
+
+/// Returns the value of `admin_token_sha256` for a token.
+pub(super) fn hash_of(token: &str) -> String {
+    token_hash(token.as_bytes()).0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn read_settings(dir: &Path) -> Result<Table, CommandError> {

@@ -35,13 +35,15 @@ fn tree(dir: &Path) -> BTreeMap<PathBuf, String> {
 const THREE: &str = "--backup-to /mnt/b --host kv.example 10.0.0.1 kv-2:9000 fd00::3";
 
 #[tokio::test]
-async fn no_file_is_overwritten_and_no_node_gets_the_key_of_the_ca() {
+async fn no_file_is_overwritten_and_no_node_gets_the_ca_key_or_token() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("my cluster");
     init(&dir, THREE).unwrap();
     let first = tree(root.path());
     let key = &first[&dir.join("ca/ca-key.pem")];
-    assert_eq!(first.values().filter(|text| text.contains(key)).count(), 1);
+    for secret in [key, &first[&dir.join("admin.token")]] {
+        assert_eq!(first.values().filter(|text| text.contains(secret.trim())).count(), 1);
+    }
     for words in [THREE, "--add --node 3 10.0.0.9"] {
         assert!(init(&dir, words).unwrap_err().contains("exists and is not changed"));
         assert_eq!(tree(root.path()), first);
@@ -70,10 +72,26 @@ async fn a_replacement_joins_the_others_with_their_settings() {
 }
 
 #[tokio::test]
+async fn an_added_node_gets_only_the_hash_of_the_token() {
+    let root = tempfile::tempdir().unwrap();
+    let read = |name: &str| fs::read_to_string(root.path().join(name)).unwrap();
+    init(root.path(), "10.0.0.1").unwrap();
+    let mut settings: Table = read("node-1/tetrarch.toml").parse().unwrap();
+    let hash = settings.remove("admin_token_sha256").unwrap();
+    settings.insert("admin_token_file".to_owned(), "/etc/tetrarch/admin.token".into());
+    fs::write(root.path().join("node-1/tetrarch.toml"), settings.to_string()).unwrap();
+    fs::write(root.path().join("node-1/admin.token"), read("admin.token")).unwrap();
+    init(root.path(), "--add 10.0.0.2").unwrap();
+    let added: Table = read("node-2/tetrarch.toml").parse().unwrap();
+    assert_eq!((&added["admin_token_sha256"], added.get("admin_token_file")), (&hash, None));
+    assert!(!root.path().join("node-2/admin.token").exists());
+}
+
+#[tokio::test]
 async fn wrong_arguments_leave_no_file() {
     let root = tempfile::tempdir().unwrap();
     for (words, cause) in [
-        ("a b c", "--backup-to"),
+        ("--backup-keep 3 a b c", "--backup-to"),
         ("--backup-to backups a b c", "relative"),
         ("--backup-to /b --backup-every often a b c", "backup-every"),
         ("--backup-to /var/tmp/b a b c", "cannot keep backups"),

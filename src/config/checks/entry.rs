@@ -41,7 +41,8 @@ impl SettingsResolver {
         let has_number = values.node.as_ref().is_some_and(|text| !text.starts_with(FROM_HOST_NAME));
         let owner = if has_number { None } else { self.owner(&data_dir) };
         // A script whose variables are not set wants to enter a cluster, not to create another one.
-        let empty = node_settings.iter().find(|name| self.empty.iter().any(|empty| empty == *name));
+        let empty =
+            node_settings.iter().find(|name| self.empty.iter().any(|raw| raw.setting == **name));
         if let (true, None, Some(name)) = (is_alone, owner, empty) {
             let problem = "it has no value, and the node would create a cluster of its own";
             self.problem(

@@ -7,12 +7,12 @@ use tetrarch_placement::EtcdUrls;
 use tetrarch_placement::limits::{ADDRESS_BYTES_MAX, ETCD_LISTENERS_MAX};
 
 impl SettingsResolver {
-    pub(super) fn etcd(&mut self, values: &Values) -> EtcdSettings {
+    pub(super) fn etcd(&mut self, values: &Values, has_tls: bool) -> EtcdSettings {
         for (setting, is_set) in [
             ("etcd-client-cert-auth", values.etcd_client_cert_auth),
             ("etcd-trusted-ca", values.etcd_trusted_ca.is_some()),
         ] {
-            if is_set && !self.is_given("tls-cert") {
+            if is_set && !has_tls && !self.is_given("tls-cert") {
                 let remedy = "give --tls-cert, --tls-key and --tls-ca too, or remove the setting";
                 self.problem(setting, "client certificates need TLS", remedy);
             }
@@ -24,8 +24,7 @@ impl SettingsResolver {
             progress_every: values.etcd_progress_every,
             request_bytes_max: values.etcd_max_request_bytes,
             txn_ops_max: values.etcd_max_txn_ops,
-            // As in etcd, where a trusted CA alone makes certificates mandatory.
-            requires_client_cert: values.etcd_client_cert_auth || values.etcd_trusted_ca.is_some(),
+            requires_client_cert: requires_client_cert(values),
             trusted_ca: values.etcd_trusted_ca.clone(),
         }
     }
@@ -51,6 +50,11 @@ impl SettingsResolver {
         }
         urls
     }
+}
+
+/// Returns whether etcd's listeners require client certificates. As in etcd, a trusted CA alone makes them mandatory.
+pub(super) fn requires_client_cert(values: &Values) -> bool {
+    values.etcd_client_cert_auth || values.etcd_trusted_ca.is_some()
 }
 
 /// Checks a URL for clients. The error is a predicate, for a sentence about the URL.

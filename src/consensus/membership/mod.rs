@@ -15,6 +15,7 @@ pub mod own_cluster;
 pub mod peer_verifier;
 pub mod placement_driver;
 pub mod placement_view;
+pub mod protection;
 mod refusal_code;
 pub mod replica_change;
 pub mod rollback_detector;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use tracing::Instrument;
 
@@ -18,7 +18,7 @@ use crate::connection::finish::finish;
 use crate::connection::routes::entry;
 use crate::handlers::probes::name_cluster;
 use crate::request::access::lasting::serve_while_allowed;
-use crate::request::access::{authorize, basic};
+use crate::request::access::{Need, authorize, basic, is_administrator};
 use crate::request::audit::AuditedRequest;
 use crate::request::concurrency_limits::{LimitClass, RequestPermit};
 use crate::request::conditions::IgnoredCondition;
@@ -46,9 +46,11 @@ const REQUEST_ID: HeaderName = HeaderName::from_static(wire::REQUEST_ID);
 /// Reads the client's timeout and session. Fails if the request must be refused in any case.
 fn timeout_and_session(
     state: &ApiState,
+    entry: Option<&RouteEntry>,
     request: &Request,
     headers: &HeaderMap,
 ) -> Result<(Duration, Session), HttpError> {
+    check_host(state, entry, request)?;
     check_cluster(state, headers)?;
     let parsed = (request_timeout(headers)?, session(state, request, headers)?);
     if state.cors.find(headers).is_some() {
@@ -82,6 +84,39 @@ fn check_cluster(state: &ApiState, headers: &HeaderMap) -> Result<(), HttpError>
             "this node does not know its cluster yet: try again",
         )),
     }
+}
+
+/// Refuses a foreign host name while no token keeps its pages out. What anybody may request, such as a probe, passes.
+fn check_host(
+    state: &ApiState,
+    entry: Option<&RouteEntry>,
+    request: &Request,
+) -> Result<(), HttpError> {
+    if !state.checks_host_names {
+        return Ok(());
+    }
+    let Some(name) = origin::foreign_host(request, |name| is_own_name(state, name)) else {
+        return Ok(());
+    };
+    let is_public = entry.and_then(|entry| entry.need(request.method())) == Some(Need::Nothing);
+    let requires_tokens = state.service.catalog().is_some_and(|catalog| catalog.access.is_required);
+    if is_public || requires_tokens { Ok(()) } else { Err(origin::unknown_host(name)) }
+}
+
+/// Lets only administrators inject faults. It asks no other node, since a node must take the order that ends a partition.
+pub(crate) async fn guard_lab(
+    State(state): State<ApiState>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let is_allowed = request.uri().path() != wire::LAB_PATH
+        || (check_host(&state, None, &request).is_ok()
+            && is_administrator(&state, (&request).into()));
+    if is_allowed {
+        return next.run(request).await;
+    }
+    (StatusCode::UNAUTHORIZED, "fault injection needs the token of an administrator\n")
+        .into_response()
 }
 
 /// Returns whether a host name belongs to this node.
@@ -230,7 +265,7 @@ impl<'a> RequestInProgress<'a> {
             Some((id, value)) => (RequestId::from(id), value),
             None => generate_request_id(env.rng.next()),
         };
-        let parsed = timeout_and_session(state, request, headers);
+        let parsed = timeout_and_session(state, entry, request, headers);
         let (refusal, (timeout, session)) = match parsed {
             Ok(parsed) => (None, parsed),
             Err(error) => (Some(error), Default::default()),

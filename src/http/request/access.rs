@@ -11,6 +11,8 @@
 pub(crate) mod basic;
 pub(crate) mod lasting;
 
+use std::sync::Arc;
+
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, Method, Uri, header};
@@ -27,13 +29,16 @@ use crate::request::key_selection::{key_of, watched};
 use crate::request::parameters::query::{KEY, KEY64, PREV};
 use crate::request::route::RouteEntry;
 use tetrarch_model::WriteOp;
-use tetrarch_placement::Right;
+use tetrarch_placement::{AccessState, BuiltInRole, Grant, Right};
 use tetrarch_service::{
     Access, Admission, Credentials, ErrorCode, KeyRange, KeyRequest, Step, TxnRequest,
     Unauthenticated,
 };
 use tetrarch_tls::{CertificateEnd, CertificateOwner};
 use tetrarch_wire::{FINALIZE_PATH, IDEMPOTENCY_KEY, NODES_PATH};
+
+/// The user whom the audit log names for a backup with a node's certificate. No real user can have this name.
+const BACKUP_USER: &str = "(node)";
 
 /// What a request needs. The namespace and the keys are those that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,7 +198,10 @@ fn decide(
     need: Need,
     request: RequestHead<'_>,
 ) -> Option<Decision> {
-    let admitted = state.service.admit(|| credentials(request))?;
+    let admitted = state.service.admit(|| match (credentials(request), &state.node_grant) {
+        (Credentials::Node, Some(grant)) => Credentials::Granted(grant),
+        (credentials, _) => credentials,
+    })?;
     if is_for_nodes(entry, need) && credentials(request) == Credentials::Node {
         return Some((Admission::default(), Ok(())));
     }
@@ -245,6 +253,21 @@ pub(crate) fn knows_namespace(state: &ApiState, request: RequestHead<'_>, name: 
     matches!(access, Some(Ok(access)) if access.knows_namespace(name))
 }
 
+/// Returns whether a client may administer the cluster, by the catalog that this node knows.
+pub(crate) fn is_administrator(state: &ApiState, request: RequestHead<'_>) -> bool {
+    match state.service.access(|| credentials(request)) {
+        None | Some(Ok(Access::Open)) => !state.must_require_auth,
+        Some(access) => access.is_ok_and(|access| access.allows_cluster()),
+    }
+}
+
+/// Returns the permissions of the built-in role `backup`, for a node that makes the scheduled backups.
+pub(crate) fn backup_grant() -> Arc<Grant> {
+    let mut access = AccessState::default();
+    access.users.insert(BACKUP_USER.to_owned(), [BuiltInRole::Backup.name().to_owned()].into());
+    Arc::new(access.grant(BACKUP_USER).expect("the user was just added"))
+}
+
 /// Returns whether the nodes of the cluster make such requests: a node that joins asks for it.
 fn is_for_nodes(entry: Option<&RouteEntry>, need: Need) -> bool {
     need == Need::Status || entry.is_some_and(|entry| entry.path == NODES_PATH)
@@ -262,7 +285,7 @@ fn credentials(request: RequestHead<'_>) -> Credentials<'_> {
     }
     if let Some(ClientCertificate(user)) = request.extensions.get() {
         return match request.extensions.get() {
-            Some(EtcdGrant(grant)) => Credentials::EtcdClient(grant),
+            Some(EtcdGrant(grant)) => Credentials::Granted(grant),
             None => Credentials::Certificate(user),
         };
     }

@@ -1,4 +1,4 @@
-//! Refuses changes that a web page of another origin requests.
+//! Refuses changes that a web page of another origin requests, and host names that are not this node's.
 //!
 //! Why it exists: any page can make a browser send requests, also to nodes that only this browser
 //! reaches, such as one on localhost. The POST of a form needs no consent of the node (no
@@ -6,7 +6,7 @@
 //!
 //! Promises: a request that may change something is refused when `Sec-Fetch-Site` or, if the
 //! browser sends none, `Origin` says that its page was loaded from elsewhere. A request with
-//! neither header, as all other programs send it, is never refused here. Only `Host` says which
+//! neither header, as all other programs send it, passes [`check`]. Only `Host` says which
 //! address the client requested: `X-Forwarded-Host` can be set by anybody. `Host` must be an IP
 //! address, `localhost` or a name of this node: the owner of any other name can point it at this node
 //! (DNS rebinding), and `Origin` and `Host` of that owner's pages are then equal. Pages of the origins that
@@ -14,7 +14,7 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header};
 use axum::response::Response;
 
 use crate::request::error::HttpError;
@@ -36,7 +36,11 @@ pub(crate) fn check(
         return Err(refusal(name, value, headers));
     }
     let is_of_page = headers.contains_key(SEC_FETCH_SITE) || headers.contains_key(header::ORIGIN);
-    if is_of_page { check_host(requested_host(uri, headers), is_own_name) } else { Ok(()) }
+    if !is_of_page {
+        return Ok(());
+    }
+    let name = requested_host(uri, headers).map_or("", host_name);
+    if is_known(name, is_own_name) { Ok(()) } else { Err(unknown_host(name)) }
 }
 
 /// Returns the header by which a browser says that a page of another origin makes the request.
@@ -66,18 +70,38 @@ pub(crate) fn forbid_embedding(response: &mut Response) {
         .insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
 }
 
-/// Refuses a name that may have been pointed at this node by somebody else.
-fn check_host(host: Option<&str>, is_own_name: impl Fn(&str) -> bool) -> Result<(), HttpError> {
-    let name = host.and_then(|host| host_and_port(host, 0)).map_or("", |(name, _)| name);
-    let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    if is_address || name.eq_ignore_ascii_case("localhost") || is_own_name(name) {
-        return Ok(());
+/// Returns the host name of a request, if somebody else may have pointed it at this node. A page that reads from its own
+/// origin over plain HTTP looks like any other client, so only the name can tell. No page can send gRPC.
+pub(crate) fn foreign_host<B>(
+    request: &Request<B>,
+    is_own_name: impl Fn(&str) -> bool,
+) -> Option<&str> {
+    let headers = request.headers();
+    let name = host_name(requested_host(request.uri(), headers)?);
+    if is_known(name, is_own_name) {
+        return None;
     }
+    let kind = headers.get(header::CONTENT_TYPE).map_or([].as_slice(), HeaderValue::as_bytes);
+    let is_grpc = request.version() == Version::HTTP_2 && kind.starts_with(b"application/grpc");
+    (!is_grpc).then_some(name)
+}
+
+/// Returns the refusal of such a name.
+pub(crate) fn unknown_host(name: &str) -> HttpError {
     let detail = format!(
-        "a web page requests a change through the name {name:?}, which is not a name of this node: add \
-         it to the node's setting host-names if it is yours"
+        "{name:?} is not a name of this node, so a foreign web page may be behind the request: add it to the \
+         node's setting host-names if it is yours"
     );
-    Err(HttpError::refused(ErrorCode::CrossOrigin, detail))
+    HttpError::refused(ErrorCode::CrossOrigin, detail)
+}
+
+fn host_name(host: &str) -> &str {
+    host_and_port(host, 0).map_or("", |(name, _)| name)
+}
+
+fn is_known(name: &str, is_own_name: impl Fn(&str) -> bool) -> bool {
+    let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    is_address || name.eq_ignore_ascii_case("localhost") || is_own_name(name)
 }
 
 fn refusal(name: &str, value: &HeaderValue, headers: &HeaderMap) -> HttpError {

@@ -141,7 +141,7 @@ impl Service {
                 access.tokens.get(&token_hash(token)).map(|entry| entry.user.as_str())
             }
             Credentials::Certificate(user) => access.users.contains_key(user).then_some(user),
-            Credentials::None | Credentials::Node | Credentials::EtcdClient(_) => None,
+            Credentials::None | Credentials::Node | Credentials::Granted(_) => None,
         };
         Admission(Basis::Anybody(user.map(Arc::from)))
     }

@@ -65,7 +65,7 @@ impl AccessTable {
             Credentials::Token(token) => (self.tokens.get(&token_hash(token)))
                 .filter(|identity| identity.ends_ms.is_none_or(|end| now_ms() < end))
                 .ok_or(Unauthenticated::BadToken),
-            Credentials::EtcdClient(grant) => {
+            Credentials::Granted(grant) => {
                 let identity =
                     Identity { proof: Proof::None, grant: Arc::clone(grant), ends_ms: None };
                 return Ok(Admission::of(Arc::new(identity)));

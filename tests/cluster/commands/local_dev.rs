@@ -160,3 +160,19 @@ async fn dev_region_serves_its_home_while_cut_off() {
     let stopped = tetrarch(&["dev", "--heal", "--data-dir", dir.path().to_str().unwrap()]).await;
     assert!(stopped.stderr.contains("does not run"), "{}", stopped.stderr);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_starts_again_after_auth_require() {
+    let dir = tempfile::TempDir::with_prefix("tetrarch-test-").unwrap();
+    let free = ports::free(2);
+    let port = free[0].to_string();
+    let flags = ["--nodes", "1", "--base-port", &port, "--etcd", &free[1].to_string()];
+    let mut dev = Dev::start(dir.path(), &flags);
+    dev.until("Ctrl-C");
+    let required = tetrarch(&["auth", "require", "--endpoint", &format!("127.0.0.1:{port}")]).await;
+    assert!(required.success, "{}", required.stderr);
+    dev.stop();
+    let mut dev = Dev::start(dir.path(), &flags);
+    assert!(dev.until("Ctrl-C").contains("requires a token"));
+    dev.stop();
+}

@@ -44,13 +44,14 @@ async fn the_check_names_all_wrong_files_and_writes_nothing() {
     }
 
     fs::remove_file(file("node-1-key.pem")).unwrap();
-    fs::write(file("admin.token"), "short").unwrap();
+    fs::write(file("backup.token"), "short").unwrap();
     fs::set_permissions(file("cluster.secret"), fs::Permissions::from_mode(0o644)).unwrap();
     let more = ["--audit-log", &file("none/audit.log"), "--backup-to", &file("ca.pem/below")];
-    let wrong = tetrarch(&[check, more].concat()).await;
+    let token = ["--backup-token-file", &file("backup.token")];
+    let wrong = tetrarch(&[&check[..], &more, &token].concat()).await;
     assert_eq!(wrong.code, Some(2));
     for cause in
-        ["node-1-key.pem", "admin-token-file", "chmod 600", "audit-log", "backups will fail"]
+        ["node-1-key.pem", "backup-token-file", "chmod 600", "audit-log", "backups will fail"]
     {
         assert!(wrong.stderr.contains(cause), "{cause}: {}", wrong.stderr);
     }
@@ -85,6 +86,13 @@ async fn a_ready_node_serves_and_backs_up_by_itself() {
     let backups = file("backups");
     let verify = async || run("admin.token", "backup verify", &backups).await;
     wait_until("there is a scheduled backup", verify).await;
+    // The node has no token: its certificate allows backups, and no writes.
+    let (certificate, key) = (file("node-1/node-1.pem"), file("node-1/node-1-key.pem"));
+    let as_node =
+        ["--cert-file", &certificate, "--key-file", &key, "--ca-file", &file("ca/ca.pem")];
+    let written =
+        tetrarch(&[&["kv", "put", "--endpoint", &address, "k", "v"], &as_node[..]].concat()).await;
+    assert!(written.stderr.contains("403"), "{}", written.stderr);
     for role in ["backup", "monitor"] {
         run("admin.token", &format!("auth set-user --role {role}"), role).await.unwrap();
         run("admin.token", &format!("auth create-token {role} --out"), &file(role)).await.unwrap();

@@ -4,6 +4,8 @@ mod access;
 pub(crate) mod cluster_secret;
 mod hostile;
 mod malformed;
+mod one_secret;
 mod private;
+mod safe_start;
 pub(crate) mod tls;
 mod tls_hostile;
