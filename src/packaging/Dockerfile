@@ -16,8 +16,9 @@ COPY --from=build /image /
 USER 7101:7101
 VOLUME /data
 EXPOSE 7101
-# A container alone is a cluster of one node, which other machines reach over IPv4 and IPv6.
-ENV TETRARCH_DATA_DIR=/data TETRARCH_LISTEN=[::]:7101
+# A container alone is a cluster of one node, which other machines reach over IPv4 and IPv6. At its first start it
+# creates /data/cluster.secret, from which its certificate and the admin token derive.
+ENV TETRARCH_DATA_DIR=/data TETRARCH_LISTEN=[::]:7101 TETRARCH_CREATE_SECRET=true
 # The node is process 1, and so it gets the signal that stops the container.
 ENTRYPOINT ["/usr/bin/tetrarch"]
 CMD ["serve"]

@@ -15,6 +15,8 @@ x-node: &node
   cap_drop: [ALL]
   environment:
     TETRARCH_FOUNDERS: 1=node1:7101,2=node2:7101,3=node3:7101
+    TETRARCH_INSECURE: "true" # so publish the ports only on 127.0.0.1
+    TETRARCH_HOST_NAMES: node1,node2,node3 # other names are refused, which blocks DNS rebinding
   healthcheck:
     # A linearizable read through this node, which needs a quorum.
     test: [CMD, /usr/bin/tetrarch, kv, scan, --endpoints-only, --prefix, healthcheck/, --limit, "1", --timeout, 2s]

@@ -56,7 +56,7 @@ for file in *; do
     echo "$file" >>$etc/.changed
   fi
   case $file in
-    *.pem | admin.env) ;;
+    *.pem) ;;
     *) touch $etc/.needs-restart ;;
   esac
 done

@@ -1,6 +1,11 @@
 # A cluster of three or more nodes. Read docs/guides/kubernetes.md first. manifest.sh generates it from the Helm chart.
 #
-# A new cluster: apply this file, then run `kubectl scale statefulset tetrarch --replicas=3`.
+# A new cluster, which requires TLS and tokens:
+#   tetrarch secret create cluster.secret
+#   kubectl create secret generic tetrarch-cluster-secret --from-file=cluster.secret
+#   kubectl apply -f kubernetes.yaml
+#   kubectl scale statefulset tetrarch --replicas=3
+# Do not apply it to a cluster without that Secret: see "Secure an open cluster" in the guide.
 # A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,
 # BEFORE you apply this file. Otherwise Kubernetes stops all pods but one.
 #   kubectl annotate statefulset tetrarch kubectl.kubernetes.io/last-applied-configuration-
@@ -22,7 +27,7 @@ data:
   NODE_ID_OFFSET: "0" # the optional ConfigMap tetrarch-ids overrides it
   TETRARCH_ZONE: "" # the optional ConfigMap tetrarch-settings overrides it
   # Before the first pod creates a cluster, it asks those of these pods that exist whether they belong to one.
-  TETRARCH_FOUNDING_PROBE: "http://tetrarch-3.tetrarch-nodes:7101,http://tetrarch-4.tetrarch-nodes:7101,http://tetrarch-5.tetrarch-nodes:7101,http://tetrarch-6.tetrarch-nodes:7101"
+  TETRARCH_FOUNDING_PROBE: "https://tetrarch-3.tetrarch-nodes:7101,https://tetrarch-4.tetrarch-nodes:7101,https://tetrarch-5.tetrarch-nodes:7101,https://tetrarch-6.tetrarch-nodes:7101"
 ---
 apiVersion: v1
 kind: Service
@@ -42,7 +47,7 @@ metadata:
   labels: {app: tetrarch}
 spec:
   selector: {app: tetrarch}
-  ports: [{name: http, port: 7101, appProtocol: http}]
+  ports: [{name: http, port: 7101, appProtocol: https}]
 ---
 apiVersion: v1
 kind: Service
@@ -51,7 +56,7 @@ metadata:
   labels: {app: tetrarch}
 spec:
   selector: {app: tetrarch}
-  ports: [{name: etcd, port: 2379, appProtocol: tcp}] # both gRPC and HTTP/1.1
+  ports: [{name: etcd, port: 2379, appProtocol: https}] # both gRPC and HTTP/1.1
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -81,9 +86,12 @@ spec:
           type: RuntimeDefault
       volumes:
         - {name: tmp, emptyDir: {}}
-        # Tokens, keys and the cluster secret. A node refuses the default mode, 0644.
+        # A node refuses secrets with the default mode, 0644.
+        - name: cluster-secret
+          secret: {secretName: tetrarch-cluster-secret, defaultMode: 288} # 0440
+        # Further tokens and keys.
         - name: secrets
-          secret: {secretName: tetrarch, optional: true, defaultMode: 288} # 0440
+          secret: {secretName: tetrarch, optional: true, defaultMode: 288}
       terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
@@ -107,7 +115,7 @@ spec:
               - ALL
             readOnlyRootFilesystem: true
           # A zone from a ConfigMap takes precedence over that of the machine. An empty flag counts as absent.
-          args: [serve, "--zone=$(CONFIGURED_ZONE)"]
+          args: [serve, "--zone=$(CONFIGURED_ZONE)", --create-secret=false]
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
           envFrom:
             - configMapRef: {name: tetrarch-defaults}
@@ -131,19 +139,25 @@ spec:
             - name: TETRARCH_FOUNDERS
               value: "1=tetrarch-0.tetrarch-nodes:7101,2=tetrarch-1.tetrarch-nodes:7101,3=tetrarch-2.tetrarch-nodes:7101"
             - name: TETRARCH_JOIN
-              value: "http://tetrarch-0.tetrarch-nodes:7101,http://tetrarch-1.tetrarch-nodes:7101,http://tetrarch-2.tetrarch-nodes:7101"
+              value: "https://tetrarch-0.tetrarch-nodes:7101,https://tetrarch-1.tetrarch-nodes:7101,https://tetrarch-2.tetrarch-nodes:7101"
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: TETRARCH_ENDPOINTS, value: "https://$(POD_NAME).tetrarch-nodes:7101"} # for `kubectl exec`
+            - {name: TETRARCH_SECRET_FILE, value: /etc/tetrarch-cluster/cluster.secret} # which so acts as the user admin
+            - {name: TETRARCH_CLUSTER_SECRET_FILE, value: "/etc/tetrarch-cluster/cluster.secret"}
+            - {name: TETRARCH_HOST_NAMES, value: "tetrarch,tetrarch.$(POD_NAMESPACE),tetrarch.$(POD_NAMESPACE).svc,tetrarch.$(POD_NAMESPACE).svc.cluster.local,tetrarch-etcd,tetrarch-etcd.$(POD_NAMESPACE),tetrarch-etcd.$(POD_NAMESPACE).svc,tetrarch-etcd.$(POD_NAMESPACE).svc.cluster.local,$(POD_NAME).tetrarch-nodes,$(POD_NAME).tetrarch-nodes.$(POD_NAMESPACE),$(POD_NAME).tetrarch-nodes.$(POD_NAMESPACE).svc,$(POD_NAME).tetrarch-nodes.$(POD_NAMESPACE).svc.cluster.local"}
           ports: [{name: http, containerPort: 7101}, {name: etcd, containerPort: 2379}]
           # A node answers /livez from its start on, also while it reads its files and waits for others.
           startupProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: http, scheme: HTTPS}
             periodSeconds: 2
             failureThreshold: 60
           livenessProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: http, scheme: HTTPS}
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
@@ -154,6 +168,7 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+            - {name: cluster-secret, mountPath: /etc/tetrarch-cluster, readOnly: true}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -6,7 +6,12 @@ set -euo pipefail
 cat <<'HEADER'
 # A cluster of three or more nodes. Read docs/guides/kubernetes.md first. manifest.sh generates it from the Helm chart.
 #
-# A new cluster: apply this file, then run `kubectl scale statefulset tetrarch --replicas=3`.
+# A new cluster, which requires TLS and tokens:
+#   tetrarch secret create cluster.secret
+#   kubectl create secret generic tetrarch-cluster-secret --from-file=cluster.secret
+#   kubectl apply -f kubernetes.yaml
+#   kubectl scale statefulset tetrarch --replicas=3
+# Do not apply it to a cluster without that Secret: see "Secure an open cluster" in the guide.
 # A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,
 # BEFORE you apply this file. Otherwise Kubernetes stops all pods but one.
 #   kubectl annotate statefulset tetrarch kubectl.kubernetes.io/last-applied-configuration-

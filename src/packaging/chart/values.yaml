@@ -1,4 +1,4 @@
-# docs/guides/helm.md explains these values.
+# docs/guides/kubernetes.md explains these values.
 
 # For a parent chart's `condition: tetrarch.enabled`. This chart does not read it.
 enabled: true
@@ -72,16 +72,23 @@ networkPolicy:
   # Entries of a NetworkPolicy's `from`, also for Prometheus. By default all pods of this Kubernetes namespace.
   clients: []
 
+# The cluster requires TLS and tokens. Both derive from the key cluster.secret of this existing Secret. By default the
+# chart creates NAME-cluster-secret once, and never changes or deletes it. With `helm template`, as in Argo CD, the chart
+# cannot tell whether that Secret exists, so create it yourself.
+clusterSecretName: ""
+# With `true`, every pod that can reach the cluster can read and write all keys, unless `tokens` are enabled.
+insecure: false
+
 # The Secret whose files appear in /etc/tetrarch; by default it has the name of the StatefulSet.
 secretName: ""
+# `tls` and `tokens` are for separate keys and your own admin token, in place of the cluster secret. Enable both.
 tls:
-  # The Secret needs ca.pem, and for each pod POD.pem and POD-key.pem.
+  # The Secret needs ca.pem, and for each pod POD.pem and POD-key.pem. Every pod can read all of these.
   enabled: false
 tokens:
-  # Requires a token for every request. Needs TLS.
   enabled: false
-  # The SHA-256 of the admin token, which is all that the nodes get. Scheduled backups then need backup.token in the
-  # Secret. Without it, the Secret needs admin.token, and every node can read that.
+  # The SHA-256 of the admin token, which is all that the nodes get. Without it, the Secret needs admin.token, and every
+  # node can read that.
   adminSha256: ""
   # With adminSha256, the Secret with admin.token, which only the hook mounts; by default NAME-admin.
   adminSecretName: ""
@@ -95,11 +102,12 @@ backups:
 etcd:
   # Serves this namespace through etcd's API at port 2379. Create it with `tetrarch ns create NAME --layout etcd`.
   namespace: ""
-  # Accepts only clients with a certificate. Needs TLS.
+  # Accepts only clients with a certificate. Needs tls.enabled.
   clientCertAuth: false
 
 monitoring:
-  # A PodMonitor and a PrometheusRule, for the Prometheus Operator. With tokens, the Secret needs monitor.token.
+  # A PodMonitor and a PrometheusRule, for the Prometheus Operator.
+  # The Secret `secretName` needs ca.pem and monitor.token.
   enabled: false
   labels: {} # those by which your Prometheus selects them
   # A ConfigMap with the label grafana_dashboard, which Grafana's sidecar loads.

@@ -15,8 +15,58 @@ absent, and its default belongs into the templates.
 {{ .Values.secretName | default (include "tetrarch.name" .) }}
 {{- end }}
 
+{{- define "tetrarch.clusterSecret" -}}
+{{ .Values.clusterSecretName | default (printf "%s-cluster-secret" (include "tetrarch.name" .)) }}
+{{- end }}
+
+{{/*
+How the nodes are protected:
+  secret    TLS and tokens derive from the cluster secret.
+  changing  An open cluster has got the cluster secret, and accepts clients with and without TLS.
+  keys      The operator provides the certificates and the admin token.
+  open      The cluster has neither.
+*/}}
+{{- define "tetrarch.protection" -}}
+{{- if .Values.tls.enabled }}keys
+{{- else if not .Values.insecure }}secret
+{{- else if eq (toString .Values.settings.tls) "optional" }}changing
+{{- else }}open
+{{- end }}
+{{- end }}
+
+{{/* Prints something if the nodes get the cluster secret. */}}
+{{- define "tetrarch.hasClusterSecret" -}}
+{{- if has (include "tetrarch.protection" .) (list "secret" "changing") }}true{{ end }}
+{{- end }}
+
+{{/* Prints something if clients need a token. */}}
+{{- define "tetrarch.requiresTokens" -}}
+{{- if or .Values.tokens.enabled (not .Values.insecure) }}true{{ end }}
+{{- end }}
+
 {{- define "tetrarch.scheme" -}}
-{{ ternary "https" "http" .Values.tls.enabled }}
+{{ ternary "https" "http" (has (include "tetrarch.protection" .) (list "secret" "keys")) }}
+{{- end }}
+
+{{/* The names of the Services for clients, as pods of this and other Kubernetes namespaces write them. */}}
+{{- define "tetrarch.hostNames" -}}
+{{- $name := include "tetrarch.name" . }}
+{{- $services := list $name (printf "%s-etcd" $name) (printf "$(POD_NAME).%s-nodes" $name) }}
+{{- range .Values.zones.regions }}
+{{- $services = append $services (printf "%s-%s" $name .) }}
+{{- end }}
+{{- range $index, $service := $services }}
+{{- if $index }},{{ end }}{{ . }},{{ . }}.$(POD_NAMESPACE),{{ . }}.$(POD_NAMESPACE).svc,{{ . }}.$(POD_NAMESPACE).svc.cluster.local
+{{- end }}
+{{- with get .Values.settings "host-names" }},{{ . }}{{ end }}
+{{- end }}
+
+{{/* Prints something if volumes of this cluster exist. With `helm template` it finds none. */}}
+{{- define "tetrarch.hasVolumes" -}}
+{{- $pattern := printf "^data-%s-[0-9]+$" (include "tetrarch.name" .) }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- if regexMatch $pattern .metadata.name }}true{{ end }}
+{{- end }}
 {{- end }}
 
 {{/* The URLs of some pods. Takes a list of the context and the ordinals. */}}
@@ -74,9 +124,11 @@ imagePullSecrets:
 {{- end }}
 volumes:
   - {name: tmp, emptyDir: {}}
-  # Tokens, keys and the cluster secret. A node refuses the default mode, 0644.
-  - name: secrets
-    secret: {secretName: {{ include "tetrarch.secret" . }}, optional: {{ not .Values.tls.enabled }}, defaultMode: 288} # 0440
+  {{- if include "tetrarch.hasClusterSecret" . }}
+  # A node refuses secrets with the default mode, 0644.
+  - name: cluster-secret
+    secret: {secretName: {{ include "tetrarch.clusterSecret" . }}, defaultMode: 288} # 0440
+  {{- end }}
 {{- end }}
 
 {{/* What the containers of the nodes and that of the hook have in common. */}}

@@ -5,6 +5,7 @@ An upgrade runs it only if it shrinks the StatefulSet, so that a cluster which i
 rollback renders nothing, and so always runs it.
 */}}
 {{- $name := include "tetrarch.name" . }}
+{{- $usesSecret := eq (include "tetrarch.protection" .) "secret" }}
 {{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $pods := dig "spec" "replicas" 0 $present | int }}
 {{- if and .Release.IsInstall (gt $pods (int .Values.nodes)) .Values.nodes }}
@@ -39,6 +40,17 @@ spec:
       {{- include "tetrarch.podMetadata" (list . (printf "%s-check-scale" $name)) | nindent 6 }}
     spec:
       {{- include "tetrarch.pod" . | nindent 6 }}
+        {{- if .Values.tls.enabled }}
+        - name: secrets
+          secret:
+            secretName: {{ include "tetrarch.secret" . }}
+            defaultMode: 288
+            items: # no key of a node
+              - {key: ca.pem, path: ca.pem}
+              {{- if and .Values.tokens.enabled (not .Values.tokens.adminSha256) }}
+              - {key: admin.token, path: admin.token}
+              {{- end }}
+        {{- end }}
         {{- if .Values.tokens.adminSha256 }}
         # Optional, so that the hook names the missing file instead of staying pending.
         - name: admin
@@ -51,6 +63,9 @@ spec:
           args: [cluster, check-scale, {{ $name }}, {{ int .Values.nodes | quote }}, --timeout=30s]
           env:
             - {name: TETRARCH_ENDPOINTS, value: {{ include "tetrarch.founderUrls" . | quote }}}
+            {{- if $usesSecret }}
+            - {name: TETRARCH_SECRET_FILE, value: /etc/tetrarch-cluster/cluster.secret}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - {name: TETRARCH_CA_FILE, value: /etc/tetrarch/ca.pem}
             {{- end }}
@@ -61,7 +76,13 @@ spec:
             requests: {cpu: 50m, memory: 64Mi}
             limits: {memory: 256Mi}
           volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+            {{- if $usesSecret }}
+            - {name: cluster-secret, mountPath: /etc/tetrarch-cluster, readOnly: true}
+            {{- end }}
+            {{- if .Values.tls.enabled }}
             - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+            {{- end }}
             {{- if .Values.tokens.adminSha256 }}
             - {name: admin, mountPath: /etc/tetrarch-admin, readOnly: true}
             {{- end }}

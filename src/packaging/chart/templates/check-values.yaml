@@ -4,7 +4,19 @@
 {{- fail (printf "the name %s must begin with a letter, and have at most 46 letters, digits and hyphens: set fullnameOverride" $name) }}
 {{- end }}
 {{- if and (or .Values.tokens.enabled .Values.etcd.clientCertAuth) (not .Values.tls.enabled) }}
-{{- fail "tokens.enabled and etcd.clientCertAuth need tls.enabled" }}
+{{- fail "tokens.enabled and etcd.clientCertAuth are for separate keys, and need tls.enabled. Without these values, the cluster secret gives TLS and tokens" }}
+{{- end }}
+{{- if and (not .Values.insecure) (hasKey .Values.settings "insecure") (ne (toString .Values.settings.insecure) "false") }}
+{{- fail "settings.insecure would open a cluster that the chart protects: set insecure=true, or settings.insecure=false" }}
+{{- end }}
+{{- if and .Values.tls.enabled (not .Values.tokens.enabled) (not .Values.insecure) }}
+{{- fail "with tls.enabled alone, every pod that can reach the cluster can read and write all keys: give the clients tokens and set tokens.enabled=true, or set insecure=true" }}
+{{- end }}
+{{- if and (eq (toString .Values.settings.tls) "optional") (not .Values.insecure) }}
+{{- fail "settings.tls=optional admits clients and nodes without TLS: set settings.tls=required, or insecure=true" }}
+{{- end }}
+{{- if and (include "tetrarch.hasClusterSecret" .) (hasKey .Values.settings "cluster-secret-file") (not .Values.clusterSecretName) }}
+{{- fail "the nodes have a secret of yours in settings.cluster-secret-file: set clusterSecretName to the Secret that has it as cluster.secret" }}
 {{- end }}
 {{- if has $name (list "y" "n" "yes" "no" "on" "off" "true" "false" "null") }}
 {{- fail (printf "YAML reads the name %s as no text: set fullnameOverride" $name) }}
@@ -30,11 +42,7 @@
 {{- end }}
 {{- /* Only `helm template` finds no objects. There the pods report the offset. */}}
 {{- if and .Release.IsInstall .Values.nodeIdOffset (lookup "v1" "ServiceAccount" .Release.Namespace "default") }}
-{{- $hasVolumes := false }}
-{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
-{{- $hasVolumes = or $hasVolumes (regexMatch (printf "^data-%s-[0-9]+$" $name) .metadata.name) }}
-{{- end }}
-{{- if not $hasVolumes }}
+{{- if not (include "tetrarch.hasVolumes" .) }}
 {{- fail "with nodeIdOffset, new pods only join a cluster, but no volume of one exists: set nodeIdOffset=0 to create a cluster" }}
 {{- end }}
 {{- end }}

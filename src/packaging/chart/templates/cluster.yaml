@@ -1,5 +1,8 @@
 {{- $name := include "tetrarch.name" . }}
-{{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled -}}
+{{- $protection := include "tetrarch.protection" . }}
+{{- $hasClusterSecret := include "tetrarch.hasClusterSecret" . }}
+{{- $usesTls := eq (include "tetrarch.scheme" .) "https" }}
+{{- $scheme := ternary ", scheme: HTTPS" "" $usesTls -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -41,7 +44,7 @@ metadata:
   labels: {app: {{ $name }}}
 spec:
   selector: {app: {{ $name }}}
-  ports: [{name: etcd, port: 2379, appProtocol: {{ ternary "https" "tcp" .Values.tls.enabled }}}] # both gRPC and HTTP/1.1
+  ports: [{name: etcd, port: 2379, appProtocol: {{ ternary "https" "tcp" $usesTls }}}] # both gRPC and HTTP/1.1
 {{- range .Values.zones.regions }}
 ---
 apiVersion: v1
@@ -85,6 +88,9 @@ spec:
       {{- include "tetrarch.podMetadata" (list . $name) | nindent 6 }}
     spec:
       {{- include "tetrarch.pod" . | nindent 6 }}
+        # Further tokens and keys.
+        - name: secrets
+          secret: {secretName: {{ include "tetrarch.secret" . }}, optional: {{ not .Values.tls.enabled }}, defaultMode: 288}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
@@ -126,8 +132,8 @@ spec:
         - name: tetrarch
           {{- include "tetrarch.container" . | nindent 10 }}
           # A zone from a ConfigMap takes precedence over that of the machine. An empty flag counts as absent.
-          {{- /* The hash is a flag: an image that lacks the setting would ignore a variable, and serve without tokens. */}}
-          args: [serve, "--zone=$(CONFIGURED_ZONE)"{{ with .Values.tokens.adminSha256 }}, --admin-token-sha256={{ . }}{{ end }}]
+          {{- /* An image that lacks these settings would serve without tokens. It refuses flags, and would ignore variables. */}}
+          args: [serve, "--zone=$(CONFIGURED_ZONE)"{{ if $hasClusterSecret }}, --create-secret=false{{ end }}{{ with .Values.tokens.adminSha256 }}, --admin-token-sha256={{ . }}{{ end }}]
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
           envFrom:
             - configMapRef: {name: {{ $name }}-defaults}
@@ -167,15 +173,25 @@ spec:
             {{- if ne (int .Values.replicationFactor) 3 }}
             {{- $_ := set $settings "replicas" .Values.replicationFactor }}
             {{- end }}
-            {{- if .Values.tls.enabled }}
+            {{- if $hasClusterSecret }}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            {{- $_ := set $settings "cluster-secret-file" "/etc/tetrarch-cluster/cluster.secret" }}
+            {{- end }}
+            {{- if eq $protection "changing" }}
+            {{- $_ := set $settings "peer-proof" "optional" }}
+            {{- end }}
+            {{- if $usesTls }}
             - {name: TETRARCH_ENDPOINTS, value: "https://$(POD_NAME).{{ $name }}-nodes:7101"} # for `kubectl exec`
+            {{- end }}
+            {{- if eq $protection "secret" }}
+            - {name: TETRARCH_SECRET_FILE, value: /etc/tetrarch-cluster/cluster.secret} # which so acts as the user admin
+            {{- end }}
+            {{- if .Values.tls.enabled }}
             {{- $_ := merge $settings (dict "tls-ca" "/etc/tetrarch/ca.pem" "tls-cert" "/etc/tetrarch/$(POD_NAME).pem" "tls-key" "/etc/tetrarch/$(POD_NAME)-key.pem") }}
             {{- end }}
             {{- if and .Values.tokens.enabled (not .Values.tokens.adminSha256) }}
             {{- $_ := set $settings "admin-token-file" "/etc/tetrarch/admin.token" }}
-            {{- end }}
-            {{- if and .Values.tokens.adminSha256 .Values.backups.to }}
-            {{- $_ := set $settings "backup-token-file" "/etc/tetrarch/backup.token" }}
             {{- end }}
             {{- if .Values.backups.to }}
             {{- $_ := merge $settings (dict "backup-to" .Values.backups.to "backup-every" .Values.backups.every "backup-keep" .Values.backups.keep) }}
@@ -186,7 +202,14 @@ spec:
             {{- if .Values.etcd.clientCertAuth }}
             {{- $_ := set $settings "etcd-client-cert-auth" true }}
             {{- end }}
-            {{- range $setting, $value := mergeOverwrite $settings .Values.settings }}
+            {{- $settings = mergeOverwrite $settings .Values.settings }}
+            {{- if .Values.insecure }}
+            {{- $_ := set $settings "insecure" true }}
+            {{- end }}
+            {{- if $hasClusterSecret }}
+            {{- $_ := set $settings "host-names" (include "tetrarch.hostNames" .) }}
+            {{- end }}
+            {{- range $setting, $value := $settings }}
             {{- /* As text, a large number would get an exponent. */}}
             - {name: TETRARCH_{{ $setting | upper | replace "-" "_" }}, value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}}
             {{- end }}
@@ -223,6 +246,9 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+            {{- if $hasClusterSecret }}
+            - {name: cluster-secret, mountPath: /etc/tetrarch-cluster, readOnly: true}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}

@@ -20,12 +20,12 @@ spec:
         - {targetLabel: job, replacement: {{ $job }}}
         # The address of a pod changes with each restart, which the alerts would take for a missing node.
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
-      {{- if .Values.tls.enabled }}
+      {{- if eq (include "tetrarch.scheme" .) "https" }}
       tlsConfig:
         serverName: {{ $name }}
         ca: {secret: {name: {{ include "tetrarch.secret" . }}, key: ca.pem}}
       {{- end }}
-      {{- if .Values.tokens.enabled }}
+      {{- if include "tetrarch.requiresTokens" . }}
       authorization:
         credentials: {name: {{ include "tetrarch.secret" . }}, key: monitor.token}
       {{- end }}
