@@ -360,7 +360,7 @@ last_steps() {
   once "tutorial with cargo install" tests/packages/tutorial.sh cargo
   once "Debian package under systemd" under_systemd
   once "manifest for Kubernetes" tests/packages/statefulset.py "$TETRARCH_BINARY"
-  once "Helm chart" tests/packages/helm.py "$TETRARCH_BINARY"
+  once "Helm chart" tests/packages/helm.py "$TETRARCH_BINARY" "$(tests/kit/older_binary.sh 5fe59d0d)"
   once "pods of the Helm chart" tests/packages/pods.py "$TETRARCH_BINARY"
   once "Compose file" tests/packages/compose.py target/static/*/release/tetrarch
   local system

@@ -123,8 +123,7 @@ macro_rules! pages {
 
 pages! {
     the_tutorial_runs_as_printed: "guides/tutorial.md", Nothing;
-    production_runs_as_printed: "guides/production.md", Nothing;
-    access_runs_as_printed: "guides/access.md", Dev;
+    install_runs_as_printed: "guides/install.md", Nothing;
     keys_run_as_printed: "guides/keys.md", Dev;
     transactions_run_as_printed: "guides/transactions.md", Dev;
     watches_run_as_printed: "guides/watches.md", Dev;
@@ -141,7 +140,7 @@ pages! {
     web_ui_runs_as_printed: "guides/web-ui.md", Dev;
     #[ignore = "long: runs benchmarks"]
     benchmarking_runs_as_printed: "guides/benchmarking.md", Dev;
-    security_runs_as_printed: "reference/security.md", Nothing;
+    security_runs_as_printed: "guides/security.md", Nothing;
     #[ignore = "long: starts three nodes"]
     operations_run_as_printed: "reference/operations.md", Nothing;
     #[ignore = "long: waits while replicas move and groups are split"]
@@ -158,7 +157,7 @@ pages! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_runs_as_printed() {
+async fn certificates_are_rotated() {
     let Some(()) = require_tool("openssl", "openssl") else { return };
-    run_page("guides/tls.md", Start::Nothing).await;
+    run_page("../tests/cluster/manual/certificates.md", Start::Nothing).await;
 }

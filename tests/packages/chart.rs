@@ -52,6 +52,12 @@ impl Release {
     }
 }
 
+/// Returns the value of a variable of a pod.
+fn variable<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
+    let variables = pod["spec"]["containers"][0]["env"].as_array().unwrap();
+    variables.iter().find(|variable| variable["name"] == name)?["value"].as_str()
+}
+
 fn last(list: &Value) -> &Value {
     list.as_array().unwrap().last().unwrap()
 }
@@ -81,12 +87,52 @@ fn chart_works_as_a_dependency() {
     // A dependency without a name of its own keeps the name, and so the volumes, that it had.
     assert_eq!(release.names("StatefulSet"), ["app", "app-orders", "carts"]);
 
-    let on_its_own =
-        json!({"fullnameOverride": "carts", "tls": on, "monitoring": on, "networkPolicy": on});
+    let on_its_own = json!({"fullnameOverride": "carts", "monitoring": on, "networkPolicy": on});
     for object in Release::of(on_its_own).unwrap().0 {
         let text = object.to_string().replace("\"app\":", "");
         assert!(!text.contains("\"app\"") && !text.contains("app-"), "the release's name: {text}");
     }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn rendering_without_a_cluster_invents_no_secret() {
+    let release = Release::of(json!({})).unwrap();
+    assert_eq!(release.names("Secret"), [""; 0]);
+    assert_eq!(release.0, Release::of(json!({})).unwrap().0);
+    let named = Release::of(json!({"clusterSecretName": "mine"})).unwrap();
+    for kind in ["StatefulSet", "Job"] {
+        let secret = &release.pod(kind)["spec"]["volumes"][1]["secret"];
+        assert_eq!(*secret, json!({"secretName": "app-cluster-secret", "defaultMode": 0o440}));
+        assert_eq!(named.pod(kind)["spec"]["volumes"][1]["secret"]["secretName"], "mine");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn certificates_have_the_names_of_all_services() {
+    let values = json!({"zones": {"regions": ["eu"]}, "settings": {"host-names": "kv.example"}});
+    let release = Release::of(values).unwrap();
+    let names = variable(release.pod("StatefulSet"), "TETRARCH_HOST_NAMES").unwrap();
+    let names: Vec<&str> = names.split(',').collect();
+    assert!(names.contains(&"kv.example"));
+    for service in ["app", "app-etcd", "app-eu", "$(POD_NAME).app-nodes"] {
+        assert!(names.contains(&service), "{names:?}");
+        assert!(names.contains(&format!("{service}.$(POD_NAMESPACE).svc").as_str()), "{names:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn only_insecure_gives_an_open_cluster() {
+    let keys = json!({"tls": {"enabled": true}, "tokens": {"enabled": true}});
+    for values in [json!({}), keys] {
+        let release = Release::of(values).unwrap();
+        assert_eq!(variable(release.pod("StatefulSet"), "TETRARCH_INSECURE"), None);
+    }
+    let open = Release::of(json!({"insecure": true})).unwrap();
+    assert_eq!(variable(open.pod("StatefulSet"), "TETRARCH_INSECURE"), Some("true"));
+    assert_eq!(variable(open.pod("StatefulSet"), "TETRARCH_CLUSTER_SECRET_FILE"), None);
 }
 
 #[test]
@@ -192,6 +238,10 @@ fn values_that_cannot_work_are_refused() {
         (json!({"tokens": {"adminSha256": HASH}}), "needs tokens.enabled"),
         (json!({"tokens": {"enabled": true}}), "need tls.enabled"),
         (json!({"tokens": {"adminSha256": "the token itself"}}), "adminSha256"),
+        (json!({"tls": {"enabled": true}}), "set tokens.enabled=true, or set insecure=true"),
+        (json!({"settings": {"tls": "optional"}}), "settings.tls=required, or insecure=true"),
+        (json!({"settings": {"insecure": true}}), "or settings.insecure=false"),
+        (json!({"settings": {"cluster-secret-file": "/mine"}}), "set clusterSecretName"),
         (json!({"podLabels": {"app": "other"}}), "remove podLabels.app"),
         (json!({"nameOverride": "Orders"}), "set fullnameOverride"),
     ] {

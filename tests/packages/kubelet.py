@@ -74,6 +74,12 @@ class Kubelet:
         self.started: list[str] = []
         self.image = servers.directory / "image"
         build_image(self.image, binary)
+        # The images that have another binary, by their tags.
+        self.older_images: dict[str, Path] = {}
+
+    def add_older_image(self, tag: str, binary: str) -> None:
+        self.older_images[tag] = self.servers.directory / f"image-{tag}"
+        build_image(self.older_images[tag], binary)
 
     def find(self, kind: str, name: str) -> Json:
         """Returns an object, which is empty if it does not exist."""
@@ -92,7 +98,8 @@ class Kubelet:
                 variables |= {key: value.decode() for key, value in self.secret(source["secretRef"]["name"]).items()}
             else:
                 variables |= self.find("configmaps", source["configMapRef"]["name"]).get("data", {})
-        fields = {"metadata.name": pod["metadata"]["name"], "metadata.labels['topology.kubernetes.io/zone']": "machine"}
+        fields = {"metadata.name": pod["metadata"]["name"], "metadata.namespace": pod["metadata"]["namespace"]}
+        fields["metadata.labels['topology.kubernetes.io/zone']"] = "machine"
         for entry in container.get("env", []):
             value = entry["value"] if "value" in entry else fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
             variables[entry["name"]] = expand(value, variables)
@@ -126,6 +133,10 @@ class Kubelet:
         apply_fs_group(directory, group)
         if "secret" in spec:
             files = self.secret(spec["secret"]["secretName"])
+            if not files and not spec["secret"].get("optional"):
+                return None
+            if "items" in spec["secret"]:
+                files = {item["path"]: files[item["key"]] for item in spec["secret"]["items"]}
             for file in directory.iterdir():
                 if file.name not in files:
                     file.unlink()
@@ -154,7 +165,8 @@ class Kubelet:
             mounts[mount["mountPath"]] = volume
         binding = {"metadata": {"name": name}, "target": {"name": "machine"}}
         self.api.must("POST", f"{OBJECTS}/pods/{name}/binding", binding)
-        sandbox = Sandbox(pod, self.image, self.network.attach(host_name(pod)), self.environment(pod), mounts)
+        image = self.older_images.get(pod["spec"]["containers"][0]["image"].rpartition(":")[2], self.image)
+        sandbox = Sandbox(pod, image, self.network.attach(host_name(pod)), self.environment(pod), mounts)
         (self.servers.directory / f"{name}.exec").write_text(sandbox.exec_script())
         self.run(sandbox)
         if not is_job(pod):

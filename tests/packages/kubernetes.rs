@@ -52,6 +52,9 @@ pub(crate) fn recover_args() -> Vec<String> {
 /// The number of pods that create the cluster.
 const FOUNDERS: u64 = 3;
 
+/// The variables for `kubectl exec`, which are no settings.
+const CLIENT_VARIABLES: [&str; 2] = ["TETRARCH_ENDPOINTS", "TETRARCH_SECRET_FILE"];
+
 /// Replaces each `$(NAME)` of a defined variable, as Kubernetes does.
 fn expand(text: &Value, variables: &BTreeMap<String, String>) -> String {
     let replace =
@@ -69,6 +72,7 @@ fn settings(pod: &str, label: &str, configured: &[(&str, &str)]) -> Vec<RawSetti
     for entry in container["env"].as_array().unwrap() {
         let value = match entry["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
             Some("metadata.name") => pod.to_owned(),
+            Some("metadata.namespace") => "shop".to_owned(),
             Some("metadata.labels['topology.kubernetes.io/zone']") => label.to_owned(),
             _ => expand(&entry["value"], &variables),
         };
@@ -86,7 +90,9 @@ fn settings(pod: &str, label: &str, configured: &[(&str, &str)]) -> Vec<RawSetti
         let (name, text) = flag.split_once('=').unwrap();
         raw(name, text, Source::Flag)
     });
-    let ours = variables.iter().filter(|(name, _)| name.starts_with("TETRARCH_"));
+    let ours = variables.iter().filter(|(name, _)| {
+        name.starts_with("TETRARCH_") && !CLIENT_VARIABLES.contains(&name.as_str())
+    });
     ours.map(|(name, text)| raw(name, text, Source::Environment)).chain(flags).collect()
 }
 
@@ -171,7 +177,7 @@ fn applying_again_resets_neither_size_nor_ids() {
     let mut objects = documents.map(|document| Value::deserialize(document).unwrap());
     assert!(objects.all(|object| object["metadata"]["name"] != name));
     let page = include_str!("../../docs/guides/kubernetes.md");
-    assert!(page.contains(&format!("configmap {name} --from-literal=NODE_ID_OFFSET=100 ")));
+    assert!(page.contains(&format!("configmap {name} --from-literal=NODE_ID_OFFSET=")));
 }
 
 #[test]
@@ -197,6 +203,9 @@ fn pod_has_a_temporary_directory_and_private_secrets() {
     let secret = volume_at("/etc/tetrarch")["secret"].clone();
     assert_eq!(secret["defaultMode"], 0o440);
     assert_eq!(secret["optional"], true);
+    let cluster_secret = volume_at("/etc/tetrarch-cluster")["secret"].clone();
+    assert_eq!(cluster_secret["defaultMode"], 0o440);
+    assert_eq!(cluster_secret.get("optional"), None);
     // The files belong to root, so the node reads them by their group.
     assert_eq!(pod["securityContext"]["fsGroup"], 7101);
 }

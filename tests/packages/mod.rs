@@ -8,6 +8,7 @@
 
 mod chart;
 mod contents;
+mod debian;
 mod defaults;
 pub(crate) mod kubernetes;
 mod production;
@@ -18,12 +19,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::support::api::Api;
-use crate::support::command::{require_tool, tool};
+use crate::support::command::tool;
 use crate::support::node::binary_path;
 use crate::support::ports;
 use crate::support::wait::wait_until;
@@ -42,14 +42,13 @@ fn build(out: &Path) -> (PathBuf, Option<PathBuf>) {
     (file(".tar.gz").expect("there is always a tarball"), file(".deb"))
 }
 
-/// Returns the first block of code after a heading of the pages on installing.
-fn printed(heading: &str) -> &'static str {
-    let pages = concat!(
-        include_str!("../../docs/guides/install.md"),
-        include_str!("../../docs/reference/packages.md")
-    );
-    let (_, section) = pages.split_once(&format!("\n## {heading}\n")).unwrap();
-    section.split("```").nth(1).unwrap().split_once('\n').unwrap().1
+const INSTALL_PAGE: &str = include_str!("../../docs/guides/install.md");
+
+/// Returns the first block of code in this language after a heading of the install page.
+fn printed(heading: &str, language: &str) -> &'static str {
+    let (_, section) = INSTALL_PAGE.split_once(&format!("\n## {heading}\n")).unwrap();
+    let (_, block) = section.split_once(&format!("```{language}\n")).unwrap();
+    block.split_once("```").unwrap().0
 }
 
 /// A node that a package has installed.
@@ -110,23 +109,11 @@ async fn tarball_has_a_server_that_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: installs the Debian package in an overlay, as root"]
-async fn debian_package_installs_serves_and_is_purged() {
-    let Some(()) = require_tool("dpkg-deb", "dpkg") else { return };
-    let Some(()) = require_tool("systemd-analyze", "systemd") else { return };
-    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let deb = build(dir.path()).1.expect("with dpkg-deb there is a Debian package");
-    let Some(mut root) = Root::create(dir.path(), &deb) else { return };
-    the_debian_package_serves(&root, &Api::new()).await;
-    purge_empties_mounted_disks(&mut root);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: installs the tarball in an overlay, as root"]
 async fn tarball_installs_as_printed() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let Some(root) = Root::create(dir.path(), &build(dir.path()).0) else { return };
-    root.run_printed(printed("Other systems with systemd"));
+    root.run_printed(printed("Other systems with systemd", "sh"));
     // systemd does this for `StateDirectory`.
     root.run("install", &["-d", "-o", "tetrarch", "/var/lib/tetrarch"]).unwrap();
     let service = root.service("/etc/systemd/system/tetrarch.service");
@@ -151,53 +138,4 @@ async fn the_tarball_serves(tarball: &Path, dir: &Path, api: &Api) {
         assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     }
     assert!(server.end(Signal::TERM), "a node stops cleanly");
-}
-
-async fn the_debian_package_serves(root: &Root, api: &Api) {
-    root.run_printed(printed("Debian and Ubuntu"));
-    the_unit_is_valid(root);
-    let conffiles = root.run("dpkg-query", &["--show", "--showformat=${Conffiles}", "tetrarch"]);
-    assert_eq!(conffiles.unwrap(), "", "an upgrade would offer to replace the node's settings");
-    let port = ports::free(1)[0];
-    let server = Server::start(root.service(root::UNIT), port, api).await;
-    let put = api.put(&server.url, b"kept", Bytes::from("yes")).await.unwrap();
-    assert_eq!(put.status, 201, "{}", put.text());
-    assert!(!server.end(Signal::KILL));
-
-    let server = Server::start(root.service(root::UNIT), port, api).await;
-    assert_eq!(api.get(&server.url, b"kept").await.unwrap().text(), "yes");
-    assert!(server.end(Signal::TERM), "a node stops cleanly");
-
-    root.run("dpkg", &["-r", "tetrarch"]).unwrap();
-    let left = root.left();
-    assert!(left.iter().any(|path| path.starts_with("var/lib/tetrarch/log/")), "{left:?}");
-    assert!(left.contains(&"etc/tetrarch/tetrarch.toml".to_owned()), "{left:?}");
-    assert!(!left.contains(&"usr/bin/tetrarch".to_owned()), "{left:?}");
-
-    root.run("dpkg", &["-P", "tetrarch"]).unwrap();
-    assert_eq!(root.left(), Vec::<String>::new());
-    assert_eq!(root.users_left(), "");
-}
-
-fn purge_empties_mounted_disks(root: &mut Root) {
-    let disks = ["var/lib/tetrarch", "var/lib/tetrarch/log"];
-    for disk in disks {
-        root.run("mkdir", &[disk]).unwrap();
-        root.mount(&["-t", "tmpfs", "tmpfs"], disk);
-        root.run("touch", &[&format!("{disk}/data")]).unwrap();
-    }
-    root.run_printed(printed("Debian and Ubuntu"));
-    root.run("chown", &["-R", "tetrarch:", disks[0]]).unwrap();
-    root.run("dpkg", &["-P", "tetrarch"]).unwrap();
-    let left = root.run("find", &[disks[0], "-printf", "%p %U\n"]).unwrap();
-    assert_eq!(left, disks.map(|disk| format!("{disk} 0\n")).concat());
-    assert_eq!(root.users_left(), "");
-}
-
-fn the_unit_is_valid(root: &Root) {
-    // It only warns of settings that it does not know, and also of other units.
-    let check = format!("systemd-analyze verify --man=no {} 2>&1", root::UNIT);
-    let said = root.run("sh", &["-c", &check]).unwrap();
-    let problems: Vec<&str> = said.lines().filter(|line| line.contains("tetrarch")).collect();
-    assert_eq!(problems, Vec::<&str>::new());
 }

@@ -2,7 +2,7 @@
 """Runs the pods of the Helm chart through the faults that Kubernetes brings, with the commands of the guides.
 
 Each pod has its own address, names from DNS and a read-only root, and runs as a user that the platform assigns. A
-cluster is installed with an id offset. Another one has TLS and tokens, and meets a killed pod, a silent name server and
+cluster is installed with an id offset. Another one has no values, and meets a killed pod, a silent name server and
 the loss of three of five volumes. It is then recovered from the volume of its last pod.
 
 Needs what tests/packages/helm.py needs.
@@ -35,6 +35,7 @@ def install_with_an_offset(operator: Operator) -> None:
     refusal = operator.run("! helm install tetrarch chart --set image.repository=any,nodeIdOffset=100")
     expect(f"the remedy in {refusal}", "set nodeIdOffset=0" in refusal, True)
     render = "helm template tetrarch chart --no-hooks --set image.repository=any"
+    operator.run("".join(printed("Install with the manifest")).partition("sed ")[0])
     operator.run(f"{render},nodeIdOffset=100 | kubectl apply -f -")
 
     def pods_name_the_offset() -> bool:
@@ -46,12 +47,13 @@ def install_with_an_offset(operator: Operator) -> None:
     operator.write_keys()
     operator.check(3, [1, 2, 3])
     operator.run(f"{render} | kubectl delete --cascade=foreground -f - && kubectl delete pvc -l app=tetrarch")
+    operator.run("kubectl delete secret tetrarch-cluster-secret")
 
 
-def install_with_tls_and_tokens(operator: Operator) -> None:
+def install_without_values(operator: Operator) -> None:
     """From its start on, no pod serves a request without a token."""
     kubelet = operator.kubelet
-    operator.run("".join(printed("With TLS and tokens", "helm.md")).split(" --wait")[0])
+    operator.run("".join(printed("Install with Helm")).split(" --wait")[0])
     statuses = set()
 
     def pods_are_ready() -> bool:
@@ -135,21 +137,19 @@ def recover_from_the_last_volume(operator: Operator) -> None:
     operator.variables |= {"MISSING": "0 1", "NODES": "5", "OFFSET": "200"}
     job = ROOT / "src/packaging/kubernetes-recover.yaml"
     operator.run(f"grep -Ev '(runAsUser|runAsGroup|fsGroup):' '{job}' >{job.name}")
-    heading = "Recover from volume snapshots"
-    certificates, values = printed(heading, "helm.md")
-    print(operator.run("".join([certificates, *printed(heading), values])), flush=True)
+    operator.follow("Recover from volume snapshots")
     operator.check(5, [1, 202, 203, 204, 205])
     expect("a read without a token", operator.kubelet.request("tetrarch-0", "GET", KEY, 30)[0], 401)
 
 
 def test(servers: Servers, arguments: argparse.Namespace) -> None:
     require("helm")
-    operator = Operator(servers, arguments.binary, "helm.md")
+    operator = Operator(servers, arguments.binary)
     operator.run(f"cp -r '{ROOT}/src/packaging/chart' .")
     operator.run("sed -i '/^platformAssignsIds/s/false/true/' chart/values.yaml")
     for scenario in (
         install_with_an_offset,
-        install_with_tls_and_tokens,
+        install_without_values,
         kill_pods,
         silence_the_first_name_server,
         lose_three_of_five_volumes,

@@ -1,4 +1,4 @@
-//! The production guide on three machines with the Debian package, and a bucket.
+//! The separate keys of the install page on three machines with the Debian package, and a bucket.
 //!
 //! Each machine is a root directory, and its address a port of this one. There is no ssh and no systemd: the test
 //! copies the directories, records the calls of `systemctl`, and starts the nodes as their unit would.
@@ -10,15 +10,13 @@ use std::process::Stdio;
 use tempfile::TempDir;
 
 use super::root::{Root, UNIT};
-use super::{Server, build, printed};
+use super::{INSTALL_PAGE, Server, build, printed};
 use crate::backups::s3_server::S3Server;
 use crate::support::command::{require_tool, tool};
 use crate::support::host_disk;
 use crate::support::node::binary_path;
 use crate::support::ports;
 use crate::support::wait::wait_until;
-
-const GUIDE: &str = include_str!("../../docs/guides/production.md");
 
 /// Records its calls. Its node is active, unless the installed settings have the word `exits`. With `crashes`,
 /// its process changes all the time.
@@ -36,14 +34,14 @@ fn shell(dir: &Path, commands: &str) -> Result<String, String> {
 
 /// Returns the commands of the first block after a heading of the guide.
 fn commands(heading: &str) -> Vec<&'static str> {
-    let block = GUIDE.split_once(heading).unwrap().1.split("```").nth(1).unwrap();
+    let block = INSTALL_PAGE.split_once(heading).unwrap().1.split("```").nth(1).unwrap();
     let prompt = if block.starts_with("console") { "$ " } else { "" };
     block.lines().skip(1).filter_map(|line| line.strip_prefix(prompt)).collect()
 }
 
 /// Copies a node's directory to a machine and runs what the guide runs there; returns the calls of `systemctl`.
 fn install(dir: &Path, machine: &Root, node: u64) -> Result<String, String> {
-    let remote = commands("## Create and start")[2].split('"').nth(1).unwrap();
+    let remote = commands("## Separate keys")[2].split('"').nth(1).unwrap();
     shell(dir, &format!("cp -rp cluster/node-{node} '{}/packages'", machine.at().display()))
         .unwrap();
     let script = format!(
@@ -53,21 +51,16 @@ fn install(dir: &Path, machine: &Root, node: u64) -> Result<String, String> {
     tokio::task::block_in_place(|| machine.run("bash", &["-c", &script]))
 }
 
-#[test]
-fn eight_commands_lead_to_a_tested_restore() {
-    assert!(commands("## Create and start").len() + commands("## Test a restore").len() <= 8);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: installs the Debian package in three overlays, as root"]
-async fn the_production_guide_works_on_three_machines() {
+async fn separate_keys_work_on_three_machines() {
     let Some(()) = require_tool("dpkg-deb", "dpkg") else { return };
     let (dir, s3) = (TempDir::with_prefix("tetrarch-test-").unwrap(), S3Server::start().await);
     let (dir, ports) = (dir.path(), ports::free(3));
     let deb = build(dir).1.unwrap();
     let lines: String = s3.variables.iter().map(|(name, it)| format!("{name}={it}\n")).collect();
     fs::write(dir.join("s3.env"), lines).unwrap();
-    let init = commands("## Create and start")[0];
+    let init = commands("## Separate keys")[0];
     let init = init.replace("s3://my-bucket/tetrarch", &s3.place("production").0);
     shell(dir, &format!("{init} --host 127.0.0.1")).unwrap();
     for (n, port) in (1..).zip(&ports) {
@@ -82,14 +75,15 @@ async fn the_production_guide_works_on_three_machines() {
     for n in 1..=3 {
         fs::create_dir(dir.join(n.to_string())).unwrap();
         let Some(machine) = Root::create(&dir.join(n.to_string()), &deb) else { return };
-        machine.run_printed(printed("Debian and Ubuntu"));
+        machine.run_printed(printed("Debian and Ubuntu", "sh"));
         assert!(install(dir, &machine, n).unwrap().contains("restart"));
         let mut service = machine.service(UNIT);
         let child = service.envs(s3.variables.clone()).stdin(Stdio::null()).spawn().unwrap();
         nodes.push((Server { child, url: String::new() }, machine));
     }
-    let restored = shell(dir, &commands("## Test a restore").join("\n")).unwrap();
-    assert!(restored.trim_end().ends_with("hello"), "{restored}");
+    let steps = [&commands("## Check the result")[..2], &commands("## Test a restore")].concat();
+    let restored = shell(dir, &steps.join("\n")).unwrap();
+    assert!(restored.contains("hello"), "{restored}");
     wait_until("the cluster is healthy", async || {
         let health = shell(dir, ". cluster/admin.env; tetrarch cluster health > health 2>&1");
         let output = fs::read_to_string(dir.join("health")).unwrap();

@@ -14,7 +14,7 @@ use crate::support::command::{require_tool, tool};
 pub(crate) const UNIT: &str = "/usr/lib/systemd/system/tetrarch.service";
 
 /// The size of the memory for the installed files and the data of a node.
-const MIB: u64 = 1024;
+const MIB: u64 = 3072;
 
 /// The root directory. Everything is unmounted when the value is dropped.
 pub(crate) struct Root {
@@ -59,7 +59,7 @@ impl Root {
     }
 
     /// Mounts a file system at a path of this root directory.
-    pub(crate) fn mount(&mut self, what: &[&str], to: &str) {
+    fn mount(&mut self, what: &[&str], to: &str) {
         let at = self.at.join(to);
         tool("mount", &[what, &[at.to_str().unwrap()]].concat()).unwrap();
         self.mounted.push(at);

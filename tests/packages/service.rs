@@ -50,9 +50,10 @@ async fn exit_code(mut server: Server) -> Option<i32> {
     wait_until("the node ends", ended).await.code()
 }
 
-/// Returns the settings file of the manual for one of three nodes on this machine.
+/// Returns the settings file of the manual for one of three nodes on this machine, but for an open cluster.
 fn printed_settings(dir: &Path, ports: &[u16], node: usize) -> String {
-    let mut text = printed("Configuring a cluster by hand").to_owned();
+    let mut text =
+        printed("Set up a cluster", "toml").replace("cluster_secret_file", "insecure = true\n#");
     for (index, port) in ports.iter().enumerate() {
         text = text.replace(&format!("10.0.0.{}:7101", index + 1), &format!("127.0.0.1:{port}"));
     }
@@ -113,7 +114,8 @@ async fn node_listens_on_both_families_and_needs_advertise_after_recovery() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let (dir, port, api) = (dir.path(), ports::free(1)[0], Api::new());
     let [old, new] = ["old", "new"].map(|name| dir.join(name).display().to_string());
-    let settings = |data: &str| format!("data_dir = \"{data}\"\nlisten = \"[::]:{port}\"\n");
+    let settings =
+        |data: &str| format!("data_dir = \"{data}\"\nlisten = \"[::]:{port}\"\ninsecure = true\n");
     let advertise = format!("advertise = \"[::1]:{port}\"");
     let mut node = spawn(dir, port, &(settings(&old) + &advertise));
     node.wait_ready(&api).await;

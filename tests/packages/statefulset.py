@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the commands of docs/guides/kubernetes.md against a real API server and controller manager, with real nodes.
+"""Runs the manifest by docs/guides/kubernetes.md against a real API server and controller manager, with real nodes.
 
 The cluster is created, loses a disk, grows, is updated, shrinks and enables etcd's API. Meanwhile it keeps its size and
 its keys, and the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
@@ -37,8 +37,9 @@ from servers import (  # noqa: E402
 ROOT = Path(__file__).resolve().parents[2]
 MANIFEST = "src/packaging/kubernetes.yaml"
 RELEASE_0_2_0 = "c439987"
+ROLLOUT = "kubectl rollout status statefulset tetrarch"
 KEYS = [f"key-{number}" for number in range(20)]
-# `kubectl exec` and `kubectl logs` need a real kubelet. The Helm guide defines its own `admin` in functions.sh.
+# `kubectl exec` and `kubectl logs` need a real kubelet. With separate keys, functions.sh has another `admin`.
 SHELL = """
 kubectl() {
   case "$1 $2" in
@@ -65,10 +66,9 @@ def printed(heading: str, guide: str = "kubernetes.md") -> list[str]:
 class Operator:
     """Types commands, while the kubelet works."""
 
-    def __init__(self, servers: Servers, binary: str, guide: str) -> None:
+    def __init__(self, servers: Servers, binary: str) -> None:
         require("kube-apiserver", "kube-controller-manager", "kubectl", "ip", "openssl")
         api, kubeconfig = start_control_plane(servers, binary)
-        self.guide = guide
         self.servers = servers
         self.kubelet = Kubelet(servers, api, binary)
         self.variables = {
@@ -90,9 +90,24 @@ class Operator:
             raise Failure(f"{commands}\n{log.read_text()}")
         return log.read_text()
 
-    def follow(self, heading: str) -> None:
+    def follow(self, heading: str, in_place_of_helm: str | None = None) -> None:
+        commands = "".join(printed(heading))
+        if in_place_of_helm:
+            commands = re.sub(r"helm upgrade [^&\n]*", f"{in_place_of_helm} ", commands)
         self.kubelet.started.clear()
-        print(f"== {heading}\n{self.run(''.join(printed(heading, self.guide)))}", flush=True)
+        print(f"== {heading}\n{self.run(commands)}", flush=True)
+
+    def etcd_put(self, pod: str, headers: dict[str, str]) -> int:
+        """Returns the status of a write through etcd's API."""
+        with closing(connect(self.kubelet.address(pod), ETCD_PORT, "HTTPS", 30)) as connection:
+            connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}', headers)
+            return connection.getresponse().status
+
+    def check_etcd(self) -> None:
+        token = (self.servers.directory / "cluster/admin.token").read_text().strip()
+        for pod in self.kubelet.running():
+            statuses = [self.etcd_put(pod, {}), self.etcd_put(pod, {"Authorization": token})]
+            expect(f"puts at {pod}, without and with a token", statuses, [400, 200])
 
     def status(self) -> Json:
         # A slow command also prints notes, so its result goes to a file.
@@ -161,36 +176,36 @@ def upgrade_keeps_the_size(operator: Operator) -> None:
 
 
 def test(servers: Servers, arguments: argparse.Namespace) -> None:
-    operator = Operator(servers, arguments.binary, "kubernetes.md")
+    operator = Operator(servers, arguments.binary)
     kubelet = operator.kubelet
     shutil.copy(ROOT / MANIFEST, servers.directory)
 
-    operator.follow("Create a cluster")
+    operator.follow("Install with the manifest")
+    operator.follow("Connect")
     operator.write_keys()
     operator.check(3, [1, 2, 3])
 
     kubelet.lose_disk("tetrarch-1")
-    operator.follow("Replace a lost disk")
+    operator.follow("Replace a lost disk", "kubectl create configmap tetrarch-ids --from-literal=NODE_ID_OFFSET=100")
     operator.check(3, [1, 3, 102])
     expect("pods started for the lost disk", kubelet.started, ["tetrarch-1"])
 
-    operator.follow("Scale up")
+    operator.follow("Scale up", f"kubectl scale statefulset tetrarch --replicas=5; {ROLLOUT}")
     operator.check(5, [1, 3, 102, 104, 105])
 
     operator.run("sed -i 's|tetrarch:0.7.0|tetrarch:next|' kubernetes.yaml")
-    operator.follow("Update")
+    kubelet.started.clear()
+    operator.run(f"kubectl apply -f kubernetes.yaml; {ROLLOUT}")
     expect("pods started for the update", kubelet.started, [f"tetrarch-{number}" for number in (4, 3, 2, 1, 0)])
     operator.check(5, [1, 3, 102, 104, 105])
 
-    operator.follow("Scale down")
+    operator.follow("Scale down", "kubectl scale statefulset tetrarch --replicas=4")
     operator.check(4, [1, 3, 102, 104])
 
-    operator.follow("Serve the etcd API")
+    listener = "kubectl create configmap tetrarch-settings --from-literal='TETRARCH_ETCD_LISTEN=config=[::]:2379'"
+    operator.follow("Serve the etcd API", f"{listener}; kubectl rollout restart statefulset tetrarch; {ROLLOUT}")
     operator.check(4, [1, 3, 102, 104])
-    for pod in kubelet.running():
-        with closing(connect(kubelet.address(pod), ETCD_PORT, "HTTP", 30)) as connection:
-            connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}')
-            expect(f"a put at {pod}", connection.getresponse().status, 200)
+    operator.check_etcd()
 
     wait_for("the zone of the label", lambda: operator.has_zone(3, "machine"))
     operator.run("""kubectl patch configmap tetrarch-settings -p '{"data": {"TETRARCH_ZONE": "north"}}'""")

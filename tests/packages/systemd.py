@@ -4,7 +4,7 @@
     src/packaging/build.sh
     tests/packages/systemd.py target/packages/tetrarch_*.deb "$(tests/packages/older_package.sh 44d17c26)"
 
-`production` installs the new package, sets up the cluster of the production guide, operates it, kills a node and cuts
+`production` installs the new package, sets up a cluster with separate keys, operates it, kills a node and cuts
 the power of another. `upgrade` sets up that cluster with the package of 0.5.0, and upgrades it. Both read every
 acknowledged write back, and count the failures that systemd has seen. A test that fails keeps its directory.
 
@@ -83,12 +83,13 @@ class Site:
 
     def follow_production_guide(self) -> Writer:
         """Returns the guide's application, which writes from then on."""
-        announce("the production guide is followed")
-        self.workstation.run(guide.blocks("production.md", "Create and start the cluster", "sh")[0])
+        announce("the install page is followed")
+        self.workstation.run(guide.blocks("install.md", "Separate keys", "sh")[0])
         # A node makes this backup, with the credentials that systemd has read. After a manual one it would wait a day.
         self.workstation.repeat('tetrarch backup verify "$BACKUP_LOCATION"')
-        for heading in ("Test a restore", "Check the result", "Connect Prometheus", "Connect an application"):
-            guide.follow(self.workstation, "production.md", heading)
+        for heading in ("Check the result", "Connect an application", "Test a restore"):
+            guide.follow(self.workstation, "install.md", heading)
+        self.workstation.run(guide.blocks("install.md", "Separate keys", "sh")[1])
         return Writer(self.workstation, self.machines)
 
     def wait_until_healthy(self) -> None:
@@ -174,9 +175,7 @@ def rotate_certificate(site: Site) -> None:
     announce("install.sh rotates a certificate without a restart")
     machine = site.machines[0]
     process = service_property(machine, "MainPID")
-    site.workstation.run(f"tetrarch cert node 1 --host {machine.address} cluster/ca")
-    site.workstation.run("mv cluster/ca/node-1.pem cluster/ca/node-1-key.pem cluster/node-1/")
-    site.workstation.run(guide.blocks("tls.md", "Rotate a node certificate", "sh")[0])
+    site.workstation.run(guide.blocks("security.md", "Certificates", "sh")[0])
     served = f"openssl s_client -connect {machine.address}:7101 2> /dev/null | openssl x509"
     site.workstation.repeat(f"{served} | cmp - cluster/node-1/node-1.pem")
     expect("the process after the rotation", service_property(machine, "MainPID"), process)
@@ -218,7 +217,7 @@ def purge(site: Site) -> None:
     site.on_all_machines(lambda machine: machine.run("sudo apt purge --yes tetrarch"))
     for machine in site.machines:
         expect("the service after the purge", service_property(machine, "ActiveState"), "inactive")
-        machine.run("test ! -e /var/lib/tetrarch; test ! -e /etc/tetrarch/tetrarch.toml")
+        machine.run("sudo test -e /var/lib/tetrarch/identity; test ! -e /etc/tetrarch/tetrarch.toml")
     # A stop that is not clean counts as a failure.
     site.expect_only_caused_failures()
 
@@ -226,7 +225,7 @@ def purge(site: Site) -> None:
 def production(site: Site, arguments: argparse.Namespace) -> None:
     site.install(arguments.new)
     for machine in site.machines:
-        status_and_log = machine.run(guide.blocks("install.md", "Check the result", "sh")[0])
+        status_and_log = machine.run("tetrarch cluster status; sudo journalctl -u tetrarch")
         expect_in("the check of the installation", status_and_log, "Started tetrarch.service")
     site.expect_only_caused_failures()
     writer = site.follow_production_guide()

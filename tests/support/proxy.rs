@@ -1,6 +1,7 @@
-//! Runs nginx and HAProxy before a node, with the configurations that docs/guides/proxies.md prints.
+//! Runs nginx and HAProxy before a node, with the configurations that docs/guides/install.md prints.
 //!
-//! Promises: only the addresses of a configuration are replaced. The proxy ends with the value.
+//! Promises: only the addresses of a configuration are replaced, and its TLS is left out, with which
+//! `tests/packages/three_machines.py` runs it. The proxy ends with the value.
 
 use std::process::Stdio;
 
@@ -12,12 +13,12 @@ use super::command::require_tool;
 use super::ports;
 use super::wait::wait_until;
 
-const PAGE: &str = include_str!("../../docs/guides/proxies.md");
+const PAGE: &str = include_str!("../../docs/guides/install.md");
 
 /// What people usually write for a sub-path. nginx then decodes and normalises paths, and has its
 /// default limits.
 const USUAL_NGINX: &str =
-    "server { listen 8080; location /kv/ { proxy_pass http://10.0.0.1:7101/; } }";
+    "server { listen 8443; location /kv/ { proxy_pass http://10.0.0.1:7101/; } }";
 
 /// A proxy and its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +44,8 @@ impl Proxy {
         require_tool(program, program)?;
         let (dir, address) = (TempDir::new().unwrap(), format!("127.0.0.1:{}", ports::free(1)[0]));
         let printed = if kind == Kind::UsualNginx { USUAL_NGINX } else { printed(program) };
-        let mut text = printed.replace("listen 8080", &format!("listen {address}"));
-        text = text.replace("bind :8080", &format!("bind {address}"));
+        let mut text = without_tls(printed).replace("listen 8443", &format!("listen {address}"));
+        text = text.replace("bind :8443", &format!("bind {address}"));
         for node in 1..=3 {
             let real = cluster.url(1).replace("http://", "");
             text = text.replace(&format!("10.0.0.{node}:7101"), &real);
@@ -77,6 +78,17 @@ impl Proxy {
 fn printed(language: &str) -> &'static str {
     let (_, rest) = PAGE.split_once(&format!("```{language}\n")).expect("the page has the block");
     rest.split_once("```").expect("the block ends").0
+}
+
+fn without_tls(configuration: &str) -> String {
+    let lines: Vec<&str> = configuration.lines().filter(|line| !line.contains("ssl_")).collect();
+    lines
+        .join("\n")
+        .replace(" ssl;", ";")
+        .replace("https://", "http://")
+        .replace(" ssl crt /etc/proxy/kv.pem", "")
+        .replace("ssl ca-file /etc/proxy/ca.pem verifyhost kv.example alpn h2", "proto h2")
+        + "\n"
 }
 
 /// Returns the file of one process that includes `site` and writes only below its prefix.

@@ -53,7 +53,7 @@ async fn all_addresses_include_ipv4_with_bindv6only() {
     let script = r#"
         ip link set lo up
         echo 1 > /proc/sys/net/ipv6/bindv6only
-        "$0" serve --listen '[::]:7101' --advertise 127.0.0.1:7101 --data-dir "$1" &
+        "$0" serve --insecure --listen '[::]:7101' --advertise 127.0.0.1:7101 --data-dir "$1" &
         curl -sS --fail --noproxy '*' --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:7101/livez
     "#;
     let dir = TempDir::new().unwrap();

@@ -57,7 +57,7 @@ async fn present_unit_turns_a_refused_call_into_an_error() {
 #[ignore = "needs root and libseccomp; .ci/run runs it"]
 async fn production_cluster_is_operated() {
     let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
-    type_page(&mut terminal, "guides/production.md").await;
+    type_page(&mut terminal, "guides/install.md").await;
     type_page(&mut terminal, "../tests/packages/operator.md").await;
     stop(terminal, 4).await;
 }
@@ -67,7 +67,7 @@ async fn production_cluster_is_operated() {
 async fn certificates_are_rotated() {
     let Some(()) = require_tool("openssl", "openssl") else { return };
     let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
-    type_page(&mut terminal, "guides/tls.md").await;
+    type_page(&mut terminal, "../tests/cluster/manual/certificates.md").await;
     stop(terminal, 3).await;
 }
 
