@@ -16,7 +16,7 @@ use comfy_table::Table;
 use serde_json::json;
 
 use super::namespaces::ClusterArgs;
-use super::{CommandError, print};
+use super::{CommandError, confirm, print};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_config::units::duration_for_node;
 use tetrarch_placement::{BuiltInRole, token_hash};
@@ -181,6 +181,7 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
     match command {
         AuthCommand::Require { cluster, user, out } => require(&cluster, user, &out, env).await?,
         AuthCommand::Open { cluster } => {
+            confirm::ask("this lets everybody who reaches the cluster read and change all data")?;
             let reply = cluster.connection.client(env)?.open_auth().await.map_err(write)?;
             done(&cluster, reply.epoch, "no request needs a token now");
         }
@@ -213,6 +214,7 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
             done(&cluster, reply.epoch, &format!("user {user} is set"));
         }
         AuthCommand::DeleteUser { cluster, user } => {
+            confirm::ask(&format!("this deletes the user {user}, and revokes the user's tokens"))?;
             let client = cluster.connection.client(env)?;
             let reply = client.delete_user(in_path(&user)?).await.map_err(write)?;
             done(&cluster, reply.epoch, &format!("user {user} is deleted"));

@@ -20,7 +20,7 @@ use clap::Subcommand;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{CommandError, ConnectionArgs, cluster_grid, print};
+use super::{CommandError, ConnectionArgs, cluster_grid, confirm, print};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{
@@ -223,6 +223,7 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
             accepted(reply, &text, json!({"group": group, "from": from, "to": to}), json)
         }
         ClusterCommand::Finalize { connection, without, json } => {
+            confirm::ask("after this, no node can go back to an older release")?;
             let reply =
                 connection.client(env)?.finalize_upgrade(&FinalizeRequest { without }).await;
             let reply = reply.map_err(|error| CommandError::write(&error))?;

@@ -1,6 +1,5 @@
 //! `tetrarch kv get|put|delete|patch`: commands on one key.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::key::{KeyArgs, KeyOrPrefixArgs};
-use super::{CommandError, print, quote};
+use super::{CommandError, confirm, print, quote};
 use tetrarch_client::{
     At, Expiry, Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
 };
@@ -284,7 +283,12 @@ async fn delete_prefix(
     if !is_confirmed {
         let request = ScanRequest { prefix: prefix.clone(), ..ScanRequest::default() };
         let count = client.count(&namespace.ns, &request).await;
-        confirm(count.map_err(|error| CommandError::read(&error))?, &prefix, &namespace.ns)?;
+        let count = count.map_err(|error| CommandError::read(&error))?;
+        confirm::require(&format!(
+            "this deletes {count} keys of {} with the prefix \"{}\"",
+            namespace.ns,
+            quote::value(&prefix)
+        ))?;
     }
     let key = write.idempotency_key.clone();
     let deleted = client.delete_prefix_with_key(&namespace.ns, &prefix, key).await;
@@ -295,27 +299,6 @@ async fn delete_prefix(
         print::line(format!("{deleted} keys removed"));
     }
     Ok(())
-}
-
-/// Asks for confirmation on a terminal; a script must give `--yes`.
-fn confirm(count: u64, prefix: &[u8], ns: &str) -> Result<(), CommandError> {
-    let which = format!("{count} keys of {ns} with the prefix \"{}\"", quote::value(prefix));
-    if !std::io::stdin().is_terminal() {
-        return Err(CommandError::usage(format!(
-            "{which} would be deleted; give --yes to confirm"
-        )));
-    }
-    if is_confirmed(&format!("this deletes {which}")) {
-        return Ok(());
-    }
-    Err(CommandError::failed("not confirmed; nothing was deleted"))
-}
-
-/// Says what is about to happen, and returns whether the user types yes.
-pub(super) fn is_confirmed(what: &str) -> bool {
-    print::note(format!("{what}; type yes to continue:"));
-    let mut typed = String::new();
-    std::io::stdin().read_line(&mut typed).is_ok() && matches!(typed.trim(), "yes" | "y")
 }
 
 pub(super) async fn delete(args: DeleteArgs, env: &Env) -> Result<(), CommandError> {

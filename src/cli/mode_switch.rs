@@ -8,7 +8,7 @@ use serde_json::json;
 use super::import::progress;
 use super::key::NameArgs;
 use super::namespaces::ClusterArgs;
-use super::{CommandError, print, quote};
+use super::{CommandError, confirm, print, quote};
 use tetrarch_client::{Client, from_text};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{SwitchRequest, SwitchView, Topology};
@@ -68,6 +68,11 @@ pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError>
     }
     let view = match &request {
         Some(request) => {
+            confirm::ask(&format!(
+                "this switches {name} to {}: writes fail meanwhile, and its history, ETags, locks and list of \
+                 conflicts are lost",
+                request.to
+            ))?;
             client.begin_switch(name, request).await.map_err(|error| CommandError::write(&error))?
         }
         None if args.cancel => {

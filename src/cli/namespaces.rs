@@ -7,12 +7,12 @@ use serde_json::json;
 
 use super::homes::{self, HomeChangeArgs, NewHomeArgs};
 use super::key::NameArgs;
-use super::{CommandError, ConnectionArgs, print};
+use super::{CommandError, ConnectionArgs, confirm, print};
 use tetrarch_client::Client;
 use tetrarch_config::units::duration_for_node;
 use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
-use tetrarch_units::parse_size;
+use tetrarch_units::{parse_duration, parse_size};
 use tetrarch_wire::{
     HomeSettings, NamespaceChange, NamespaceCreate, NamespaceDetailsDocument, NamespaceLimits,
     Topology, UnfinishedRestore,
@@ -38,7 +38,7 @@ pub(super) struct NamespaceSettingsArgs {
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     quota: Option<u64>,
     /// How long changes are kept for watches, scans and rollbacks, such as `5m`, and at most `90d`; `0s` for not at all.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = history_time)]
     history: Option<String>,
     /// The maximum length of a key.
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
@@ -49,6 +49,11 @@ pub(super) struct NamespaceSettingsArgs {
     /// Eventual namespaces: the links between the nodes: mesh, ring, zones, or JSON such as `{"hub":1}`.
     #[arg(long, value_parser = topology)]
     topology: Option<Topology>,
+}
+
+/// Checks the length of a history. It needs a unit, since older changes are deleted.
+fn history_time(text: &str) -> Result<String, tetrarch_units::UnitError> {
+    tetrarch_units::require_unit(text).map(str::to_owned)
 }
 
 pub(super) fn topology(text: &str) -> Result<Topology, String> {
@@ -182,7 +187,7 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
             let client = cluster.connection.client(env)?;
             warn_of_silent_nodes(&client, name).await;
             if !yes {
-                confirm(name)?;
+                confirm::require_name(&format!("this deletes all keys of {name}"), name)?;
             }
             let done = client.delete_namespace(name).await;
             done.map_err(|error| CommandError::write(&error))?;
@@ -220,12 +225,34 @@ async fn set(
         return Err(CommandError::usage("give a setting to change: --quota, --history, …"));
     }
     let client = cluster.connection.client(env)?;
+    if let Some(history) = &change.history {
+        confirm_shorter_history(&client, name, history).await?;
+    }
     let namespace = client.change_namespace_and_home(name, change, home).await;
     let namespace = namespace.map_err(|error| CommandError::write(&error))?;
     show_one(&namespace, cluster.json);
     homes::note_move(&namespace, home);
     homes::warn_of_zones_without_reader(&client, home).await;
     Ok(())
+}
+
+/// Asks the user if a new history is shorter than the present one. The node refuses a text that is no duration.
+async fn confirm_shorter_history(
+    client: &Client,
+    name: &str,
+    history: &str,
+) -> Result<(), CommandError> {
+    if !confirm::has_terminal() {
+        return Ok(());
+    }
+    let Ok(new) = parse_duration(history) else { return Ok(()) };
+    let present = client.namespace(name).await.map_err(|error| CommandError::read(&error))?.history;
+    if parse_duration(&present).is_ok_and(|present| present <= new) {
+        return Ok(());
+    }
+    confirm::ask(&format!(
+        "this shortens the history of {name}, now {present}, and deletes the older versions of its keys"
+    ))
 }
 
 /// Names the nodes that may have writes of an eventual namespace which no other node and no backup has.
@@ -278,23 +305,6 @@ async fn abort_restore(cluster: &ClusterArgs, name: &str, env: &Env) -> Result<(
         print::line(format!("the restore of {name} is aborted; its keys are being purged"));
     }
     Ok(())
-}
-
-/// Asks for the name as confirmation on a terminal; a script must give `--yes`.
-fn confirm(name: &str) -> Result<(), CommandError> {
-    use std::io::IsTerminal;
-    if !std::io::stdin().is_terminal() {
-        return Err(CommandError::usage(format!(
-            "all keys of {name} would be deleted; give --yes to confirm"
-        )));
-    }
-    print::note(format!("this deletes all keys of {name}; type its name to continue:"));
-    let mut typed = String::new();
-    let read = std::io::stdin().read_line(&mut typed);
-    if read.is_ok() && typed.trim() == name {
-        return Ok(());
-    }
-    Err(CommandError::failed("not confirmed; nothing was deleted"))
 }
 
 /// Prints a namespace, and below it its home.

@@ -3,7 +3,6 @@
 //! Promises: the old directories are never changed. Nothing is written before the operator has seen what
 //! may be missing, and has agreed.
 
-use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::inspect::failed;
-use super::{CommandError, print};
+use super::{CommandError, confirm, print};
 use tetrarch_model::NodeId;
 use tetrarch_recovery::{RecoveryPlan, RecoveryReport, RecoveryRequest};
 use tetrarch_runtime::Env;
@@ -51,8 +50,9 @@ pub(super) async fn run(args: RecoverArgs, env: &Env) -> Result<(), CommandError
     }
     // The report is what the operator decides by.
     print::written()?;
-    if !yes && !env.tasks.blocking(move || confirm(&dir)).await? {
-        return Err(CommandError::failed("nothing was written"));
+    if !yes {
+        let what = format!("this accepts the report, and writes the new cluster to {dir}");
+        env.tasks.blocking(move || confirm::require(&what)).await?;
     }
     let writing = Arc::clone(&plan);
     env.tasks.blocking(move || writing.write()).await.map_err(|error| failed(&error))?;
@@ -92,19 +92,4 @@ fn show(report: &RecoveryReport) {
             "\nAcknowledged writes may be missing, as listed above. So may the part that a transaction has in such a group."
         }
     });
-}
-
-/// Asks whether to write the new cluster.
-fn confirm(dir: &str) -> Result<bool, CommandError> {
-    let input = std::io::stdin();
-    if !input.is_terminal() {
-        return Err(CommandError::usage(
-            "nothing was written: without a terminal to ask on, give --yes to accept this report",
-        ));
-    }
-    print::note(format!("Write the new cluster to {dir}? Type yes to continue:"));
-    let mut answer = String::new();
-    let read = input.lock().read_line(&mut answer);
-    read.map_err(|error| CommandError::failed(format!("cannot read the answer: {error}")))?;
-    Ok(answer.trim() == "yes")
 }

@@ -2,7 +2,6 @@
 //!
 //! Promises: the command counts all changes before it writes the first, and then writes that same plan.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
@@ -238,13 +237,7 @@ fn confirm(plan: &Summary, prefix: &[u8], ns: &str) -> Result<(), CommandError> 
         plan.at.as_deref().unwrap_or_default(),
         plan.text()
     );
-    if !std::io::stdin().is_terminal() {
-        return Err(CommandError::usage(format!("{what}; give --yes to confirm")));
-    }
-    match super::kv::is_confirmed(&what) {
-        true => Ok(()),
-        false => Err(CommandError::failed("not confirmed; nothing was changed")),
-    }
+    super::confirm::require(&what)
 }
 
 /// Writes a plan, and prints the keys that it leaves out.

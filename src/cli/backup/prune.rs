@@ -6,8 +6,8 @@ use clap::{ArgGroup, Args};
 use serde_json::json;
 
 use super::{LockWaitArgs, StoredArgs, existing, failed};
-use crate::{CommandError, print};
-use tetrarch_backup::{Change, KeptFor, PrunePlan, Pruned, Removal};
+use crate::{CommandError, confirm, print};
+use tetrarch_backup::{Change, KeptFor, PrunePlan, Pruned, Removal, Repository};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -51,14 +51,13 @@ pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> 
         let plan = reader.plan_prune(&removal, env.clock.wall_ms()).await.map_err(failed)?;
         (plan.totals(), plan)
     } else {
+        // The user is asked without the lock, which would keep scheduled backups waiting.
+        let confirmed = confirm_removal(&reader, &removal, env).await?;
         let change = if no_lock { Change::RemoveWithoutLock } else { Change::Remove };
         let repository = lock.open(&place, change, env).await?;
-        let done = match repository.plan_prune(&removal, env.clock.wall_ms()).await {
-            Ok(plan) => repository.carry_out(&plan).await.map(|pruned| (pruned, plan)),
-            Err(error) => Err(error),
-        };
+        let done = prune(&repository, &removal, confirmed.as_ref(), env).await;
         super::close(repository).await;
-        done.map_err(failed)?
+        done?
     };
     if stored.json {
         let (removed, kept): (Vec<_>, Vec<_>) =
@@ -71,6 +70,48 @@ pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> 
         print_text(&plan, pruned, dry_run);
     }
     Ok(())
+}
+
+/// Asks the user, if there is one; returns the ids of the backups that the user has agreed to remove.
+async fn confirm_removal(
+    reader: &Repository,
+    removal: &Removal,
+    env: &Env,
+) -> Result<Option<BTreeSet<String>>, CommandError> {
+    if !confirm::has_terminal() {
+        return Ok(None);
+    }
+    let plan = reader.plan_prune(removal, env.clock.wall_ms()).await.map_err(failed)?;
+    let ids = removed_ids(&plan);
+    if let (Some(oldest), Some(newest)) = (ids.first(), ids.last()) {
+        confirm::ask(&format!(
+            "this deletes {} of {} backups with their restore points, from {oldest} to {newest}",
+            ids.len(),
+            plan.backups().len()
+        ))?;
+    }
+    Ok(Some(ids))
+}
+
+fn removed_ids(plan: &PrunePlan) -> BTreeSet<String> {
+    let removed = plan.backups().iter().filter(|backup| backup.reason.is_none());
+    removed.map(|backup| backup.id.clone()).collect()
+}
+
+/// Removes backups from a locked location, unless they are more than the user has agreed to.
+async fn prune(
+    repository: &Repository,
+    removal: &Removal,
+    confirmed: Option<&BTreeSet<String>>,
+    env: &Env,
+) -> Result<(Pruned, PrunePlan), CommandError> {
+    let plan = repository.plan_prune(removal, env.clock.wall_ms()).await.map_err(failed)?;
+    if confirmed.is_some_and(|confirmed| !removed_ids(&plan).is_subset(confirmed)) {
+        return Err(CommandError::failed(
+            "the backups have changed meanwhile, so nothing was deleted: run the command again",
+        ));
+    }
+    Ok((repository.carry_out(&plan).await.map_err(failed)?, plan))
 }
 
 fn print_text(plan: &PrunePlan, Pruned { backups, chunks }: Pruned, dry_run: bool) {

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::accepted;
-use crate::{CommandError, print};
+use crate::{CommandError, confirm, print};
 use tetrarch_client::Client;
 use tetrarch_wire::{RemoveRequest, ReplaceRequest};
 
@@ -13,6 +13,7 @@ pub(super) async fn remove(
     drop_writes: bool,
     json: bool,
 ) -> Result<(), CommandError> {
+    confirm_departure(node, drop_writes)?;
     let reply = match drop_writes {
         true => client.drop_node(node, None).await,
         false => client.remove_node(&RemoveRequest { node }).await,
@@ -30,6 +31,7 @@ pub(super) async fn replace(
     drop_writes: bool,
     json: bool,
 ) -> Result<(), CommandError> {
+    confirm_departure(old, drop_writes)?;
     let reply = match drop_writes {
         true => client.drop_node(old, Some(new)).await,
         false => client.replace(&ReplaceRequest { old, new }).await,
@@ -38,6 +40,11 @@ pub(super) async fn replace(
     accepted(reply, &text, json!({"old": old, "new": new}), json)?;
     note_waits(client).await;
     Ok(())
+}
+
+fn confirm_departure(node: u64, drop_writes: bool) -> Result<(), CommandError> {
+    let loss = if drop_writes { ", and the writes that only it has are lost" } else { "" };
+    confirm::ask(&format!("this removes node {node}: once it has left, it cannot return{loss}"))
 }
 
 /// Tells the operator what changes wait for. The order is accepted also if the status fails.

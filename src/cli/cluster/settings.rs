@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::{known_groups, tolerance};
-use crate::{CommandError, ConnectionArgs, print};
+use crate::{CommandError, ConnectionArgs, confirm, print};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_config::units::MIB;
 use tetrarch_model::zone;
@@ -53,6 +53,7 @@ pub(crate) fn is_change(set: &clap::ArgMatches) -> bool {
 struct Choice<T>(Option<T>);
 
 fn time_or_never(text: &str) -> Result<Choice<u64>, String> {
+    let text = tetrarch_units::require_unit(text).map_err(|error| error.to_string())?;
     match text {
         "never" => Ok(Choice(None)),
         time => crate::duration(time).map(|time| Choice(Some(time.as_secs().max(1)))),
@@ -101,6 +102,9 @@ pub(super) async fn run(args: SetArgs, env: &Env) -> Result<(), CommandError> {
              `tetrarch cluster finalize`; nothing was changed",
         ));
     }
+    if let Some(replicas) = change.replicas {
+        confirm_fewer_replicas(client, replicas).await?;
+    }
     // These are three requests. The first one is refused most often.
     let mut changed = Vec::new();
     if change != SettingsChange::default() {
@@ -121,6 +125,21 @@ pub(super) async fn run(args: SetArgs, env: &Env) -> Result<(), CommandError> {
         print::note(format!("warning: {warning}"));
     }
     show(client, json).await
+}
+
+/// Asks the user if a new replication factor is lower than the present one.
+async fn confirm_fewer_replicas(client: &Client, replicas: u64) -> Result<(), CommandError> {
+    if !confirm::has_terminal() {
+        return Ok(());
+    }
+    let settings = client.cluster_settings().await.map_err(|error| CommandError::read(&error))?;
+    if replicas >= settings.replicas {
+        return Ok(());
+    }
+    confirm::ask(&format!(
+        "this lowers the replication factor from {} to {replicas}, and deletes the other replicas",
+        settings.replicas
+    ))
 }
 
 /// Returns the error of a request, after others have changed these settings.
