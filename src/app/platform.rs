@@ -89,6 +89,7 @@ impl Platform {
         let admin_token = AdminToken::load(config)?;
         let root = config.data_dir.clone();
         let directory = |source| AppError::Directory { path: root.display().to_string(), source };
+        super::missing_files::check_first_start(&root)?;
         let lock = DirectoryLock::take(&root).map_err(directory)?;
         super::security::restrict_data(&root);
         let disk = Arc::new(RealDisk::new(&root).map_err(directory)?);

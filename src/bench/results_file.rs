@@ -10,6 +10,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::results::{FILE, Report, VERSION};
+use tetrarch_runtime::own_files::FileKind;
+
+/// The file of any report. A version alone is no mark, since all other fields have a default.
+const RESULTS_FILE: FileKind = FileKind {
+    name: "a benchmark result",
+    has_mark: |head| {
+        ["\"machine\":", "\"cores\":", "\"build\":"].iter().all(|key| head.contains(key))
+    },
+};
 
 /// A report that can be stored.
 pub trait ResultsFile: Serialize + DeserializeOwned {
@@ -72,7 +81,10 @@ pub fn read_report<T: ResultsFile>(out: &Path) -> Result<Option<T>, ResultsFileE
         Err(source) => return Err(ResultsFileError::Output { path, source }),
     };
     match serde_json::from_str::<T>(&text) {
-        Ok(report) if report.version() == T::VERSION => Ok(Some(report)),
+        Ok(report) if report.version() == T::VERSION => match RESULTS_FILE.check(&path) {
+            Ok(()) => Ok(Some(report)),
+            Err(source) => Err(ResultsFileError::Output { path, source }),
+        },
         Ok(report) => {
             let reason = format!("it has version {}", report.version());
             Err(ResultsFileError::Report { path, reason })
@@ -86,14 +98,12 @@ pub fn read_report<T: ResultsFile>(out: &Path) -> Result<Option<T>, ResultsFileE
 /// # Errors
 ///
 /// When the directory cannot be written.
-#[allow(clippy::disallowed_methods, reason = "a report for people, not a node's data")]
 pub fn write_report<T: ResultsFile>(out: &Path, report: &T) -> Result<(), ResultsFileError> {
     let text = serde_json::to_string_pretty(report).expect("a report is plain data");
-    let (path, new) = (out.join(FILE), out.join(format!("{FILE}.new")));
+    let path = out.join(FILE);
     let unusable = |source| ResultsFileError::Output { path: path.clone(), source };
     std::fs::create_dir_all(out).map_err(unusable)?;
-    std::fs::write(&new, text).map_err(unusable)?;
-    std::fs::rename(&new, &path).map_err(unusable)
+    RESULTS_FILE.write(&path, text.as_bytes()).map_err(unusable)
 }
 
 /// Returns whether two numbers are equal, except for the rounding in JSON.
@@ -122,7 +132,10 @@ mod tests {
         let newer = Report { version: VERSION + 1, ..Report::default() };
         write_report(dir.path(), &newer).unwrap();
         assert!(read().unwrap_err().to_string().contains("--out"));
-        std::fs::write(dir.path().join(FILE), "[").unwrap();
-        read().unwrap_err();
+        for foreign in ["[", "{\"version\": 1}"] {
+            std::fs::write(dir.path().join(FILE), foreign).unwrap();
+            read().unwrap_err();
+            write_report(dir.path(), &newer).unwrap_err();
+        }
     }
 }

@@ -46,7 +46,7 @@ pub struct TestClusterOptions {
     pub faults: bool,
     /// Whether the cluster uses TLS and requires a token.
     pub protection: Protection,
-    /// The directory for all data.
+    /// The directory for all data. Its content is deleted, so it is never one that a user has named.
     pub root: PathBuf,
     /// The seed of all random choices.
     pub seed: u64,
@@ -328,8 +328,8 @@ fn node_command(
     NodeCommand { program, node, nodes, args, unset, log: log_file(&options.root, node), dir }
 }
 
-/// Removes the data of nodes that were killed together with their parent process: new nodes would
-/// continue with it, and look for each other at the old addresses.
+/// Removes what an earlier cluster of this benchmark has left: new nodes would continue with it, and
+/// look for each other at the old addresses.
 fn clear(dir: &Path) -> std::io::Result<()> {
     if !dir.exists() {
         return Ok(());

@@ -19,7 +19,7 @@ use self::contents::Contents;
 use super::archive::ArchiveArgs;
 use super::connection::{print_waiting, print_warning};
 use super::namespaces::ClusterArgs;
-use super::{CommandError, advice, print};
+use super::{CommandError, advice, print, quote};
 use crate::limits::BACKUP_LOCK_RETRY_EVERY;
 use tetrarch_backup::{
     BackupError, Change, Choice, CutPolicy, Location, Manifest, Recorder, Repository, Source, Waits,
@@ -169,7 +169,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
                     "{}, {} in all; to check it: tetrarch backup verify {}",
                     Contents::of_backup(&manifest),
                     HumanBytes(manifest.bytes()),
-                    place
+                    quote::argument(&place)
                 ));
             }
             has_homes?;

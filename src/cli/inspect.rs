@@ -3,7 +3,6 @@
 //! Promises: nothing in the directory is changed. Damage is reported, and the rest is shown. The exit
 //! code is 6 if something is damaged.
 
-use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -11,14 +10,13 @@ use clap::Args;
 use comfy_table::Table;
 use serde_json::{Value, json};
 
-use super::namespace_export::partial_path;
+use super::namespace_export::EXPORT_FILE;
 use super::records::{Record, record_json};
 use super::{CommandError, print, quote};
 use tetrarch_recovery::{
     EntryReport, GroupReport, InspectReport, KeySelection, NodeDirectory, RecoveryError, StoredKey,
     VoteReport,
 };
-use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Args)]
@@ -107,28 +105,22 @@ fn keys(args: &InspectArgs, env: &Env) -> Result<usize, RecoveryError> {
 }
 
 /// Writes an export file, which gets its name when it is complete; returns the number of damaged parts.
-#[allow(clippy::disallowed_methods, reason = "the file belongs to no node")]
 fn export(dir: &Path, ns: &str, target: &Path, env: &Env) -> Result<usize, CommandError> {
     let directory = NodeDirectory::open(dir, env).map_err(|error| failed(&error))?;
     if target == Path::new("-") {
         directory.export(ns, &mut |piece| print::bytes(piece)).map_err(|error| failed(&error))?;
         return Ok(note_damage(&directory));
     }
-    let part = partial_path(target);
-    let unwritten = |error| CommandError::file("written", &part, &error);
-    let (mut file, mut written) = (File::create(&part).map_err(unwritten)?, Ok(()));
+    let unwritten = |error| CommandError::file("written", target, &error);
+    let mut file = EXPORT_FILE.create(target).map_err(unwritten)?;
+    let mut written = Ok(());
     let read = directory.export(ns, &mut |piece| {
         if written.is_ok() {
             written = file.write_all(piece);
         }
     });
-    let done = read.map_err(|error| failed(&error)).and_then(|()| {
-        written.and_then(|()| file.sync_all()).map_err(unwritten)?;
-        std::fs::rename(&part, target)
-            .and_then(|()| sync_parent(target))
-            .map_err(|error| CommandError::file("renamed", target, &error))
-    });
-    done.inspect_err(|_| drop(std::fs::remove_file(&part)))?;
+    read.map_err(|error| failed(&error))?;
+    written.and_then(|()| file.finish()).map_err(unwritten)?;
     Ok(note_damage(&directory))
 }
 

@@ -7,7 +7,8 @@
 //! journal is opened again. A line is the xxh3-64 of the value in 16 hex digits, a tab, and the percent-encoded key. If
 //! a record has attributes, such as a deadline, a line with `+` and their hash comes first; older releases take it for
 //! an earlier value. The journal ends with [`COMPLETE`] only while it lists every write that may have taken effect.
-//! While an import runs, and after it was killed, the journal ends with [`OPEN`] instead.
+//! While an import runs, and after it was killed, the journal ends with [`OPEN`] instead. A file that does not begin
+//! like a journal is never changed.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
@@ -22,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::records::Record;
 use crate::limits::IMPORT_JOURNAL_BUFFER_BYTES;
+use tetrarch_runtime::own_files::FileKind;
 
 /// The newest acknowledged record of each key.
 pub(super) type Acked = HashMap<Vec<u8>, RecordHash>;
@@ -58,6 +60,21 @@ const COMPLETE: &str = "# complete";
 /// take effect. It has no line end either.
 const OPEN: &str = "# requests can take effect for seconds: ";
 
+const JOURNAL_FILE: FileKind = FileKind { name: "an import journal", has_mark: begins_as_journal };
+
+/// Returns whether the first line of a text is one that an import of any release writes.
+fn begins_as_journal(text: &str) -> bool {
+    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let line = text.split(['\n', '\r']).next().unwrap_or_default();
+    let line = line.trim_start_matches(COMPLETE).trim_end_matches(' ');
+    let Some((hash, key)) = line.trim_start_matches('+').split_once('\t') else {
+        return line.is_empty() || line.starts_with(OPEN);
+    };
+    hash.len() == 16
+        && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'%')
+}
+
 pub(super) fn hash(value: &[u8]) -> u64 {
     xxh3_64(value)
 }
@@ -79,13 +96,9 @@ pub(super) struct Journal {
 impl Journal {
     /// Opens or creates a journal and removes an incomplete last line.
     pub(super) fn open(path: &Path) -> std::io::Result<Self> {
+        JOURNAL_FILE.check(path)?;
         let mut options = OpenOptions::new();
         let mut file = options.create(true).truncate(false).read(true).write(true).open(path)?;
-        if !file.metadata()?.is_file() {
-            return Err(std::io::Error::other(
-                "a journal must be a regular file, not a pipe or a device",
-            ));
-        }
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         // The length up to the end of the last complete line.
@@ -250,7 +263,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("acked");
         for end in ["\r\n", "\r", " \n"] {
-            std::fs::write(&path, format!("01\ta{end}02\tb{end}{COMPLETE}{end}")).unwrap();
+            let text = format!("{:016x}\ta{end}{:016x}\tb{end}{COMPLETE}{end}", 1, 2);
+            std::fs::write(&path, text).unwrap();
             assert!(!Journal::open(&path).unwrap().was_complete);
             assert_eq!(
                 load(&path).unwrap(),
@@ -267,5 +281,10 @@ mod tests {
         assert!(load(&path).unwrap_err().to_string().contains("line 1"));
         std::fs::write(&path, "{\"kvs\":[]}").unwrap();
         assert!(load(&path).unwrap_err().to_string().contains("not a journal"));
+        for text in ["{\"kvs\":[]}", "12345", "01\ta\n", "# complete list\nmilk"] {
+            std::fs::write(&path, text).unwrap();
+            Journal::open(&path).unwrap_err();
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! `tetrarch ns export|import|bridge`: transfers eventual namespaces between clusters, by file or
 //! directly.
 //!
-//! Promises: a file with the requested name exists only when it contains the complete export. A file has the
-//! lengths of TTLs unless its receiver cannot decode them.
+//! Promises: a file with the requested name exists only when it contains the complete export, and it replaces only
+//! an earlier export. A file has the lengths of TTLs unless its receiver cannot decode them.
 
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use clap::{Args, Subcommand};
 use futures_util::{Stream, StreamExt};
 use serde_json::json;
 use tokio::fs::File;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
 use super::key::NameAndFile;
@@ -22,11 +23,15 @@ use super::{CommandError, bridge, print};
 use tetrarch_client::{Client, ClientError, Copy};
 use tetrarch_eventual::export::{CounterCheck, ExportDowngrade, ExportFormatError};
 use tetrarch_runtime::Env;
-use tetrarch_runtime::durable_files::sync_parent;
+use tetrarch_runtime::own_files::{FileKind, NewFile};
 use tetrarch_wire::ImportView;
 
 /// Bytes read from a file at a time.
 const READ_BYTES: usize = 256 * 1024;
+
+/// An export, which a later one may replace.
+pub(super) const EXPORT_FILE: FileKind =
+    FileKind { name: "an export", has_mark: |head| head.starts_with("TTRCOPY") };
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CopyCommand {
@@ -138,15 +143,10 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let bytes = if target == Path::new("-") {
         print_all(copy).await?
     } else {
-        let part = partial_path(&target);
-        let failed = |error| CommandError::file("written", &part, &error);
-        let mut file = File::create(&part).await.map_err(failed)?;
-        let bytes = write_all_to(copy, &mut file, &part).await?;
-        file.sync_all().await.map_err(failed)?;
-        tokio::fs::rename(&part, &target)
-            .await
-            .and_then(|()| sync_parent(&target))
-            .map_err(|error| CommandError::file("renamed", &target, &error))?;
+        let failed = |error| CommandError::file("written", &target, &error);
+        let mut file = EXPORT_FILE.create(&target).map_err(failed)?;
+        let bytes = write_all_to(copy, &mut file, &target).await?;
+        file.finish().map_err(failed)?;
         bytes
     };
     if args.cluster.json {
@@ -195,13 +195,6 @@ fn downgraded(
     })
 }
 
-/// Returns the name that an export has until it is complete.
-pub(super) fn partial_path(target: &Path) -> PathBuf {
-    let mut part = target.as_os_str().to_owned();
-    part.push(".part");
-    part.into()
-}
-
 /// Adds the equivalent command to the error when the namespace is not eventual.
 fn with_alternative(
     command_error: CommandError,
@@ -225,17 +218,12 @@ async fn print_all(mut copy: Copy) -> Result<u64, CommandError> {
     Ok(bytes)
 }
 
-async fn write_all_to(
-    mut copy: Copy,
-    to: &mut (impl AsyncWrite + Unpin),
-    path: &Path,
-) -> Result<u64, CommandError> {
+async fn write_all_to(mut copy: Copy, to: &mut NewFile, path: &Path) -> Result<u64, CommandError> {
     let mut bytes = 0;
     while let Some(chunk) = copy.next().await.map_err(|error| CommandError::read(&error))? {
-        to.write_all(&chunk).await.map_err(|error| CommandError::file("written", path, &error))?;
+        to.write_all(&chunk).map_err(|error| CommandError::file("written", path, &error))?;
         bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
     }
-    to.flush().await.map_err(|error| CommandError::file("written", path, &error))?;
     Ok(bytes)
 }
 

@@ -1,10 +1,10 @@
-//! Quoting of keys and values for the terminal, on one line.
+//! Quoting of keys, values and paths for the terminal, on one line.
 //!
-//! Promises: text without control characters is unchanged. Anything else is quoted as `$'…'`, in
+//! Promises: a key or value without control characters is unchanged. Anything else is quoted as `$'…'`, in
 //! which bash, zsh and ksh accept any byte but NUL. A key with NUL, which no argument can hold, is
 //! written for the flag `--key-hex`. No two keys have the same output.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
 use tetrarch_runtime::text::is_unseen;
 
@@ -22,6 +22,16 @@ pub(super) fn key(bytes: &[u8]) -> String {
 /// Formats a value. Its tabs stay, since only the first tab on a line ends the key.
 pub(super) fn value(bytes: &[u8]) -> String {
     quoted(bytes, |c| is_unseen(c) && c != '\t')
+}
+
+/// Formats a path or a location as one argument of a command that the user pastes into a shell.
+pub(super) fn argument(path: impl Display) -> String {
+    let text = path.to_string();
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+@:,".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 const HEX: &str = "--key-hex ";
@@ -80,6 +90,15 @@ mod tests {
         }
         assert_eq!(value(b"a\tb"), "a\tb");
         assert_eq!(value(b"{\n}"), "$'{\\n}'");
+    }
+
+    #[test]
+    fn a_path_is_one_argument_for_a_shell() {
+        for path in ["/home/a/dev-data/ca.pem", "/tmp/my data/it's $HOME/ca.pem", "/tmp/a;b*"] {
+            let script = format!("printf %s {}", argument(path));
+            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), path);
+        }
     }
 
     proptest! {

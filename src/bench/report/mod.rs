@@ -34,9 +34,16 @@ pub use self::overview::overview;
 pub use self::scale::scale_page;
 pub use self::selection::row_label;
 use super::results::Report;
+use tetrarch_runtime::own_files::FileKind;
 
 /// The name of the page in the output directory.
 pub const PAGE: &str = "report.html";
+
+/// A page of any benchmark, which a later one may replace.
+pub const PAGE_FILE: FileKind = FileKind {
+    name: "a benchmark report",
+    has_mark: |head| head.starts_with("<!DOCTYPE html>") && head.contains("<title>Tetrarch: "),
+};
 
 const STYLE: &str = include_str!("style.css");
 
@@ -102,13 +109,10 @@ fn document(title: &str, body: &Html) -> String {
 /// # Errors
 ///
 /// When it could not be drawn or written.
-#[allow(clippy::disallowed_methods, reason = "a report for people, not a node's data")]
 pub fn write_page(path: &Path, report: &Report) -> Result<(), PageError> {
     let text = page(report)?;
-    let new = path.with_extension("html.new");
     let unwritten = |source| PageError::Output { path: path.to_owned(), source };
-    std::fs::write(&new, text).map_err(unwritten)?;
-    std::fs::rename(&new, path).map_err(unwritten)
+    PAGE_FILE.write(path, text.as_bytes()).map_err(unwritten)
 }
 
 /// Returns a section with its heading, or nothing if it has no content.

@@ -60,8 +60,10 @@ pub struct Settings {
     pub nodes: u64,
     /// The number of groups of the linearizable namespaces.
     pub groups: Option<u64>,
-    /// The output directory; it also contains the nodes' data while they run.
+    /// The output directory.
     pub out: PathBuf,
+    /// A new directory for the nodes' data.
+    pub root: PathBuf,
     /// The seed of all random choices.
     pub seed: u64,
     /// The command line, for the report.
@@ -292,7 +294,7 @@ impl ClusterShape {
             rtt: self.rtt,
             faults: self.faults,
             protection: Protection::default(),
-            root: settings.out.join("nodes").join(number.to_string()),
+            root: settings.root.join(number.to_string()),
             seed: settings.seed,
         };
         if self.has_regions {
@@ -397,6 +399,7 @@ mod tests {
             nodes: 3,
             groups: None,
             out: PathBuf::from("x"),
+            root: PathBuf::new(),
             seed: 1,
             command: String::new(),
             remarks: Vec::new(),

@@ -11,13 +11,13 @@ use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
-use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, stopped, table};
+use super::work_directory::WorkDirectory;
+use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, suite, table};
 use crate::limits;
 use tetrarch_bench::fault::Fault;
 use tetrarch_bench::load::workload::Workload;
 use tetrarch_bench::mode::Mode;
-use tetrarch_bench::report::{PAGE, disturbance, write_page};
+use tetrarch_bench::report::{PAGE, PAGE_FILE, disturbance, write_page};
 use tetrarch_bench::results::{AGREES_SHARE, AGREES_SPREADS, FILE, Report};
 use tetrarch_bench::results_file::read_report;
 use tetrarch_bench::run_spec::RunSpec;
@@ -145,8 +145,13 @@ pub(super) async fn run_or_list(
         return Ok(());
     }
     let RunListArgs { nodes, groups, seed, format, .. } = args;
-    let settings = Settings { runs, nodes, groups, out, seed, command: command_line(), remarks };
-    execute(settings, format.json, env).await
+    let work = WorkDirectory::create(&out)?;
+    let root = work.path();
+    let settings =
+        Settings { runs, nodes, groups, out, root, seed, command: command_line(), remarks };
+    execute(&settings, &work, format.json, env).await?;
+    work.remove();
+    Ok(())
 }
 
 /// Leaves out the runs of `linearizable-home` whose sites cannot be the regions of a local cluster, and says so.
@@ -187,21 +192,22 @@ fn list(runs: &[RunSpec]) {
 }
 
 /// Executes the runs and prints the results.
-async fn execute(settings: Settings, as_json: bool, env: &Env) -> Result<(), CommandError> {
+async fn execute(
+    settings: &Settings,
+    work: &WorkDirectory,
+    as_json: bool,
+    env: &Env,
+) -> Result<(), CommandError> {
     note_debug_build();
-    let progress_bar = RunProgressBar::new();
-    let compared = tokio::select! {
-        compared = compare(&settings, env, &progress_bar) => compared,
-        // Dropped children are killed; the results so far are kept.
-        () = stopped() => {
-            progress_bar.end();
-            let out = settings.out.display();
-            return Err(CommandError::failed(format!("stopped; the results so far are in {out}")));
-        }
-    };
-    progress_bar.end();
-    let report = compared.map_err(|error| CommandError::failed(error.to_string()))?;
     let page = settings.out.join(PAGE);
+    PAGE_FILE.check(&page).map_err(|error| CommandError::file("written", &page, &error))?;
+    let compared =
+        suite::run(work, async |progress| Ok(compare(settings, env, progress).await)).await;
+    let compared = compared.map_err(|stopped| {
+        let out = settings.out.display();
+        CommandError::failed(format!("{}; the results so far are in {out}", stopped.text))
+    })?;
+    let report = compared.map_err(|error| CommandError::failed(error.to_string()))?;
     write_page(&page, &report).map_err(|error| CommandError::failed(error.to_string()))?;
     if as_json {
         print::json(&json!(report));

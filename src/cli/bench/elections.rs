@@ -10,6 +10,7 @@ use clap::Args;
 
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
+use super::work_directory::WorkDirectory;
 use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::limits::BENCH_CONNECTIONS_MAX;
 use tetrarch_bench::suites::elections::{Condition, ElectionsReport, Settings, measure};
@@ -27,7 +28,7 @@ pub(crate) struct ElectionsArgs {
     #[arg(long, default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=BENCH_CONNECTIONS_MAX))]
     connections: u64,
-    /// The data directory of the nodes: use the disk to be measured.
+    /// The nodes run in a new subdirectory of this one: use the disk to be measured.
     #[arg(long, default_value = "./bench-elections", value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -41,16 +42,20 @@ fn condition(name: &str) -> Result<Condition, String> {
 
 pub(crate) async fn run(args: ElectionsArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
+    let work = WorkDirectory::create(&args.data)?;
     let settings = Settings {
         conditions: suite::chosen_parts(&Condition::ALL, &args.conditions),
         duration: args.duration,
         connections: args.connections,
-        root: args.data,
+        root: work.path(),
         command: command_line(),
     };
-    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    let report =
+        suite::run(&work, async |progress| measure(&settings, env, progress).await).await?;
     suite::print_report(&report, &args.format, show);
-    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
+    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())?;
+    work.remove();
+    Ok(())
 }
 
 fn show(report: &ElectionsReport) {

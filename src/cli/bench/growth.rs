@@ -12,6 +12,7 @@ use clap::Args;
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
 use super::table::figure;
+use super::work_directory::WorkDirectory;
 use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::limits;
 use tetrarch_bench::suites::filled_cluster::LoadResult;
@@ -38,7 +39,7 @@ pub(crate) struct GrowthArgs {
     /// 30000000 with --storage].
     #[arg(long)]
     keys_max: Option<u64>,
-    /// The data directory of the nodes: use the disk to be measured.
+    /// The nodes run in a new subdirectory of this one: use the disk to be measured.
     #[arg(long, default_value = "./bench-growth", value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -70,32 +71,40 @@ pub(crate) async fn run(mut args: GrowthArgs, env: &Env) -> Result<(), CommandEr
         return run_storage(args, parts, env).await;
     }
     let seconds = Duration::from_secs(if args.quick { 2 } else { 10 });
+    let work = WorkDirectory::create(&args.data)?;
     let settings = Settings {
         axes: if args.by.is_empty() { Axis::ALL.to_vec() } else { args.by },
         quick: args.quick,
         seconds: args.duration.unwrap_or(seconds),
         keys_max: args.keys_max.unwrap_or(1_000_000),
-        root: args.data,
+        root: work.path(),
         command: command_line(),
     };
-    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    let report =
+        suite::run(&work, async |progress| measure(&settings, env, progress).await).await?;
     suite::print_report(&report, &args.format, show);
-    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
+    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())?;
+    work.remove();
+    Ok(())
 }
 
 async fn run_storage(args: GrowthArgs, parts: Vec<Part>, env: &Env) -> Result<(), CommandError> {
+    let work = WorkDirectory::create(&args.data)?;
     let settings = storage::Settings {
         parts: if parts.is_empty() { Part::ALL.to_vec() } else { parts },
         quick: args.quick,
         duration: args.duration,
         keys: args.keys_max.unwrap_or(if args.quick { 30_000 } else { 30_000_000 }),
-        root: args.data,
+        root: work.path(),
         command: command_line(),
     };
     let report =
-        suite::run(async |progress| storage::measure(&settings, env, progress).await).await?;
+        suite::run(&work, async |progress| storage::measure(&settings, env, progress).await)
+            .await?;
     suite::print_report(&report, &args.format, show_storage);
-    fail_on_wrong_reads(report.wrong)
+    fail_on_wrong_reads(report.wrong)?;
+    work.remove();
+    Ok(())
 }
 
 fn show_storage(report: &StorageReport) {

@@ -5,9 +5,8 @@
 //!
 //! Promises: each connection waits for its response before it sends the next request, so a stall
 //! also reduces the load. The percentiles describe what these connections saw, not what an open
-//! loop would see. All keys are in the namespace `bench-kv`, which stays afterwards, or in
-//! `default` where that one cannot be used. They contain a random number of the run, so that runs
-//! do not share keys.
+//! loop would see. All keys are in the namespace `bench-kv`, which stays afterwards. They contain
+//! a random number of the run, so that runs do not share keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,9 +32,6 @@ use tetrarch_wire::NamespaceView;
 
 /// The namespace of the keys; the help text names it too.
 const NAMESPACE: &str = "bench-kv";
-
-/// The namespace of the keys if that one cannot be used.
-const FALLBACK: &str = "default";
 
 #[derive(Debug, Args)]
 pub(crate) struct KvArgs {
@@ -142,25 +138,24 @@ pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Returns the namespace of the keys, and creates it if it is missing. Where the cluster refuses
-/// that, the keys go to the namespace that every cluster has.
+/// Returns the namespace of the keys, and creates it if it is missing.
 async fn namespace(client: &Client) -> Result<NamespaceView, CommandError> {
-    let found = match client.create_namespace(&Mode::Linearizable.namespace(NAMESPACE)).await {
-        // It exists with other settings, such as a quota.
-        Err(error) if error.code() == Some("namespace_exists") => client.namespace(NAMESPACE).await,
-        created => created,
+    let found = match client.namespace(NAMESPACE).await {
+        Err(error) if error.code() == Some("namespace_not_found") => {
+            client.create_namespace(&Mode::Linearizable.namespace(NAMESPACE)).await
+        }
+        found => found,
     };
     let reason = match found {
         Ok(found) if found.mode == "linearizable" => return Ok(found),
         Ok(found) => format!("its mode is {}", found.mode),
-        Err(error) if error.code().is_some() => error.to_string(),
-        Err(error) => return Err(CommandError::failed(error.to_string())),
+        Err(error) if error.code() == Some("forbidden") => error.to_string(),
+        Err(error) => return Err(CommandError::read(&error)),
     };
-    print::note(format!(
-        "the namespace {NAMESPACE} cannot be used ({reason}); the keys are in {FALLBACK} instead"
-    ));
-    let found = client.namespace(FALLBACK).await;
-    found.map_err(|error| CommandError::failed(error.to_string()))
+    Err(CommandError::failed(format!(
+        "the namespace {NAMESPACE} cannot be used ({reason}); it must be linearizable, as \
+         `tetrarch ns create {NAMESPACE}` makes it, and this user must be able to read and write there"
+    )))
 }
 
 /// Concurrent writers that create all keys first.
@@ -272,76 +267,4 @@ fn show(report: &Value, as_json: bool) {
         figure("unknown", 0),
         figure("wrong", 0),
     ));
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
-    use super::*;
-    use tetrarch_client::ClientOptions;
-    use tetrarch_runtime::clock::ManualClock;
-
-    /// The timeout of a call, which only the node lets pass.
-    const TIMEOUT: Duration = Duration::from_secs(3_600);
-
-    /// Starts a node that rejects a new namespace with this problem and has the namespaces `default`
-    /// and, of another mode, `bench-kv`; returns a client of it.
-    async fn client_of_node(status: &'static str, code: &'static str) -> Client {
-        let clock = Arc::new(ManualClock::default());
-        let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::tokio() };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoints = vec![listener.local_addr().unwrap().to_string()];
-        env.tasks.spawn("node", async move {
-            let mut open = Vec::new();
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut head = Vec::new();
-                while !head.ends_with(b"\r\n\r\n") {
-                    head.push(stream.read_u8().await.unwrap());
-                }
-                let view = |name: &str, mode: &str| {
-                    json!({ "name": name, "id": 1, "mode": mode, "layout": "spread", "limits": {},
-                        "quota": null, "history": "1m", "keys": 0, "bytes": 0, "groups": 1 })
-                };
-                let (status, body) = match String::from_utf8(head).unwrap() {
-                    head if head.starts_with("GET /v1/namespaces/default ") => {
-                        ("200 OK", view("default", "linearizable"))
-                    }
-                    head if head.starts_with("GET ") => ("200 OK", view(NAMESPACE, "eventual")),
-                    _ => {
-                        let number: u16 = status[..3].parse().unwrap();
-                        if number == 503 {
-                            // The client tries again until its timeout: this is the last try.
-                            clock.advance(TIMEOUT);
-                        }
-                        let problem = json!({ "type": "x", "title": "x", "status": number,
-                            "detail": "x", "code": code, "outcome": "not_applied",
-                            "request_id": "x" });
-                        (status, problem)
-                    }
-                };
-                let body = body.to_string();
-                let head = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n", body.len());
-                let answer = format!("{head}connection: close\r\n\r\n{body}");
-                stream.write_all(answer.as_bytes()).await.unwrap();
-                // Closing it would discard an unread request, and the response with it.
-                open.push(stream);
-            }
-        });
-
-        Client::new(ClientOptions { endpoints, timeout: TIMEOUT, pinned: true }, &env).unwrap()
-    }
-
-    #[tokio::test]
-    async fn unusable_namespace_falls_back_to_default() {
-        for (status, code) in [
-            ("409 Conflict", "refused"),
-            ("409 Conflict", "namespace_exists"),
-            ("503 Service Unavailable", "unavailable"),
-        ] {
-            let client = client_of_node(status, code).await;
-            assert_eq!(namespace(&client).await.unwrap().name, FALLBACK, "{status} {code}");
-        }
-    }
 }

@@ -96,6 +96,7 @@ pub(crate) async fn run(args: LoadArgs, env: &Env) -> Result<(), CommandError> {
         nodes: u64::try_from(clients.len()).unwrap_or(u64::MAX),
         groups: None,
         out: std::path::PathBuf::from("."),
+        root: std::path::PathBuf::new(),
         command: command_line(),
         remarks: Vec::new(),
     };

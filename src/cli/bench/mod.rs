@@ -21,6 +21,7 @@ mod sites;
 mod suite;
 mod table;
 mod ttl;
+mod work_directory;
 
 use clap::Subcommand;
 
@@ -36,7 +37,7 @@ pub(super) enum BenchCommand {
     /// Measures single-key PUT and GET in a closed loop, in the namespace `bench-kv`.
     ///
     /// The namespace is created if it is missing, and stays afterwards with the written keys: `ns
-    /// delete bench-kv` removes it. Where it cannot be created, the keys are in `default`.
+    /// delete bench-kv` removes it.
     Kv(kv::KvArgs),
     /// Runs and verifies one workload in a new namespace of a running cluster.
     Load(load::LoadArgs),

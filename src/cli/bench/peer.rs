@@ -12,8 +12,8 @@ use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::flags::{EtcdProgram, ReportFormat, ValueSize};
-use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, stopped, suite, table};
+use super::work_directory::WorkDirectory;
+use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
 use tetrarch_bench::results::FILE;
@@ -48,8 +48,8 @@ pub(crate) struct ApiArgs {
     /// The duration of each load.
     #[arg(long, default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// The data directory of the nodes: use the disk to be measured.
-    #[arg(long, default_value = "./bench-peer/nodes", value_name = "DIR")]
+    /// The nodes run in a new subdirectory of this one: use the disk to be measured.
+    #[arg(long, default_value = "./bench-peer", value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
     format: ReportFormat,
@@ -105,7 +105,7 @@ pub(crate) struct EtcdArgs {
     /// The output directory; pairs that it already contains are kept and not measured again.
     #[arg(long, default_value = "./bench-peer", value_name = "DIR")]
     out: PathBuf,
-    /// The data directory of the nodes: use the disk to be measured [default: `nodes` in --out].
+    /// The nodes run in a new subdirectory of this one: use the disk to be measured [default: --out].
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     #[command(flatten)]
@@ -122,11 +122,14 @@ pub(crate) async fn run(command: PeerCommand, env: &Env) -> Result<(), CommandEr
 async fn api(args: ApiArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
     let ApiArgs { program: EtcdProgram { etcd }, layouts, rounds, duration, data, format } = args;
+    let work = WorkDirectory::create(&data)?;
     let settings =
-        etcd_api::Settings { etcd, layouts, rounds: rounds.into(), duration, root: data };
+        etcd_api::Settings { etcd, layouts, rounds: rounds.into(), duration, root: work.path() };
     let report =
-        suite::run(async |progress| etcd_api::measure(&settings, env, progress).await).await?;
+        suite::run(&work, async |progress| etcd_api::measure(&settings, env, progress).await)
+            .await?;
     suite::print_report(&report, &format, |report| show_api(report, rounds));
+    work.remove();
     Ok(())
 }
 
@@ -149,17 +152,15 @@ fn show_api(report: &etcd_api::ApiReport, rounds: u8) {
 }
 
 async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {
-    let (settings, as_json) = settings(args)?;
+    let as_json = args.format.json;
+    let work = WorkDirectory::create(args.data.as_ref().unwrap_or(&args.out))?;
+    let settings = settings(args, work.path())?;
     note_debug_build();
     let mut report =
         begin(&settings, env).map_err(|error| CommandError::failed(error.to_string()))?;
-    let progress_bar = RunProgressBar::new();
-    let ended = tokio::select! {
-        ended = compare(&mut report, &settings, env, &progress_bar) => ended,
-        // Dropped children are killed.
-        () = stopped() => Err("stopped".to_owned()),
-    };
-    progress_bar.end();
+    let ended =
+        suite::run(&work, async |progress| compare(&mut report, &settings, env, progress).await)
+            .await;
     let complete = report.pairs.len();
     if complete > 0 && as_json {
         print::json(&json!(report));
@@ -167,14 +168,16 @@ async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {
         show(&report);
         print::note(format!("All results: {}", settings.out.join(FILE).display()));
     }
-    ended.map_err(|why| {
+    ended.map_err(|CommandError { text: why, .. }| {
         let (out, requested) = (settings.out.display(), settings.pairs);
         let advice = "run the same command again to resume";
         CommandError::failed(format!(
             "{why}; {complete} of {requested} pairs are complete in {out}, {advice}"
         ))
     })?;
-    fail_on_wrong_reads(report.wrong)
+    fail_on_wrong_reads(report.wrong)?;
+    work.remove();
+    Ok(())
 }
 
 /// Parses the name of a phase.
@@ -182,8 +185,8 @@ fn phase(name: &str) -> Result<ComparisonPhase, String> {
     suite::parse_part(name, &ComparisonPhase::ALL, ComparisonPhase::name)
 }
 
-/// The settings of the comparison, and whether to print JSON.
-fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
+/// Returns the settings of a comparison whose nodes run in `root`.
+fn settings(args: EtcdArgs, root: PathBuf) -> Result<Settings, CommandError> {
     let usual = |given: Option<u64>, full: u64, quick: u64| {
         given.unwrap_or(if args.quick { quick } else { full })
     };
@@ -216,15 +219,14 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         http2: args.http2,
         phases: suite::chosen_parts(&ComparisonPhase::ALL, &args.phases),
     };
-    let settings = Settings {
+    Ok(Settings {
         program: args.program.etcd,
         pairs,
         conditions,
-        root: args.data.unwrap_or_else(|| args.out.join("nodes")),
+        root,
         out: args.out,
         command: command_line(),
-    };
-    Ok((settings, args.format.json))
+    })
 }
 
 fn show(report: &PeerReport) {

@@ -94,8 +94,9 @@ pub(crate) async fn run(args: RecordArgs, env: &Env) -> Result<(), CommandError>
     } else {
         print::line(format!("{out}: {} requests, {} missed", recorded.records, recorded.missed));
         print::note(format!(
-            "End of the recording: {}. To replay it: tetrarch bench replay {out}",
-            recorded.end
+            "End of the recording: {}. To replay it: tetrarch bench replay {}",
+            recorded.end,
+            crate::quote::argument(&out)
         ));
     }
     Ok(())

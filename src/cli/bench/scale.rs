@@ -11,8 +11,9 @@ use clap::Args;
 use super::super::{CommandError, print};
 use super::flags::{EtcdProgram, ReportFormat};
 use super::table::figure;
+use super::work_directory::WorkDirectory;
 use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
-use tetrarch_bench::report::scale_page;
+use tetrarch_bench::report::{PAGE_FILE, scale_page};
 use tetrarch_bench::suites::scale::{ScaleReport, Settings, measure};
 use tetrarch_runtime::Env;
 
@@ -40,26 +41,29 @@ pub(crate) struct ScaleArgs {
     format: ReportFormat,
 }
 
-#[allow(clippy::disallowed_methods, reason = "a report for people, not a node's data")]
 pub(crate) async fn run(args: ScaleArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
+    let path = args.out.join("scale.html");
+    let unwritten = |error| CommandError::file("written", &path, &error);
+    PAGE_FILE.check(&path).map_err(unwritten)?;
+    let work = WorkDirectory::create(&args.out)?;
     let settings = Settings {
         etcd: (!args.no_etcd).then_some(args.program.etcd),
         nodes: args.nodes,
         rounds: args.rounds.into(),
         duration: args.duration,
-        root: args.out.join("nodes"),
+        root: work.path(),
         command: command_line(),
     };
-    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    let report =
+        suite::run(&work, async |progress| measure(&settings, env, progress).await).await?;
     suite::print_report(&report, &args.format, show);
-    let path = args.out.join("scale.html");
     let page = scale_page(&report).map_err(|error| CommandError::failed(error.to_string()))?;
-    std::fs::write(&path, page).map_err(|error| {
-        CommandError::failed(format!("{} cannot be written: {error}", path.display()))
-    })?;
+    PAGE_FILE.write(&path, page.as_bytes()).map_err(unwritten)?;
     print::note(format!("The chart: {}", path.display()));
-    fail_on_wrong_reads(report.wrong)
+    fail_on_wrong_reads(report.wrong)?;
+    work.remove();
+    Ok(())
 }
 
 fn show(report: &ScaleReport) {

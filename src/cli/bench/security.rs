@@ -11,6 +11,7 @@ use clap::{ArgAction, Args};
 use super::super::{CommandError, print};
 use super::flags::{ReportFormat, ValueSize};
 use super::table::figure;
+use super::work_directory::WorkDirectory;
 use super::{command_line, duration, fail_on_wrong_reads, note_debug_build, suite, table};
 use tetrarch_bench::fast_load::expected_values::STAMP_BYTES;
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
@@ -42,7 +43,7 @@ pub(crate) struct SecurityArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
     http2: bool,
-    /// The data directory of the nodes: use the disk to be measured.
+    /// The nodes run in a new subdirectory of this one: use the disk to be measured.
     #[arg(long, default_value = "./bench-security", value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -65,6 +66,7 @@ pub(crate) async fn run(args: SecurityArgs, env: &Env) -> Result<(), CommandErro
         return Err(CommandError::usage(text));
     }
     note_debug_build();
+    let work = WorkDirectory::create(&args.data)?;
     let settings = Settings {
         rounds: args.rounds,
         seconds: args.duration,
@@ -72,12 +74,15 @@ pub(crate) async fn run(args: SecurityArgs, env: &Env) -> Result<(), CommandErro
         keys: args.keys,
         value_bytes: args.values.value_size,
         http2: args.http2,
-        root: args.data,
+        root: work.path(),
         command: command_line(),
     };
-    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    let report =
+        suite::run(&work, async |progress| measure(&settings, env, progress).await).await?;
     suite::print_report(&report, &args.format, show);
-    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
+    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())?;
+    work.remove();
+    Ok(())
 }
 
 const HEADERS: [&str; 10] = [

@@ -11,6 +11,7 @@ use clap::Args;
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
 use super::peer::spread;
+use super::work_directory::WorkDirectory;
 use super::{command_line, duration, note_debug_build, suite, table};
 use tetrarch_bench::suites::sites::{Settings, SitesPhase, SitesReport, measure};
 use tetrarch_runtime::Env;
@@ -35,7 +36,7 @@ pub(crate) struct SitesArgs {
     /// The time without requests before each write of the phase `idle`.
     #[arg(long, default_value = "10s", value_parser = duration)]
     idle: Duration,
-    /// The data directory of the nodes: use the disk to be measured.
+    /// The nodes run in a new subdirectory of this one: use the disk to be measured.
     #[arg(long, default_value = "./bench-sites", value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -52,6 +53,7 @@ pub(crate) async fn run(args: SitesArgs, env: &Env) -> Result<(), CommandError> 
         path.canonicalize()
             .map_err(|error| CommandError::usage(format!("--other {}: {error}", path.display())))
     });
+    let work = WorkDirectory::create(&args.data)?;
     let settings = Settings {
         other: other.transpose()?,
         rtt: Duration::from_millis(args.rtt_ms),
@@ -59,12 +61,14 @@ pub(crate) async fn run(args: SitesArgs, env: &Env) -> Result<(), CommandError> 
         rounds: args.rounds.into(),
         duration: args.duration,
         idle: args.idle,
-        root: args.data,
+        root: work.path(),
         command: command_line(),
     };
     note_debug_build();
-    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    let report =
+        suite::run(&work, async |progress| measure(&settings, env, progress).await).await?;
     suite::print_report(&report, &args.format, |report| show(report, &settings));
+    work.remove();
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::flags::ReportFormat;
 use super::progress::RunProgressBar;
+use super::work_directory::WorkDirectory;
 use crate::{CommandError, print, stopped};
 
 /// Parses the name of one of the parts of a suite.
@@ -29,15 +30,20 @@ pub(super) fn chosen_parts<Part: Copy + PartialEq>(all: &[Part], named: &[Part])
 
 /// Runs a measurement with a progress bar, and ends it on Ctrl-C or SIGTERM.
 pub(super) async fn run<Report>(
+    work: &WorkDirectory,
     measure: impl AsyncFnOnce(&RunProgressBar) -> Result<Report, String>,
 ) -> Result<Report, CommandError> {
     let progress_bar = RunProgressBar::new();
     let measured = tokio::select! {
-        measured = measure(&progress_bar) => measured,
+        measured = measure(&progress_bar) => Some(measured),
         // Dropping the measurement kills the child processes that it has started.
-        () = stopped() => Err("stopped".to_owned()),
+        () = stopped() => None,
     };
     progress_bar.end();
+    let Some(measured) = measured else {
+        work.remove();
+        return Err(CommandError::failed("stopped"));
+    };
     measured.map_err(CommandError::failed)
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::super::{CommandError, print};
 use super::flags::ReportFormat;
+use super::work_directory::WorkDirectory;
 use super::{note_debug_build, suite};
 use tetrarch_bench::suites::ttl::{Settings, TtlReport, measure};
 use tetrarch_runtime::Env;
@@ -15,7 +16,7 @@ pub(crate) struct TtlArgs {
     /// The number of keys per node. A tenth as many expire together.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     keys: u64,
-    /// The data directory of the nodes: use the disk to be measured.
+    /// The nodes run in a new subdirectory of this one: use the disk to be measured.
     #[arg(long, default_value = "./bench-ttl", value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -24,9 +25,12 @@ pub(crate) struct TtlArgs {
 
 pub(crate) async fn run(args: TtlArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
-    let settings = Settings { keys: args.keys, root: args.data };
-    let report = suite::run(async |progress| measure(&settings, env, progress).await).await?;
+    let work = WorkDirectory::create(&args.data)?;
+    let settings = Settings { keys: args.keys, root: work.path() };
+    let report =
+        suite::run(&work, async |progress| measure(&settings, env, progress).await).await?;
     suite::print_report(&report, &args.format, |report| show(report, settings.keys));
+    work.remove();
     Ok(())
 }
 

@@ -7,6 +7,9 @@
 //!
 //! Promises: the file is written durably before anything relies on it. Relies on: `checked_file`.
 
+use std::io;
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use super::checked_file;
@@ -14,6 +17,7 @@ use super::refusal_code::RefusalCode;
 use crate::raft::codec;
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Rng;
+use tetrarch_runtime::own_files::FileKind;
 use tetrarch_storage::{Disk, StorageError};
 
 const FILE: &str = "identity";
@@ -182,6 +186,17 @@ impl Identity {
     pub fn read(disk: &dyn Disk) -> Result<Option<Self>, IdentityError> {
         let Some(bytes) = checked_file::read(disk, FILE)? else { return Ok(None) };
         checked_file::decode(FILE, &bytes).map(Some).map_err(IdentityError::Damaged)
+    }
+
+    /// Checks that the first identity of a directory would overwrite no file of another program.
+    ///
+    /// # Errors
+    ///
+    /// When its temporary name has a file that no interrupted write has left.
+    pub fn check_temporary_file(root: &Path) -> io::Result<()> {
+        // The version follows a checksum of four bytes. A power cut may leave zeros.
+        let has_mark = |head: &str| head.chars().take(5).any(|c| c <= char::from(codec::VERSION));
+        FileKind { name: "an identity", has_mark }.check(&root.join(format!("{FILE}.new")))
     }
 
     /// Writes the identity durably.

@@ -175,7 +175,7 @@ impl AuditLog {
     ///
     /// # Errors
     ///
-    /// When the file cannot be written.
+    /// When the file cannot be written, or [`Self::check`] fails.
     pub fn open(path: &Path, includes_data: bool, env: &Env) -> io::Result<Self> {
         let mut files = AuditFiles::open(path)?;
         if let Err(error) = files.recover() {
@@ -187,6 +187,15 @@ impl AuditLog {
         drop(env.tasks.thread("audit log", move || write_all(&mut files, &queue, &counts)));
         IS_ON.store(true, Ordering::Relaxed);
         Ok(Self { has_writer: true, ..log })
+    }
+
+    /// Checks the names of the log and of its older files, and changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// When one of them has a file that is no audit log.
+    pub fn check(path: &Path) -> io::Result<()> {
+        file::check_names(path)
     }
 
     fn with_queue(includes_data: bool) -> (Self, Receiver<QueuedLine>) {

@@ -37,7 +37,7 @@ fn compare_respects_the_delay_and_reuses_results() {
     assert!(seen.shortest_ms >= 39.0, "{} ms", seen.shortest_ms);
     let again = compare(dir.path(), choice);
     assert_eq!(again.runs, report.runs);
-    assert!(!dir.path().join("nodes/1/node-1").exists(), "the nodes' data is removed");
+    assert_eq!(dir.path().read_dir().unwrap().count(), 2, "only the results and the page stay");
 }
 
 #[test]

@@ -3,9 +3,12 @@
 mod bench_compare;
 mod bench_replay;
 mod bench_security;
+mod confirmations;
 mod exports;
+mod foreign_files;
 mod full_output;
 mod local_dev;
+mod own_files;
 mod syntax;
 pub(crate) mod throttle;
 mod watch_command;

@@ -6,7 +6,8 @@
 //!
 //! Promises: a file of [`AUDIT_FILE_BYTES`] is renamed, and there are at most [`AUDIT_FILES_MAX`] of each
 //! series. Only administrative records displace administrative records. A file that was moved away is begun
-//! anew, and the older ones stay. A device or a pipe is never renamed.
+//! anew, and the older ones stay. A device or a pipe is never renamed. A file of another program is never
+//! written, renamed or deleted.
 
 #![allow(clippy::disallowed_methods, reason = "no simulation has an audit log")]
 
@@ -19,6 +20,9 @@ use super::Kind;
 use super::limits::AUDIT_QUEUE_BYTES;
 use super::pending::{PendingFiles, append_to};
 use crate::limits::{AUDIT_FILE_BYTES, AUDIT_FILES_MAX};
+use tetrarch_runtime::own_files::FileKind;
+
+const AUDIT_FILE: FileKind = FileKind { name: "an audit log", has_mark: has_record };
 
 /// The file that is being written, and the older ones.
 pub(super) struct AuditFiles {
@@ -32,6 +36,7 @@ impl AuditFiles {
     }
 
     pub(super) fn with_file_bytes(path: &Path, bytes_max: u64) -> io::Result<Self> {
+        check_names(path)?;
         let pending = PendingFiles::beside(path);
         Ok(Self { series: Series::open(path.to_owned(), bytes_max)?, pending })
     }
@@ -84,6 +89,7 @@ impl AuditFiles {
         if !self.series.is_full(bytes)? {
             return Ok(());
         }
+        older_paths(self.path()).iter().try_for_each(|path| AUDIT_FILE.check(path))?;
         if self.series.first_free_number().is_none() {
             self.retire_oldest()?;
         }
@@ -115,6 +121,51 @@ impl AuditFiles {
     }
 }
 
+/// Fails if a file of another program has one of the names of a log. The node need not be able to read them all.
+pub(super) fn check_names(log: &Path) -> io::Result<()> {
+    if is_link_to_stream(log) || fs::metadata(log).is_ok_and(|metadata| !metadata.is_file()) {
+        return Ok(());
+    }
+    for path in older_paths(log).into_iter().chain([log.to_owned()]) {
+        if let Err(error) = AUDIT_FILE.check(&path)
+            && error.kind() == io::ErrorKind::AlreadyExists
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Returns all names that a rotation may write, rename or delete, except that of the log itself.
+fn older_paths(log: &Path) -> Vec<PathBuf> {
+    let admin = with_suffix(log, "admin");
+    let mut paths = Vec::new();
+    for number in (1..AUDIT_FILES_MAX).map(|number| number.to_string()) {
+        paths.extend([with_suffix(log, &number), with_suffix(&admin, &number)]);
+    }
+    paths.push(admin);
+    paths
+}
+
+/// Returns whether a text has a record of any release, or only the part of one that a full disk has taken.
+fn has_record(text: &str) -> bool {
+    const START: &str = r#"{"time":""#;
+    const SECOND_FIELDS: [&str; 4] =
+        [r#""kind":"admin""#, r#""kind":"refusal""#, r#""kind":"data""#, r#""request_id":""#];
+    let is_record = |after_start: &str| {
+        let Some((_time, rest)) = after_start.split_once(',') else { return false };
+        SECOND_FIELDS.iter().any(|field| rest.starts_with(field))
+    };
+    let is_torn = START.starts_with(text) || (text.starts_with(START) && !text.contains('}'));
+    is_torn || text.split(START).skip(1).any(is_record)
+}
+
+/// Returns whether a path is a link such as `/dev/stdout`, which may lead to a file.
+fn is_link_to_stream(path: &Path) -> bool {
+    path.parent() == Some(Path::new("/dev"))
+        || ["/dev/fd", "/proc"].iter().any(|directory| path.starts_with(directory))
+}
+
 /// Returns whether a line is an administrative record. A line of release 0.2.0 has no kind, and may be one.
 fn is_kept(line: &[u8]) -> bool {
     let second_field = line.split(|byte| *byte == b',').nth(1);
@@ -141,10 +192,7 @@ impl Series {
 
     /// Returns whether the path names a regular file, and no pipe or device.
     fn is_file(&self) -> io::Result<bool> {
-        // `/dev/stdout` is a link, which may lead to a file.
-        let is_link_to_stream = self.path.parent() == Some(Path::new("/dev"))
-            || ["/dev/fd", "/proc"].iter().any(|directory| self.path.starts_with(directory));
-        Ok(!is_link_to_stream && self.file.metadata()?.is_file())
+        Ok(!is_link_to_stream(&self.path) && self.file.metadata()?.is_file())
     }
 
     /// Returns whether a new file must begin before these bytes. Opens the path again if another program has

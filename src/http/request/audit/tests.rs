@@ -414,3 +414,31 @@ fn a_pipe_is_never_renamed() {
     files.write_ahead(2, b"{}\n").unwrap();
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }
+
+#[test]
+fn a_foreign_file_is_neither_written_nor_rotated() {
+    let foreign = "{\"time\":\"today\",\"level\":\"INFO\",\"request_id\":\"1\"}\n";
+    for name in ["audit", "audit.1", "audit.7", "audit.admin", "audit.admin.7"] {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("audit");
+        let mut files = AuditFiles::with_file_bytes(&log, 1).unwrap();
+        fs::write(dir.path().join(name), foreign).unwrap();
+        assert!(AuditFiles::open(&log).is_err(), "{name}");
+        if name != "audit" {
+            (0..3 * AUDIT_FILES_MAX).for_each(|_| write(&mut files, Kind::Admin, "ann"));
+            assert_eq!(fs::read_to_string(dir.path().join(name)).unwrap(), foreign);
+        }
+    }
+}
+
+#[test]
+fn an_old_or_torn_log_is_continued() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("audit");
+    for text in ["{\"time\":\"t\",\"request_id\":\"1\"}\n", "{\"ti", "{\"time\":\"t\",\"ki"] {
+        fs::write(&log, text).unwrap();
+        for _ in 0..3 {
+            write(&mut AuditFiles::open(&log).unwrap(), Kind::Admin, "ann");
+        }
+    }
+}
