@@ -5,11 +5,8 @@
 
 use std::io;
 use std::num::NonZeroUsize;
-use std::path::Path;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::progress::Progress;
@@ -68,21 +65,6 @@ pub(crate) fn on_a_runtime<T>(work: impl Future<Output = T>) -> Result<T, JobErr
             _ = tokio::signal::ctrl_c() => Err(JobError::Interrupted),
         }
     })
-}
-
-/// Writes the results so far as JSON. An interruption leaves the previous ones.
-pub(crate) fn save(path: &Path, results: &impl Serialize) -> io::Result<()> {
-    let new = path.with_extension("new");
-    std::fs::write(&new, serde_json::to_string_pretty(results)? + "\n")?;
-    std::fs::rename(new, path)
-}
-
-/// Reads what [`save`] wrote; the default if there is no such file.
-pub(crate) fn load<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
-    match std::fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
-    }
 }
 
 #[cfg(test)]

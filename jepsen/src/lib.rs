@@ -30,6 +30,7 @@ pub mod pacing;
 pub mod progress;
 pub mod quantiles;
 pub mod report;
+mod result_files;
 pub mod run;
 pub mod selftest;
 pub mod workload;

@@ -26,10 +26,11 @@ use tokio::time::Instant;
 use crate::checker::Budget;
 use crate::checker::verdict::{Validity, Verdict};
 use crate::cluster::Backend;
-use crate::jobs::{self, JobError, Pool};
+use crate::jobs::{JobError, Pool};
 use crate::nemesis::gray::GRAY;
 use crate::options::{Target, TestOptions};
 use crate::progress::Progress;
+use crate::result_files;
 use crate::run::{self, Finished};
 pub use cases::SelfTestCase;
 
@@ -206,7 +207,8 @@ impl SelfTest {
         check_binary(&self.binary).await?;
         let (trials, path) = (self.trials()?, self.store.join(RESULTS));
         let position = |result: &CaseResult| trials.iter().position(|it| it.has_result(result));
-        let saved: Vec<CaseResult> = if self.resumes { jobs::load(&path)? } else { Vec::new() };
+        let saved: Vec<CaseResult> =
+            if self.resumes { result_files::load(&path)? } else { Vec::new() };
         let (mut results, unselected): (Vec<_>, Vec<_>) =
             saved.into_iter().partition(|result| position(result).is_some());
         results.retain(CaseResult::is_passed);
@@ -230,7 +232,8 @@ impl SelfTest {
                 report(&result);
                 results.push(result);
                 results.sort_by_key(position);
-                jobs::save(&path, &results.iter().chain(&unselected).collect::<Vec<_>>())?;
+                let all: Vec<_> = results.iter().chain(&unselected).collect();
+                result_files::save(&path, &all, "found_after")?;
             }
         }
         Ok(results)

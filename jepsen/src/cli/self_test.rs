@@ -15,6 +15,7 @@ use super::print;
 use crate::checker::verdict::Validity;
 use crate::cluster::Backend;
 use crate::jobs::Pool;
+use crate::result_files;
 use crate::selftest::{CaseResult, SelfTest, table};
 
 /// The arguments of `self-test`.
@@ -77,7 +78,7 @@ pub(super) async fn self_test(args: SelfTestArgs) -> Result<Validity, String> {
     let results = test.run(pool, |result| print::complain(result_line(result))).await;
     let results = results.map_err(|error| error.to_string())?;
     if let Some(path) = &args.markdown {
-        std::fs::write(path, table::markdown(&results))
+        result_files::write(path, &table::markdown(&results), "| bug | workload | nemesis |")
             .map_err(|error| format!("{}: {error}", path.display()))?;
     }
     let passed = results.iter().all(CaseResult::is_passed);

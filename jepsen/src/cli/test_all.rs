@@ -17,9 +17,10 @@ use super::print;
 use super::test::{known_nemesis, known_workload};
 use crate::checker::verdict::Validity;
 use crate::history::History;
-use crate::jobs::{self, Pool};
+use crate::jobs::Pool;
 use crate::options::{RunError, TestOptions};
 use crate::report::{RunSummary, matrix};
+use crate::result_files;
 use crate::run;
 use crate::{nemesis, workload};
 
@@ -99,7 +100,7 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
     let (all, mut found) = (tests.len(), Found::default());
     let of_store = |error| format!("the store: {error}");
     if args.resume {
-        found = jobs::load(&args.run.store().join(RESULTS)).map_err(of_store)?;
+        found = result_files::load(&args.run.store().join(RESULTS)).map_err(of_store)?;
         found.resume(&mut tests);
     }
     // The longest runs begin first, so that none is left to run alone at the end.
@@ -224,9 +225,10 @@ impl Found {
     }
 
     fn keep(&self, store: &Path) -> std::io::Result<()> {
-        std::fs::write(store.join("matrix.md"), self.markdown())?;
-        std::fs::write(store.join("matrix.html"), matrix::html(&self.runs))?;
-        jobs::save(&store.join(RESULTS), &self.json())
+        result_files::write(&store.join("matrix.md"), &self.markdown(), ".\n\n| workload |")?;
+        let page = matrix::html(&self.runs);
+        result_files::write(&store.join("matrix.html"), &page, " · all tests</title>")?;
+        result_files::save(&store.join(RESULTS), &self.json(), "without_verdict")
     }
 
     fn markdown(&self) -> String {
@@ -347,8 +349,12 @@ mod tests {
             run(&tests[2], Validity::Invalid),
             run(&covering("6")[3], Validity::Valid),
         ];
-        Found { runs, without: Vec::new() }.keep(store.path()).unwrap();
-        let mut found: Found = jobs::load(&store.path().join(RESULTS)).unwrap();
+        let earlier = Found { runs, without: Vec::new() };
+        // The second time replaces the files of the first.
+        for _ in 0..2 {
+            earlier.keep(store.path()).unwrap();
+        }
+        let mut found: Found = result_files::load(&store.path().join(RESULTS)).unwrap();
         let all = tests.len();
         found.resume(&mut tests);
         assert_eq!((found.runs.len(), tests.len(), tests[0].seed), (1, all - 1, 6));

@@ -44,10 +44,10 @@ impl RunDirectory {
         let dir = dir.canonicalize()?;
         let latest = root.join("latest");
         let _linking = LINKING.lock();
-        if latest.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
+        if latest.read_link().is_ok_and(|target| is_run_name(&target)) {
             fs::remove_file(&latest)?;
         }
-        // A file or directory named `latest` that is not a link was created by a user and stays.
+        // Anything else with this name was created by a user, and stays.
         if latest.symlink_metadata().is_err() {
             std::os::unix::fs::symlink(&name, &latest)?;
         }
@@ -138,6 +138,12 @@ impl RunDirectory {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns whether a name ends with the time and the seed of a run.
+fn is_run_name(name: &Path) -> bool {
+    let form = name.to_string_lossy().replace(|letter: char| letter.is_ascii_digit(), "9");
+    form.trim_end_matches('9').ends_with("-99999999T999999-")
 }
 
 #[allow(clippy::disallowed_methods, reason = "a directory's name shows when the run was")]
