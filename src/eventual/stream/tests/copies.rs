@@ -308,8 +308,15 @@ fn old_format_is_refused_while_a_counter_needs_a_reset() {
         for shard in [world.shard(1), world.shard(2)] {
             shard.set_settings(crate::ShardSettings { records_resets: true, ..shard.settings() });
         }
-        let begin =
-            || NamespaceExport::begin(world.shard(1), "space", world.homes(), Default::default());
+        let begin = || {
+            NamespaceExport::begin_as(
+                world.shard(1),
+                "space",
+                world.homes(),
+                Default::default(),
+                true,
+            )
+        };
         let mut begun_before = begin();
         let reset = world.write(1, "hits", KeyChange::Delete);
         tokio::join!(reset, world.add(2, "hits", 1)).0.unwrap();
