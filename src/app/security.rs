@@ -8,7 +8,7 @@ use rustix::io::Errno;
 
 use super::error::AppError;
 use tetrarch_config::{Certificates, Config, IssuerSettings};
-use tetrarch_consensus::membership::protection::{self, Protection};
+use tetrarch_consensus::membership::protection::Protection;
 use tetrarch_http::ServerTls;
 use tetrarch_peer::{ClusterSecret, PeerSecurity};
 use tetrarch_runtime::private_files::restrict_to_owner;
@@ -95,12 +95,13 @@ pub(super) fn record_protection(config: &Config) {
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 14] = [
+pub(super) const DATA: [&str; 15] = [
     "LOCK",
     "identity",
     "founded",
     "starts",
-    protection::FILE,
+    Protection::Plain.file(),
+    Protection::Tls.file(),
     "divergence",
     super::missing_files::END_MARK,
     "state.clean",

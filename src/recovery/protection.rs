@@ -11,7 +11,7 @@ use tetrarch_storage::disk::OfflineDisk;
 ///
 /// # Errors
 ///
-/// When the file cannot be read.
+/// When the directory cannot be read.
 pub fn last_protection(root: &Path) -> Result<Option<Protection>, StorageError> {
     Protection::read(&OfflineDisk::new(root, BTreeSet::new(), None))
 }

@@ -119,7 +119,7 @@ async fn single_node_creates_its_secret_once() {
 async fn directory_of_an_older_release_gets_no_tls_by_surprise() {
     let machine = Machine::new();
     machine.start("127.0.0.1", "", &[]).await.kill().await.unwrap();
-    std::fs::remove_file(machine.path("data/protection")).unwrap();
+    std::fs::remove_file(machine.path("data/protection.none")).unwrap();
     let message = refusal(&mut machine.serve("0.0.0.0", "create_secret = true")).await;
     assert!(message.contains("lock out") && !machine.path("data/cluster.secret").exists());
     let [secure, _open] = machine.follow(&message);
