@@ -149,7 +149,7 @@ async fn read_changes_after_move(cluster: &Cluster) -> bool {
     client(at).put("default", b"k", "v".into()).await.unwrap();
     let mut connection = TcpStream::connect(cluster.node(from).address()).await.unwrap();
     let request = format!(
-        "GET /v1/cluster/groups/1/changes?after={} HTTP/1.1\r\nHost: node\r\nRequest-Timeout: 60s\r\n\r\n",
+        "GET /v1/cluster/groups/1/changes?after={} HTTP/1.1\r\nHost: localhost\r\nRequest-Timeout: 60s\r\n\r\n",
         u64::MAX >> 1
     );
     connection.write_all(request.as_bytes()).await.unwrap();

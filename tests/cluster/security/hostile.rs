@@ -56,7 +56,7 @@ async fn slow_heads(cluster: &Cluster, honest: &Honest) {
     for _ in 0..500 {
         let mut stream = connect(cluster).await;
         stream
-            .write_all(b"GET /v1/ns/default/keys/a HTTP/1.1\r\nhost: x\r\nx-slow: ")
+            .write_all(b"GET /v1/ns/default/keys/a HTTP/1.1\r\nhost: localhost\r\nx-slow: ")
             .await
             .unwrap();
         open.push(stream);
@@ -74,7 +74,7 @@ async fn slow_heads(cluster: &Cluster, honest: &Honest) {
 async fn endless_and_slow_bodies(cluster: &Cluster, honest: &Honest) {
     let mut endless = connect(cluster).await;
     let head =
-        "PUT /v1/ns/default/keys/endless HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
+        "PUT /v1/ns/default/keys/endless HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
     endless.write_all(head.as_bytes()).await.unwrap();
     let chunk = [b"10000\r\n".as_slice(), &vec![b'e'; 0x10000], b"\r\n"].concat();
     let mut sent = 0_usize;
@@ -86,7 +86,7 @@ async fn endless_and_slow_bodies(cluster: &Cluster, honest: &Honest) {
     let mut open = Vec::new();
     for _ in 0..300 {
         let mut stream = connect(cluster).await;
-        let head = "PUT /v1/ns/default/keys/never HTTP/1.1\r\nhost: x\r\nrequest-timeout: 2s\r\n\
+        let head = "PUT /v1/ns/default/keys/never HTTP/1.1\r\nhost: localhost\r\nrequest-timeout: 2s\r\n\
                     content-length: 1000000\r\n\r\nsome";
         stream.write_all(head.as_bytes()).await.unwrap();
         open.push(stream);
@@ -111,27 +111,27 @@ async fn endless_and_slow_bodies(cluster: &Cluster, honest: &Honest) {
 /// Invalid requests get a 4xx or a closed connection.
 async fn broken_requests(cluster: &Cluster) {
     let path = "/v1/ns/default/keys";
-    let giant = format!("GET /livez HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n", "g".repeat(300_000));
-    let many = format!("GET /livez HTTP/1.1\r\nhost: x\r\n{}\r\n", "a: b\r\n".repeat(5_000));
-    let put = |rest: &str| format!("PUT {path}/broken HTTP/1.1\r\nhost: x\r\n{rest}").into_bytes();
+    let giant = format!("GET /livez HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n\r\n", "g".repeat(300_000));
+    let many = format!("GET /livez HTTP/1.1\r\nhost: localhost\r\n{}\r\n", "a: b\r\n".repeat(5_000));
+    let put = |rest: &str| format!("PUT {path}/broken HTTP/1.1\r\nhost: localhost\r\n{rest}").into_bytes();
     let scenarios: Vec<(&str, Vec<u8>)> = vec![
         ("a giant header", giant.into_bytes()),
         ("thousands of headers", many.into_bytes()),
         ("a chunk length that is none", put("transfer-encoding: chunked\r\n\r\nxyz\r\nabc\r\n0\r\n\r\n")),
         ("two lengths", put("content-length: 1\r\ncontent-length: 2\r\n\r\nab")),
         ("a negative length", put("content-length: -1\r\n\r\n")),
-        ("a namespace that is not UTF-8", b"GET /v1/ns/%ff/keys/a HTTP/1.1\r\nhost: x\r\n\r\n".to_vec()),
-        ("raw bytes in the path", b"GET /v1/ns/default/keys/\xff\xfe HTTP/1.1\r\nhost: x\r\n\r\n".to_vec()),
-        ("raw bytes in a header", b"GET /v1/ns/default/keys/a HTTP/1.1\r\nhost: x\r\nrequest-timeout: \xff\r\n\r\n".to_vec()),
-        ("a header twice", format!("GET {path}/a HTTP/1.1\r\nhost: x\r\nif-none-match: \"1-1\"\r\nidempotency-key: a\r\nidempotency-key: b\r\nrequest-timeout: x\r\n\r\n").into_bytes()),
-        ("a broken escape", b"GET /v1/ns/default/keys/%zz HTTP/1.1\r\nhost: x\r\n\r\n".to_vec()),
-        ("an unknown parameter", b"GET /v1/ns/default/keys/a?reed=stale HTTP/1.1\r\nhost: x\r\n\r\n".to_vec()),
-        ("a long key", format!("GET {path}/{} HTTP/1.1\r\nhost: x\r\n\r\n", "k".repeat(5000)).into_bytes()),
+        ("a namespace that is not UTF-8", b"GET /v1/ns/%ff/keys/a HTTP/1.1\r\nhost: localhost\r\n\r\n".to_vec()),
+        ("raw bytes in the path", b"GET /v1/ns/default/keys/\xff\xfe HTTP/1.1\r\nhost: localhost\r\n\r\n".to_vec()),
+        ("raw bytes in a header", b"GET /v1/ns/default/keys/a HTTP/1.1\r\nhost: localhost\r\nrequest-timeout: \xff\r\n\r\n".to_vec()),
+        ("a header twice", format!("GET {path}/a HTTP/1.1\r\nhost: localhost\r\nif-none-match: \"1-1\"\r\nidempotency-key: a\r\nidempotency-key: b\r\nrequest-timeout: x\r\n\r\n").into_bytes()),
+        ("a broken escape", b"GET /v1/ns/default/keys/%zz HTTP/1.1\r\nhost: localhost\r\n\r\n".to_vec()),
+        ("an unknown parameter", b"GET /v1/ns/default/keys/a?reed=stale HTTP/1.1\r\nhost: localhost\r\n\r\n".to_vec()),
+        ("a long key", format!("GET {path}/{} HTTP/1.1\r\nhost: localhost\r\n\r\n", "k".repeat(5000)).into_bytes()),
         ("no HTTP at all", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n".to_vec()),
-        ("another version", b"GET /livez HTTP/9.9\r\nhost: x\r\n\r\n".to_vec()),
-        ("a bad batch", b"POST /v1/ns/default/batch HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\n[]".to_vec()),
-        ("a txn that is no JSON", b"POST /v1/ns/default/txn HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\ncontent-length: 3\r\n\r\n{\"i".to_vec()),
-        ("a cursor that is none", format!("GET {path}?cursor=abc HTTP/1.1\r\nhost: x\r\n\r\n").into_bytes()),
+        ("another version", b"GET /livez HTTP/9.9\r\nhost: localhost\r\n\r\n".to_vec()),
+        ("a bad batch", b"POST /v1/ns/default/batch HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\n[]".to_vec()),
+        ("a txn that is no JSON", b"POST /v1/ns/default/txn HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: 3\r\n\r\n{\"i".to_vec()),
+        ("a cursor that is none", format!("GET {path}?cursor=abc HTTP/1.1\r\nhost: localhost\r\n\r\n").into_bytes()),
     ];
     for (what, bytes) in scenarios {
         let mut stream = connect(cluster).await;

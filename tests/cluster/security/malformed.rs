@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::seed::seeded;
 
-const UPGRADE: &str = "GET /internal/peer HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\n\
+const UPGRADE: &str = "GET /internal/peer HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\n\
                        upgrade: tetrarch-peer\r\n\r\n";
 
 /// A node answers malformed input or disconnects within its own limits; the test does not wait for
@@ -25,12 +25,12 @@ async fn malformed_input_does_not_harm_a_node() {
     let mut pieces: Vec<(&str, Vec<u8>)> = vec![
         ("nothing", Vec::new()),
         ("half a request line", b"GET /v1/clu".to_vec()),
-        ("half a body", b"PUT /v1/ns/default/keys/half HTTP/1.1\r\nhost: x\r\ncontent-length: 999\r\n\r\nabc".to_vec()),
-        ("a bad chunk", b"PUT /v1/ns/default/keys/half HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n".to_vec()),
-        ("a length that is none", b"PUT /v1/ns/default/keys/half HTTP/1.1\r\nhost: x\r\ncontent-length: -5\r\n\r\n".to_vec()),
+        ("half a body", b"PUT /v1/ns/default/keys/half HTTP/1.1\r\nhost: localhost\r\ncontent-length: 999\r\n\r\nabc".to_vec()),
+        ("a bad chunk", b"PUT /v1/ns/default/keys/half HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n".to_vec()),
+        ("a length that is none", b"PUT /v1/ns/default/keys/half HTTP/1.1\r\nhost: localhost\r\ncontent-length: -5\r\n\r\n".to_vec()),
         ("an endless header", [b"GET / HTTP/1.1\r\nx: ".to_vec(), vec![b'a'; 1 << 20]].concat()),
         ("another protocol", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec()),
-        ("a peer without upgrade", b"GET /internal/peer HTTP/1.1\r\nhost: x\r\n\r\n".to_vec()),
+        ("a peer without upgrade", b"GET /internal/peer HTTP/1.1\r\nhost: localhost\r\n\r\n".to_vec()),
         ("a peer that says nothing", UPGRADE.into()),
         ("a peer with an endless frame", [UPGRADE.as_bytes(), &[0xff; 64]].concat()),
         ("a peer with an empty frame", [UPGRADE.as_bytes(), &[0; 64]].concat()),
