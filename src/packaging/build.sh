@@ -154,8 +154,6 @@ if command -v dpkg-deb >/dev/null; then
   install -Dm 0644 "$tree/completions/_tetrarch" "$deb/usr/share/zsh/vendor-completions/_tetrarch"
   install -Dm 0644 "$tree/completions/tetrarch.fish" "$deb/usr/share/fish/vendor_completions.d/tetrarch.fish"
   install -Dm 0755 -t "$deb/DEBIAN" "$here"/debian/*
-  # preinst runs before dpkg unpacks /usr/bin/tetrarch, and checks the node's settings with this copy.
-  install -m 0755 "$tree/tetrarch" "$deb/DEBIAN/binary"
   (cd "$deb" && find usr -type f | LC_ALL=C sort | xargs -d '\n' md5sum) >"$deb/DEBIAN/md5sums"
   needs=adduser
   if ldd "$binary" 2>/dev/null | grep -q 'libc\.so'; then needs+=", libc6, libgcc-s1"; fi

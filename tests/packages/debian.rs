@@ -1,4 +1,4 @@
-//! The Debian package serves, refuses an upgrade that would stop its node, and keeps the data when it is purged.
+//! The Debian package serves, restarts no node that would not start again, and keeps the data when it is purged.
 
 use std::fs;
 use std::path::Path;
@@ -40,26 +40,20 @@ fn upgrade(root: &Root) -> Result<String, String> {
 }
 
 fn assert_upgrade_is_refused(root: &Root, reason: &str) {
-    let state = || {
-        let script = "stat -c '%i %z' /usr/bin/tetrarch; dpkg-query -Wf '${Status}' tetrarch";
-        root.run("sh", &["-ec", script]).unwrap()
-    };
-    let before = state();
     let refusal = upgrade(root).unwrap_err();
-    assert!(refusal.contains(reason) && refusal.contains("Nothing was changed"), "{refusal}");
-    assert_eq!(state(), before);
+    assert!(refusal.contains(reason) && refusal.contains("It was not stopped"), "{refusal}");
 }
 
 #[test]
 #[ignore = "needs root; .ci/run runs it"]
-fn upgrade_fails_early_if_the_node_would_not_start() {
+fn upgrade_fails_if_the_node_would_not_start() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let Some(root) = installed(dir.path()) else { return };
     write(&root, SETTINGS, OPEN);
     assert_upgrade_is_refused(&root, "insecure");
 
     write(&root, ENVIRONMENT, "# A comment\nOTHER=a b; false\n TETRARCH_INSECURE='true'");
-    upgrade(&root).unwrap();
+    root.run("dpkg", &["--configure", "tetrarch"]).unwrap();
     write(&root, ENVIRONMENT, "");
     let variables = "[Service]\nEnvironment=\"OTHER=a b\" \\\n  TETRARCH_INSECURE=true\n";
     write(&root, DROP_IN, variables);
