@@ -1,4 +1,4 @@
-//! Redacts secrets in messages: errors of the command line and the client, log lines and audit records.
+//! Redacts secrets in messages: errors of the command line and the client, and log lines.
 //!
 //! Promises: [`redacted`] replaces the credentials of every URL, every generated token, and the value of every setting
 //! or parameter whose name says that it is secret. A JSON document stays valid. A secret without any of these signs is
@@ -23,6 +23,9 @@ const VALUE_BYTES_MIN: usize = 8;
 /// The fewest digits of a generated token that are redacted. A token may have lost its end when it was pasted.
 const TOKEN_DIGITS_MIN: usize = 16;
 
+/// How far from an `@` or `=` the rest of a URL or name is looked for, in bytes.
+const CONTEXT_BYTES_MAX: usize = 1024;
+
 /// The shortest name of a missing file that may be a token, in bytes.
 const FILE_TOKEN_BYTES_MIN: usize = 32;
 
@@ -33,7 +36,15 @@ const LOCATION_BYTES_MAX: usize = 256;
 pub fn redacted(message: &str) -> Cow<'_, str> {
     let mut secrets: Vec<Range<usize>> = Vec::new();
     secrets.extend(message.match_indices('@').filter_map(|(at, _)| credentials(message, at)));
-    secrets.extend(message.match_indices('=').filter_map(|(at, _)| secret_value(message, at)));
+    let mut value_end = 0;
+    for (at, _) in message.match_indices('=') {
+        if at >= value_end
+            && let Some(value) = secret_value(message, at)
+        {
+            value_end = value.end;
+            secrets.push(value);
+        }
+    }
     secrets.extend(message.match_indices(TOKEN_PREFIX).filter_map(|(at, _)| token(message, at)));
     if secrets.is_empty() {
         return Cow::Borrowed(message);
@@ -90,9 +101,15 @@ fn ends_word(character: char) -> bool {
     character.is_whitespace() || character == '"'
 }
 
+fn context_before(message: &str, at: usize) -> &str {
+    let start = message.ceil_char_boundary(at.saturating_sub(CONTEXT_BYTES_MAX));
+    message.get(start..at).unwrap_or_default()
+}
+
 /// Finds the credentials before an `@`: all of them in a URL, and the password in `USER:PASSWORD@HOST:PORT`.
 fn credentials(message: &str, at: usize) -> Option<Range<usize>> {
-    let (before, after) = message.split_at(at);
+    let before = context_before(message, at);
+    let after = message.get(at..message.floor_char_boundary(at + CONTEXT_BYTES_MAX))?;
     let word = before.rsplit(ends_word).next()?;
     if let Some((_scheme, rest)) = word.rsplit_once("://") {
         return are_credentials(rest).then(|| at - rest.len()..at);
@@ -105,7 +122,7 @@ fn credentials(message: &str, at: usize) -> Option<Range<usize>> {
 
 /// Finds the value after an `=`, if the name before it is that of a secret.
 fn secret_value(message: &str, at: usize) -> Option<Range<usize>> {
-    let before = message.get(..at)?.trim_end_matches(' ');
+    let before = context_before(message, at).trim_end_matches(' ');
     let name =
         before.rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_').next()?;
     let name = name.to_ascii_lowercase().replace('-', "_");
@@ -114,7 +131,7 @@ fn secret_value(message: &str, at: usize) -> Option<Range<usize>> {
     }
     let mut rest = message.get(at + 1..)?;
     // In `token= next`, the value is empty.
-    if before.len() < at {
+    if context_before(message, at).ends_with(' ') {
         rest = rest.trim_start_matches(' ');
     }
     let rest =

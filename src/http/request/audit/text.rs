@@ -14,7 +14,7 @@ use crate::request::parameters::query::{
     END, END64, KEY, KEY64, LEASE, NAME64, NAMESPACE, PREFIX, PREFIX64, START, START64, TOKEN,
 };
 use tetrarch_placement::{AccessState, TokenHash};
-use tetrarch_runtime::{redacted, token_candidates};
+use tetrarch_runtime::token_candidates;
 use tetrarch_service::token_hash;
 
 /// The fields of administrative bodies that are recorded: all but `token`.
@@ -116,7 +116,7 @@ pub(super) fn cut(mut text: String) -> String {
     text
 }
 
-/// Returns a text with the id in place of each token of the cluster, without other secrets, and cut to the limit.
+/// Returns a text in which each token of the cluster is replaced by its id, cut to the limit.
 pub(super) fn without_tokens(text: &str, access: &AccessState) -> String {
     let id_of = |word: &[u8]| {
         let hash = is_token(word).then(|| token_hash(word))?;
@@ -139,7 +139,7 @@ pub(super) fn without_tokens(text: &str, access: &AccessState) -> String {
             clean = clean.replace(candidate, &id);
         }
     }
-    cut(redacted(&clean).into_owned())
+    cut(clean)
 }
 
 /// Applies [`without_tokens`] to each text in a value.
