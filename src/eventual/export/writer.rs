@@ -91,7 +91,8 @@ impl NamespaceExport {
         let vector = shard.vector();
         let writes = Vector::default().missing(&vector);
         // A shard without writes has no head row to export.
-        let is_full = writes > 0 && request.since.missing(&vector) == writes;
+        let is_full =
+            writes > 0 && proven_since(&shard, request.since.clone()).missing(&vector) == writes;
         Self::begin_as(shard, name, cluster, request, !is_full)
     }
 
