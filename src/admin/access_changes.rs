@@ -237,8 +237,9 @@ impl Admin {
         for (node, answer) in join_all(nodes.into_iter().map(ask)).await {
             let reason = match answer {
                 Some(Ok(true)) => format!(
-                    "node {node} runs with admin-token-file or admin-token-sha256, so the cluster requires \
-                     tokens: restart all nodes without that setting first"
+                    "node {node} runs with admin-token-file or admin-token-sha256, or has the admin token from \
+                     the cluster secret, so the cluster requires tokens: first restart all nodes without those \
+                     settings, and with `insecure`"
                 ),
                 None if was_used => format!(
                     "node {node} does not respond, and may run with admin-token-file or admin-token-sha256: \

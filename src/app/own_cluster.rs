@@ -23,6 +23,7 @@ use crate::app::limits::JOIN_PROBE_MAX;
 use tetrarch_config::{ClusterEntry, Config};
 use tetrarch_consensus::membership::identity::Identity;
 use tetrarch_consensus::membership::own_cluster::Standing;
+use tetrarch_consensus::membership::protection::Protection;
 use tetrarch_model::Incarnation;
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Env;
@@ -102,7 +103,9 @@ pub(super) fn discard(
 fn start_anew(config: &Config, disk: &dyn Disk, env: &Env) -> Result<Identity, AppError> {
     let root = &config.data_dir;
     let failed = |source| AppError::Directory { path: root.display().to_string(), source };
-    for name in DATA.into_iter().filter(|name| !["LOCK", "identity"].contains(name)) {
+    // Without the record of its protection, the directory would look like one of an older release after a crash.
+    let kept = ["LOCK", "identity", Protection::Plain.file(), Protection::Tls.file()];
+    for name in DATA.into_iter().filter(|name| !kept.contains(name)) {
         // A directory stays: it may be a link to another disk, or a mount point.
         if root.join(name).is_dir() {
             empty(root, disk, Path::new(name)).map_err(failed)?;

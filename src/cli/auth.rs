@@ -267,8 +267,8 @@ async fn revoke(cluster: &ClusterArgs, id: &str, env: &Env) -> Result<(), Comman
     let reply = client.revoke_token(id).await.map_err(|error| CommandError::write(&error))?;
     if known.tokens.iter().any(|token| token.id == id && token.label == "admin-token-file") {
         print::note(
-            "a node that still has this token in its --admin-token-file adds it again: restart such nodes \
-             with another file",
+            "a node that still has this token from its settings or its cluster secret adds it again: restart such \
+             nodes with another one",
         );
     } else {
         warn(known.revocation_warning(id));

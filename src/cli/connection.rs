@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
-use clap::builder::{FalseyValueParser, PathBufValueParser, TypedValueParser};
+use clap::builder::FalseyValueParser;
 
 use super::secret::Derived;
 use super::{CommandError, print};
@@ -67,8 +67,10 @@ pub(super) struct CredentialArgs {
     pub(super) token_file: Option<PathBuf>,
     /// The cluster secret, which gives the CA to trust and the admin token, unless other flags do.
     #[arg(long, env = "TETRARCH_SECRET_FILE", value_name = "FILE")]
-    #[arg(value_parser = PathBufValueParser::new().try_map(|file| Derived::read(&file).map(Arc::new)))]
-    pub(super) secret_file: Option<Arc<Derived>>,
+    pub(super) secret_file: Option<PathBuf>,
+    /// What follows from that file, once it has been read.
+    #[arg(skip)]
+    pub(super) derived: Arc<OnceLock<Derived>>,
     /// The token from the token file, if it is a pipe. A command may create several clients, but can read a pipe only once.
     #[arg(skip)]
     pub(super) token_of_file: ReadToken,
@@ -97,7 +99,7 @@ impl CredentialArgs {
         files.authority.clone_from(&self.ca_file);
         files.certificate.clone_from(&self.cert_file);
         files.key.clone_from(&self.key_file);
-        let tls = match self.secret_file.as_ref().filter(|_| self.ca_file.is_none()) {
+        let tls = match self.secret()?.filter(|_| self.ca_file.is_none()) {
             Some(secret) => {
                 secret.authority.client(self.cert_file.as_deref().zip(self.key_file.as_deref()))
             }
@@ -106,6 +108,16 @@ impl CredentialArgs {
         };
         connections.tls = Some(tls.map_err(|error| CommandError::usage(causes(&error)))?);
         Ok(connections)
+    }
+
+    /// Returns what follows from the cluster secret. Its file is read once, since it may be a pipe.
+    fn secret(&self) -> Result<Option<&Derived>, CommandError> {
+        let Some(file) = &self.secret_file else { return Ok(None) };
+        if let Some(derived) = self.derived.get() {
+            return Ok(Some(derived));
+        }
+        let derived = Derived::read(file)?;
+        Ok(Some(self.derived.get_or_init(|| derived)))
     }
 
     /// Returns the token. There is no flag for it: every user of a machine sees the arguments of
@@ -124,7 +136,7 @@ impl CredentialArgs {
         }
         // The variable may have been filled from a file with a byte-order mark.
         let token = std::env::var("TETRARCH_TOKEN").ok().filter(|token| !token.is_empty());
-        match (token, &self.secret_file) {
+        match (token, self.secret()?) {
             (None, Some(secret)) if self.cert_file.is_none() => {
                 Ok(Some(secret.admin_token.clone()))
             }

@@ -60,6 +60,7 @@ impl OtherClusterArgs {
             key_file: self.other_key_file.clone(),
             token_file: None,
             secret_file: None,
+            derived: std::sync::Arc::default(),
             token_of_file: ReadToken::default(),
         };
         let token = self.other_token_file.as_deref().map(read_token).transpose()?;

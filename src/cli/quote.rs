@@ -27,11 +27,7 @@ pub(super) fn value(bytes: &[u8]) -> String {
 /// Formats a path or a location as one argument of a command that the user pastes into a shell.
 pub(super) fn argument(path: impl Display) -> String {
     let text = path.to_string();
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+@:,".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    shlex::Quoter::new().allow_nul(true).quote(&text).expect("every byte is allowed").into_owned()
 }
 
 const HEX: &str = "--key-hex ";

@@ -58,8 +58,8 @@ pub(super) async fn run(args: RecoverArgs, env: &Env) -> Result<(), CommandError
     env.tasks.blocking(move || writing.write()).await.map_err(|error| failed(&error))?;
     let node = report.node;
     print::note(format!(
-        "the new cluster is ready: start it with `tetrarch serve --node {node}` and this --data-dir. \
-         Other nodes join it with --join, under ids that the lost cluster never had, and with empty \
+        "the new cluster is ready: start it with `tetrarch serve --node {node}` and this --data-dir, \
+         and with the secret or TLS settings of the old one. Other nodes join it with --join, under ids that the lost cluster never had, and with empty \
          directories"
     ));
     Ok(())

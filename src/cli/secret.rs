@@ -69,14 +69,15 @@ impl fmt::Debug for Derived {
 
 impl Derived {
     /// Reads the secret in a file, which may be a pipe.
-    pub(super) fn read(file: &Path) -> Result<Self, String> {
-        let secret = ClusterSecret::load(file).map_err(|error| causes(&error))?;
+    pub(super) fn read(file: &Path) -> Result<Self, CommandError> {
+        let secret =
+            ClusterSecret::load(file).map_err(|error| CommandError::usage(causes(&error)))?;
         Ok(Self { authority: secret.authority(file), admin_token: secret.admin_token() })
     }
 }
 
 fn write_credentials(args: &CredentialsArgs) -> Result<(), CommandError> {
-    let secret = Derived::read(&args.file).map_err(CommandError::usage)?;
+    let secret = Derived::read(&args.file)?;
     let dir = files::absolute(&args.out)?;
     let endpoints: Vec<_> = args.addresses.iter().map(Address::url).collect();
     let contents = [

@@ -271,7 +271,8 @@ pub(super) fn tls_advice(error: &(dyn Error + 'static)) -> Option<String> {
         TlsError::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => Some(
-            "no trusted CA has signed its certificate: name the cluster's CA file (--ca-file)"
+            "no trusted CA has signed its certificate: name the cluster's CA file (--ca-file), or check \
+             that the cluster secret is that of this cluster"
                 .to_owned(),
         ),
         TlsError::InvalidMessage(_) => {

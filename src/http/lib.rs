@@ -174,7 +174,9 @@ pub fn router(
         has_open_metrics: options.has_open_metrics,
         host_names: options.host_names,
         checks_host_names: options.checks_host_names,
-        node_grant: options.admits_backups_by_nodes.then(request::access::backup_grant),
+        node_grant: options
+            .admits_backups_by_nodes
+            .then(request::access::node_backups::backup_grant),
         cors: options.cors_origins.into(),
         must_require_auth: options.must_require_auth,
         audit: options.audit,

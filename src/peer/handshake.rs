@@ -178,7 +178,9 @@ fn tls_advice(error: &io::Error) -> &'static str {
         }
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => ": no CA in the file of --tls-ca has signed the certificate of that node",
+        )) => {
+            ": that node has another cluster secret, or no CA in --tls-ca has signed its certificate"
+        }
         _ => "",
     }
 }
@@ -186,7 +188,9 @@ fn tls_advice(error: &io::Error) -> &'static str {
 /// Returns what to do about a status, as the end of a sentence.
 fn advice(status: StatusCode) -> &'static str {
     match status {
-        StatusCode::BAD_REQUEST => ": if it requires TLS, give this node --tls-cert",
+        StatusCode::BAD_REQUEST => {
+            ": if it requires TLS, give this node its cluster secret and `tls`, or --tls-cert"
+        }
         StatusCode::FORBIDDEN => {
             ": it accepts only nodes with a certificate (--tls-cert) or its cluster secret \
              (--cluster-secret-file)"

@@ -38,6 +38,11 @@ pub enum SecretError {
     /// The file cannot be read, or is not private.
     #[error("the cluster secret cannot be used")]
     File(#[from] SecretFileError),
+    /// The file is a certificate, which every client has.
+    #[error(
+        "{0} has a certificate, which is public, and no cluster secret: give the file of `tetrarch secret create`"
+    )]
+    Certificate(PathBuf),
     /// The secret is too short or too long.
     #[error(
         "the cluster secret in {path} has {bytes} bytes, not {CLUSTER_SECRET_BYTES_MIN} to \
@@ -67,6 +72,9 @@ impl ClusterSecret {
     pub fn load(path: &Path) -> Result<Self, SecretError> {
         let file = read_secret(path, 4 * CLUSTER_SECRET_BYTES_MAX)?;
         let text = file.text();
+        if text.as_ref().is_some_and(|text| text.contains("-----BEGIN CERTIFICATE-----")) {
+            return Err(SecretError::Certificate(path.to_owned()));
+        }
         let text = text.as_ref().map(String::as_bytes).filter(|text| *text != file.bytes());
         let lengths = CLUSTER_SECRET_BYTES_MIN..=CLUSTER_SECRET_BYTES_MAX;
         let forms = std::iter::once(file.bytes()).chain(text);
@@ -285,6 +293,7 @@ mod tests {
         assert!(!format!("{loaded:?}").contains("777"));
         for (bytes, mode, wanted) in [
             (text.as_bytes(), 0o604, "chmod 600"),
+            (include_bytes!("secret/derived_ca.txt"), 0o600, "which is public"),
             (&text.as_bytes()[1..], 0o600, "31 bytes"),
             (&[b'7'; 5_000], 0o600, "bytes, not 32 to"),
         ] {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::RecoveryError;
 use super::numbers::NewStart;
 use super::plan::{LogOrigin, RecoveryPlan, highest_floor};
+use super::protection::last_protection;
 use super::resharding::refill;
 use super::salvage::GroupRows;
 use super::shards::{Merged, merge};
@@ -83,8 +84,7 @@ impl RecoveryPlan {
         };
         identity.save(&*disk).map_err(failed)?;
         remove_parts(root).map_err(opened)?;
-        // The new cluster has no clients yet, so it may start with any protection.
-        Protection::Plain.save(&*disk).map_err(failed)?;
+        self.protection().map_err(failed)?.save(&*disk).map_err(failed)?;
         self.write_groups(&disk)?;
         let shards = self.write_shards(&disk)?;
         self.write_log(&disk, &shards).map_err(failed)?;
@@ -105,6 +105,16 @@ impl RecoveryPlan {
             parent.sync_dir(Path::new("")).map_err(opened)?;
         }
         identity.save(&*disk).map_err(failed)
+    }
+
+    /// Returns the protection of the new node: it needs TLS if one of the old nodes did.
+    fn protection(&self) -> Result<Protection, StorageError> {
+        for directory in &self.directories {
+            if last_protection(&directory.root)? == Some(Protection::Tls) {
+                return Ok(Protection::Tls);
+            }
+        }
+        Ok(Protection::Plain)
     }
 
     fn first_entry(&self) -> EntryId {

@@ -47,7 +47,8 @@ pub enum SecretFileError {
     },
     /// Every user of the machine can read it, or its group can change it.
     #[error(
-        "other users may read or change {0}: run `chmod 600 {0}`, or in Kubernetes give the \
+        "other users may read or change {0}: run `chmod 600 {0}`, with 640 if it is read through its group, or in \
+         Kubernetes give the \
          secret's volume `defaultMode: 0440`"
     )]
     Public(PathBuf),

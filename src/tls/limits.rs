@@ -32,3 +32,6 @@ pub const ISSUED_VALID: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// How long such a certificate is valid before it is issued: the clock of the node may be ahead. The sum of both is
 /// below the 398 days that every browser accepts.
 pub const ISSUED_VALID_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// Most host names in such a certificate. With names of the greatest length, it still fits into a TLS handshake.
+pub const ISSUED_HOSTS_MAX: usize = 200;

@@ -21,6 +21,7 @@ use super::client::ClientTls;
 use super::create::{for_authority, for_node, params};
 use super::error::TlsError;
 use super::files::Contents;
+use super::limits::ISSUED_HOSTS_MAX;
 use tetrarch_types::NodeId;
 
 /// The CA of a cluster secret.
@@ -90,6 +91,11 @@ impl SecretAuthority {
         hosts: &[String],
         valid: Range<OffsetDateTime>,
     ) -> Result<IssuedPair, TlsError> {
+        if hosts.len() > ISSUED_HOSTS_MAX {
+            return Err(not_issued(format!(
+                "it would have more than {ISSUED_HOSTS_MAX} names; shorten host-names, as with *.example.com"
+            )));
+        }
         let mut params =
             for_node(params(&format!("node-{node}"), valid), node, hosts).map_err(not_issued)?;
         params.use_authority_key_identifier_extension = true;

@@ -122,7 +122,10 @@ fn remedy(
     if super::forks::explains(facts, id) {
         return (format!("See the problem \"Node {id} is refused\"."), None);
     }
-    let start = format!("Start the node at {address} again, with the same command as before.");
+    let start = format!(
+        "Start the node at {address} again, with the same command as before. If it runs, check its clock, and \
+         that it has the secret or CA of the others."
+    );
     if is_critical {
         // Without a majority, no replica can move.
         return (start, None);

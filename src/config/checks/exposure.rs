@@ -62,7 +62,9 @@ impl SettingsResolver {
         let certificates = security.tls.as_ref().map(|tls| &tls.certificates);
         let problem = match certificates {
             None if last == Some(Protection::Tls) => {
-                advice.way("TLS: give the node its earlier settings again, such as its --config");
+                advice.way(
+                    "TLS: give the node its earlier settings and files again, such as its --config",
+                );
                 "the node required TLS when it last ran, and would now accept plain text"
             }
             Some(Certificates::Issued(_)) if is_from_older_release && values.tls.is_none() => {
@@ -98,7 +100,7 @@ impl SettingsResolver {
         advice.way("no such protection, on a network that you trust");
         advice.setting("insecure", "true");
         if has_cluster && last != Some(Protection::Tls) {
-            advice.way(&format!("to secure a running cluster without downtime, see {MIGRATION}"));
+            advice.way(&format!("the first way locks out present clients and nodes; to avoid that, take the second, and then see {MIGRATION}"));
         }
         self.problem(setting, problem, advice.text);
     }

@@ -14,7 +14,7 @@ use crate::{
     AuditSettings, Certificates, IssuerSettings, SecretSettings, SecuritySettings, SettingError,
     TlsSettings, variable,
 };
-use tetrarch_recovery::{DirectoryOwner, Origin};
+use tetrarch_recovery::{DirectoryOwner, Origin, Protection, last_protection};
 use tetrarch_tls::NodeFiles;
 use tetrarch_tls::limits::ISSUED_VALID;
 
@@ -93,8 +93,9 @@ impl SettingsResolver {
             let file = data_dir.join(SECRET_FILE);
             let owner = DirectoryOwner::read(data_dir).ok().flatten();
             let is_member = owner.is_some_and(|owner| owner.origin == Some(Origin::WithOthers));
-            // A member cannot choose a secret: it needs that of the other nodes.
-            if file.exists() || !is_member {
+            let had_tls = matches!(last_protection(data_dir), Ok(Some(Protection::Tls)));
+            // A new secret would lock out the other nodes, or the clients of the earlier certificate.
+            if file.exists() || !(is_member || had_tls) {
                 return Some(SecretSettings { is_new: !file.exists(), file, accepts_unproven });
             }
         }

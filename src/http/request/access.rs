@@ -10,8 +10,7 @@
 
 pub(crate) mod basic;
 pub(crate) mod lasting;
-
-use std::sync::Arc;
+pub(crate) mod node_backups;
 
 use axum::extract::Request;
 use axum::http::request::Parts;
@@ -29,16 +28,13 @@ use crate::request::key_selection::{key_of, watched};
 use crate::request::parameters::query::{KEY, KEY64, PREV};
 use crate::request::route::RouteEntry;
 use tetrarch_model::WriteOp;
-use tetrarch_placement::{AccessState, BuiltInRole, Grant, Right};
+use tetrarch_placement::Right;
 use tetrarch_service::{
     Access, Admission, Credentials, ErrorCode, KeyRange, KeyRequest, Step, TxnRequest,
     Unauthenticated,
 };
 use tetrarch_tls::{CertificateEnd, CertificateOwner};
 use tetrarch_wire::{FINALIZE_PATH, IDEMPOTENCY_KEY, NODES_PATH};
-
-/// The user whom the audit log names for a backup with a node's certificate. No real user can have this name.
-const BACKUP_USER: &str = "(node)";
 
 /// What a request needs. The namespace and the keys are those that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,7 +195,9 @@ fn decide(
     request: RequestHead<'_>,
 ) -> Option<Decision> {
     let admitted = state.service.admit(|| match (credentials(request), &state.node_grant) {
-        (Credentials::Node, Some(grant)) => Credentials::Granted(grant),
+        (Credentials::Node, Some(grant)) if node_backups::is_member(state, request) => {
+            Credentials::Granted(grant)
+        }
         (credentials, _) => credentials,
     })?;
     if is_for_nodes(entry, need) && credentials(request) == Credentials::Node {
@@ -259,13 +257,6 @@ pub(crate) fn is_administrator(state: &ApiState, request: RequestHead<'_>) -> bo
         None | Some(Ok(Access::Open)) => !state.must_require_auth,
         Some(access) => access.is_ok_and(|access| access.allows_cluster()),
     }
-}
-
-/// Returns the permissions of the built-in role `backup`, for a node that makes the scheduled backups.
-pub(crate) fn backup_grant() -> Arc<Grant> {
-    let mut access = AccessState::default();
-    access.users.insert(BACKUP_USER.to_owned(), [BuiltInRole::Backup.name().to_owned()].into());
-    Arc::new(access.grant(BACKUP_USER).expect("the user was just added"))
 }
 
 /// Returns whether the nodes of the cluster make such requests: a node that joins asks for it.

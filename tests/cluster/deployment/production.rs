@@ -93,6 +93,12 @@ async fn a_ready_node_serves_and_backs_up_by_itself() {
     let written =
         tetrarch(&[&["kv", "put", "--endpoint", &address, "k", "v"], &as_node[..]].concat()).await;
     assert!(written.stderr.contains("403"), "{}", written.stderr);
+    assert!(tetrarch(&["cert", "node", "9", "--host", "a", &file("ca")]).await.success);
+    let as_stranger = ["--cert", &file("ca/node-9.pem"), "--key", &file("ca/node-9-key.pem")];
+    let keys = format!("https://{address}/v1/ns/default/keys");
+    let read =
+        tool("curl", &[&["-sS", "--cacert", &file("ca/ca.pem"), &keys], &as_stranger[..]].concat());
+    assert!(read.unwrap().contains("unauthenticated"));
     for role in ["backup", "monitor"] {
         run("admin.token", &format!("auth set-user --role {role}"), role).await.unwrap();
         run("admin.token", &format!("auth create-token {role} --out"), &file(role)).await.unwrap();

@@ -73,8 +73,7 @@ async fn slow_heads(cluster: &Cluster, honest: &Honest) {
 /// Sends bodies beyond the limit, bodies that never arrive, and bodies that stop.
 async fn endless_and_slow_bodies(cluster: &Cluster, honest: &Honest) {
     let mut endless = connect(cluster).await;
-    let head =
-        "PUT /v1/ns/default/keys/endless HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
+    let head = "PUT /v1/ns/default/keys/endless HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
     endless.write_all(head.as_bytes()).await.unwrap();
     let chunk = [b"10000\r\n".as_slice(), &vec![b'e'; 0x10000], b"\r\n"].concat();
     let mut sent = 0_usize;
@@ -111,9 +110,13 @@ async fn endless_and_slow_bodies(cluster: &Cluster, honest: &Honest) {
 /// Invalid requests get a 4xx or a closed connection.
 async fn broken_requests(cluster: &Cluster) {
     let path = "/v1/ns/default/keys";
-    let giant = format!("GET /livez HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n\r\n", "g".repeat(300_000));
-    let many = format!("GET /livez HTTP/1.1\r\nhost: localhost\r\n{}\r\n", "a: b\r\n".repeat(5_000));
-    let put = |rest: &str| format!("PUT {path}/broken HTTP/1.1\r\nhost: localhost\r\n{rest}").into_bytes();
+    let giant =
+        format!("GET /livez HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n\r\n", "g".repeat(300_000));
+    let many =
+        format!("GET /livez HTTP/1.1\r\nhost: localhost\r\n{}\r\n", "a: b\r\n".repeat(5_000));
+    let put = |rest: &str| {
+        format!("PUT {path}/broken HTTP/1.1\r\nhost: localhost\r\n{rest}").into_bytes()
+    };
     let scenarios: Vec<(&str, Vec<u8>)> = vec![
         ("a giant header", giant.into_bytes()),
         ("thousands of headers", many.into_bytes()),

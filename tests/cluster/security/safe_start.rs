@@ -97,6 +97,12 @@ async fn both_ways_of_the_refusal_work_when_pasted() {
         let message = refusal(&mut machine.serve(ip, "")).await;
         assert!(message.contains("required TLS when it last ran"), "{message}");
     }
+    std::fs::rename(machine.path("data"), machine.path("old")).unwrap();
+    let mut recover = Command::from(binary());
+    recover.args(["recover", "--yes", "--from", "old", "--data-dir", "data"]);
+    assert!(recover.current_dir(machine.dir.path()).output().await.unwrap().status.success());
+    assert!(refusal(&mut machine.serve("127.0.0.1", "")).await.contains("required TLS"));
+    machine.start("0.0.0.0", &secure, &["--secret-file", &secret]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,9 +116,13 @@ async fn single_node_creates_its_secret_once() {
     assert!(checked.unwrap().status.success() && !machine.path("data").exists());
     start().await.kill().await.unwrap();
     let first = std::fs::read(&secret).unwrap();
-    let _node = start().await;
+    let mut node = start().await;
     assert_eq!(std::fs::read(&secret).unwrap(), first);
     machine.put(&[]).await.unwrap_err();
+    node.kill().await.unwrap();
+    std::fs::remove_file(&secret).unwrap();
+    let message = refusal(&mut machine.serve("0.0.0.0", "create_secret = true")).await;
+    assert!(message.contains("required TLS when it last ran"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -217,7 +217,7 @@ spec:
             - {name: TETRARCH_CA_FILE, value: /etc/tetrarch/ca.pem}
             {{- end }}
             {{- if .Values.tokens.adminSha256 }}
-            # The node's certificate lets `kubectl exec` show the status of the cluster. All else needs a token.
+            # The node's certificate lets `kubectl exec` show the status, and read keys if there are scheduled backups.
             - {name: TETRARCH_CERT_FILE, value: "/etc/tetrarch/$(POD_NAME).pem"}
             - {name: TETRARCH_KEY_FILE, value: "/etc/tetrarch/$(POD_NAME)-key.pem"}
             {{- else if .Values.tokens.enabled }}
