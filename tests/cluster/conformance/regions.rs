@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use serde_json::json;
 use tetrarch::client::{Client, ClientFiles};
-use tetrarch::wire::{GroupView, HomeDetails, HomeSettings, LabOrder};
+use tetrarch::wire::{GroupView, HomeDetails, HomeSettings, LabOrder, TokenRequest};
 
 use super::driver::{Driver, SHORT_TIMEOUT_MS, each};
 use super::leases::{LONG_TTL_MS, try_lock};
@@ -18,6 +18,8 @@ pub(super) const EU: [u64; 3] = [1, 2, 3];
 const OTHERS: [u64; 4] = [4, 5, 6, 7];
 
 pub(super) async fn home_serves_while_cut_off(cluster: &mut Cluster, drivers: &[Driver]) {
+    let request = TokenRequest { user: "admin".to_owned(), ..TokenRequest::default() };
+    let token = drivers[0].admin.create_token(&request).await.unwrap().token;
     wait_for_majorities_elsewhere(drivers).await;
     let loads = Vec::from_iter(drivers.iter().map(|driver| Load::new(driver, "cut")));
     each(drivers, |driver| load_of(&loads, driver).open()).await;
@@ -27,7 +29,7 @@ pub(super) async fn home_serves_while_cut_off(cluster: &mut Cluster, drivers: &[
     })
     .await;
 
-    set_cut(cluster, &drivers[0], true).await;
+    set_cut(cluster, &drivers[0], true, &token).await;
     each(drivers, |driver| expect_partition(cluster, driver)).await;
     each(drivers, |driver| load_of(&loads, driver).outlast_renewal()).await;
     each(drivers, start_new_client).await;
@@ -35,7 +37,7 @@ pub(super) async fn home_serves_while_cut_off(cluster: &mut Cluster, drivers: &[
     each(drivers, |driver| load_of(&loads, driver).round()).await;
 
     cluster.restart(leader);
-    set_cut(cluster, &drivers[0], false).await;
+    set_cut(cluster, &drivers[0], false, &token).await;
     for node in cluster.ids() {
         tls::wait_ready(&drivers[0].admin, cluster.node_mut(node)).await;
     }
@@ -82,12 +84,12 @@ fn needs_eu(group: &GroupView) -> bool {
 }
 
 /// Cuts or restores the links between the region of the homes and the others.
-async fn set_cut(cluster: &Cluster, driver: &Driver, is_cut: bool) {
+async fn set_cut(cluster: &Cluster, driver: &Driver, is_cut: bool, token: &str) {
     for node in cluster.ids() {
         let mut distant = if EU.contains(&node) { OTHERS.to_vec() } else { EU.to_vec() };
         distant.retain(|_| is_cut);
         let order = LabOrder { cut: Some(distant), ..LabOrder::default() };
-        let client = client_of_node(cluster, driver, node);
+        let client = client_of_node(cluster, driver, node).with_token(token).unwrap();
         wait_until(&format!("node {node} has changed its links"), async || {
             client.order_lab(&order).await.map_err(|error| error.to_string())
         })
