@@ -1,7 +1,7 @@
 // Converts keys, values, numbers and durations to and from their forms in the API. Nothing is lost or rounded.
 
 import { isUtf8 } from "node:buffer";
-import { isUint8Array } from "node:util/types";
+import { isDate, isMap, isSet, isUint8Array } from "node:util/types";
 import { VALUE_TEXT_BYTES_MAX } from "./limits.js";
 import { checkNotRounded } from "./rounding.js";
 
@@ -26,7 +26,7 @@ export function decodeText(bytes: Uint8Array): string {
 }
 
 export function base64(bytes: Uint8Array): string {
-  return Buffer.from(bytes).toString("base64url");
+  return bytes.toBase64({ alphabet: "base64url", omitPadding: true });
 }
 
 /** Returns a copy of the bytes of a key prefix, which may be empty. */
@@ -72,15 +72,29 @@ export function encodeJson(value: unknown, key?: Key): string {
       if (!Number.isFinite(part)) throw new RangeError(`JSON has no ${part}`);
       checkNotRounded(nameOfKey, part);
     }
-    // A Buffer has already been replaced with the result of its `toJSON`.
-    if (part?.type === "Buffer" && ArrayBuffer.isView(this[field])) part = this[field];
-    if (ArrayBuffer.isView(part) || [Map, Set, Promise, ArrayBuffer, Blob].some((type) => part instanceof type)) {
-      throw new TypeError(`JSON has no ${Object.prototype.toString.call(part)}; convert it first`);
+    const given = this[field];
+    if (isLostInJson(given, part, this)) {
+      throw new TypeError(`JSON cannot hold this ${Object.prototype.toString.call(given)}; convert it first`);
     }
     return part;
   });
   if (text === undefined) throw new TypeError(`JSON has no ${typeof value}`);
   return text;
+}
+
+/** Returns whether `JSON.stringify` would leave out what a member of `holder` has. `part` is after its `toJSON`. */
+function isLostInJson(given: unknown, part: unknown, holder: object): boolean {
+  if (ArrayBuffer.isView(given) || (isDate(given) && part === null)) return true;
+  // In an array it would become null. In an object it says that there is no such member.
+  if (part === undefined) return Array.isArray(holder);
+  // The functions of an instance of a class are its methods, and no data.
+  if (typeof part === "function") return Array.isArray(holder) || holder.constructor?.name === "Object";
+  if (typeof part === "symbol") return true;
+  if (typeof part !== "object" || part === null || Array.isArray(part)) return false;
+  if (Error.isError(part) || isMap(part) || isSet(part) || Symbol.asyncIterator in part) return true;
+  // Such as an iterator, a promise or a RegExp, whose content is in no property.
+  const isBuiltIn = Object.prototype.toString.call(part) !== "[object Object]";
+  return (isBuiltIn || Symbol.iterator in part) && Object.keys(part).length === 0;
 }
 
 /** Returns the object in a JSON text, or null if there is none. */
@@ -110,10 +124,10 @@ export function bytesField(name: string, bytes: Uint8Array): Record<string, stri
   return { [`${name}64`]: base64(bytes) };
 }
 
-/** Returns the bytes of whichever form of a field is present. */
+/** Returns the bytes of whichever form of a field is present. Throws if its base64 is invalid. */
 export function fieldBytes(text: string | undefined, text64: string | undefined): Uint8Array | null {
   if (typeof text === "string") return encoder.encode(text);
-  return typeof text64 === "string" ? new Uint8Array(Buffer.from(text64, "base64url")) : null;
+  return typeof text64 === "string" ? Uint8Array.fromBase64(text64, { alphabet: "base64url" }) : null;
 }
 
 /** Returns plain decimal digits, since a node takes no exponent in a string. */

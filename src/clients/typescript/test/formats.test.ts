@@ -139,6 +139,14 @@ test("wrong arguments are refused before anything is sent", async (t) => {
     () => kv.get("k", { version: 1, read: "stale" }),
     () => kv.put("k", { n: NaN }),
     () => kv.put("k", new Map()),
+    () => kv.put("k", [1, 2].values()),
+    () => kv.put("k", { nested: new Error("lost") }),
+    () => kv.put("k", new SharedArrayBuffer(1)),
+    () => kv.put("k", [/lost/]),
+    () => kv.put("k", [undefined]),
+    () => kv.put("k", { next: () => ({ done: true }) }),
+    () => kv.put("k", { at: new Date(NaN) }),
+    () => kv.put("k", new Blob(["lost"]).stream()),
     () => kv.put("k", { nested: Buffer.from("v") }),
     () => kv.put("k", "v", { ifMatch: null }),
     () => kv.put("k", "v", { ifMatch: undefined }),
@@ -158,6 +166,11 @@ test("wrong arguments are refused before anything is sent", async (t) => {
   ];
   for (const call of calls) await assert.rejects(call(), { name: /^(Type|Range)Error$/ }, String(call));
   assert.deepEqual(sent, []);
+});
+
+test("a value with invalid base64 is an error, not a shorter value", async (t) => {
+  const { kv } = await simulate(t, () => ({ json: { items: [{ key: "k", value64: "AA?A" }] } }));
+  await assert.rejects(Array.fromAsync(kv.scan("")), { code: "bad_response" });
 });
 
 test("options beat variables, and a file beats a token", async (t) => {
