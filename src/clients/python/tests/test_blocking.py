@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import os
+import pickle
 import subprocess
 import sys
 import threading
@@ -341,6 +342,14 @@ class Blocking(unittest.TestCase):
         gc.collect()
         thread.join(HANG_SECONDS)
         self.assertEqual([request.line for request in self.node.requests], ["DELETE /v1/leases/L"])
+
+    def test_used_client_can_be_pickled_for_another_process(self) -> None:
+        with self.client() as client:
+            client.put("parent", "v")
+            pickled = pickle.dumps(client.namespace("other").session())
+        with pickle.loads(pickled) as unpickled:
+            unpickled.put("child", "v")
+        self.assertEqual(self.node.requests[-1].line, "PUT /v1/ns/other/keys/child")
 
     def test_fork_spares_the_parent_and_exit_is_clean(self) -> None:
         self.run_program(FORK_AND_EXIT)

@@ -1,6 +1,5 @@
 """What the blocking and the asyncio client have in common: their settings and views."""
 
-import copy
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypeVar
@@ -8,7 +7,7 @@ from typing import TypeVar
 from ._connection import Connection, View
 from ._encoding import Duration, header_text, positive_seconds
 from ._session import Session
-from ._settings import File, Tls, Token, load_settings, variable
+from ._settings import File, Settings, Tls, Token, load_settings, variable
 
 C = TypeVar("C", bound="BaseClient")
 
@@ -56,12 +55,25 @@ class BaseClient:
     def __repr__(self) -> str:
         return f"Client({list(self._view.connection.settings.endpoints)}, namespace={self._view.namespace!r})"
 
+    def __getstate__(self) -> tuple[Settings, str, float, Session | None]:
+        """Pickles the settings and the session, so that another process gets a client with its own connections."""
+        return self._view.connection.settings, self._view.namespace, self._view.timeout, self._view.session
+
+    def __setstate__(self, state: tuple[Settings, str, float, Session | None]) -> None:
+        settings, namespace, timeout, session = state
+        self._attach(View(Connection(settings), namespace, timeout, session))
+
+    def __copy__(self: C) -> C:
+        shallow = object.__new__(type(self))
+        vars(shallow).update(vars(self))
+        return shallow
+
     def _attach(self, view: View) -> None:
         self._view = view
         self._owns_connection = True
 
     def _derive(self: C, view: View) -> C:
-        derived = copy.copy(self)
+        derived = self.__copy__()
         derived._view = view
         derived._owns_connection = False
         return derived

@@ -96,6 +96,9 @@ class Tls:
         except OSError as error:
             raise ValueError(f"cannot load {', '.join(str(file) for file in given if file)}: {error}") from error
 
+    def __reduce__(self) -> tuple[type["Tls"], tuple[Path | None, ...]]:
+        return Tls, tuple(self._files)
+
     def front(self) -> ssl.SSLContext:
         """Returns a context that trusts nobody itself, and hands each new connection to that of the present files."""
         # gevent replaces the class, and aiohttp would verify nothing if given an instance of the old one.
