@@ -153,6 +153,8 @@ pub enum Bug {
     FencedLockUnlocked,
     /// A scan with `snapshot=1` takes the first index of each group.
     SnapshotUnvalidated,
+    /// A scan takes an index of each group without regard to the transactions that began after it.
+    ScanTearsTransactions,
     /// A cut may lie between the decision of a transaction and its end.
     CutAcceptsIntents,
     /// A rollback takes each group back by its own times, without regard to transactions.
@@ -222,6 +224,10 @@ pub enum Bug {
     LostPagesEmpty,
     /// The first pages of a scan do not wait for transactions that may have committed.
     FirstPagesIgnoreIntents,
+    /// A namespace that succeeds another one under its name gets no floor.
+    SuccessorLacksFloor,
+    /// A mode switch drops the quota and the settings of the old mode.
+    SwitchDropsSettings,
     /// A node takes its own wall clock for the cluster time.
     OwnClockDecides,
     /// A backup has leases as they were a moment after its keys.
