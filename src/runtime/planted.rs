@@ -84,6 +84,8 @@ pub enum Bug {
     EventualRemoveUnseen,
     /// An actor's running total restarts at each addition.
     EventualTotalLost,
+    /// A request that two nodes have executed under one idempotency key keeps both effects.
+    DuplicateKept,
     /// Writes that no other write had seen are removed without a loss record.
     EventualLossUnsaid,
     /// A loss is reported as final based on the information of this node alone (rule R6).
