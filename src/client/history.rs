@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::call::Call;
 use super::encoding::{Query, duration_text, key_path, space_path};
-use super::keys::{get_response, invalid};
-use super::row::{Fields, Row};
+use super::keys::get_response;
+use super::row::Row;
 use super::{Client, ClientError, GetResponse};
 use tetrarch_wire::{ENTRY_TYPE, KeyHistory};
 
@@ -99,7 +99,7 @@ impl Client {
         at: At,
     ) -> Result<Option<Row>, ClientError> {
         match self.call(past_read(ns, key, at).header("accept", ENTRY_TYPE)).await {
-            Ok(answer) => answer.json::<Fields>()?.row().map(Some).ok_or_else(|| invalid(&answer)),
+            Ok(answer) => answer.json().map(Some),
             Err(error) if error.is_missing_key() => Ok(None),
             Err(error) => Err(error),
         }

@@ -131,7 +131,7 @@ impl Client {
             let mut expiry = ItemExpiry::default();
             if let Some(left_ms) = left.and_then(|left| u64::try_from(left.as_millis()).ok()) {
                 expiry.deadline_ms = Some(self.deadline_in(left_ms).await?);
-                expiry.ttl_ms = self.full_ttl_ms(lease.as_deref()).await;
+                expiry.ttl_ms = self.full_ttl_ms(lease.as_deref()).await?;
             }
             let row = Row {
                 key: key.clone(),
@@ -149,8 +149,13 @@ impl Client {
     }
 
     /// Returns the TTL of a lease, unless that has ended or the user may not read it.
-    async fn full_ttl_ms(&self, lease: Option<&str>) -> Option<u64> {
-        self.lease(lease?).await.ok().map(|lease| lease.ttl_ms)
+    async fn full_ttl_ms(&self, lease: Option<&str>) -> Result<Option<u64>, ClientError> {
+        let Some(id) = lease else { return Ok(None) };
+        match self.lease(id).await {
+            Ok(lease) => Ok(Some(lease.ttl_ms)),
+            Err(error) if error.is_missing_lease() || error.code() == Some("forbidden") => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns a value with its expiry; `None` if that is unknown, since its lease has ended.

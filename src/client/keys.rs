@@ -31,7 +31,7 @@ use reqwest::Method;
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, duration_text, key_path};
 use super::retry::Answer;
-use super::row::{Fields, Row};
+use super::row::Row;
 use super::ttl::OldTtl;
 use super::{Client, ClientError, LogPosition};
 use tetrarch_wire as wire;
@@ -161,7 +161,7 @@ pub struct WriteResponse {
 /// The part of a response to `?prev=1` that holds the key's previous state.
 #[derive(serde::Deserialize)]
 struct PreviousRow {
-    previous: Option<Fields>,
+    previous: Option<Row>,
 }
 
 impl Client {
@@ -246,7 +246,7 @@ impl Client {
     ) -> Result<Option<Row>, ClientError> {
         let call = Self::read_call(Method::GET, ns, key, mode);
         match self.call(call.header("accept", "application/json")).await {
-            Ok(answer) => answer.json::<Fields>()?.row().map(Some).ok_or_else(|| invalid(&answer)),
+            Ok(answer) => answer.json().map(Some),
             Err(error) if error.is_missing_key() => Ok(None),
             Err(error) => Err(error),
         }
@@ -439,7 +439,7 @@ fn previous(answer: &Answer, options: &WriteOptions) -> Result<Option<Row>, Clie
     if !options.previous {
         return Ok(None);
     }
-    Ok(answer.json::<PreviousRow>()?.previous.and_then(Fields::row))
+    Ok(answer.json::<PreviousRow>()?.previous)
 }
 
 pub(super) fn invalid(answer: &Answer) -> ClientError {

@@ -1,16 +1,18 @@
 //! A key with its metadata, as scans, watches and JSON envelopes carry it.
 //!
-//! Promises: a field that the server left out is `None`, never zero. Unknown fields are ignored.
+//! Promises: a field that the server left out is `None`, never zero. Unknown fields are ignored. A row
+//! without a key, or with invalid base64, fails to deserialize: it is never left out or taken for one without a value.
 
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::encoding::{from_text, to_text};
+use super::encoding::{from_base64, to_text};
 use tetrarch_wire::Sibling;
 
 /// A key with the fields that were requested.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Fields")]
 pub struct Row {
     /// The key.
     pub key: Bytes,
@@ -43,7 +45,8 @@ pub struct Row {
     clippy::large_enum_variant,
     reason = "nearly all of them are rows, which a box would slow down"
 )]
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Fields")]
 pub enum Item {
     /// A key.
     Row(Row),
@@ -73,29 +76,46 @@ pub(super) struct Fields {
     prefix64: Option<String>,
 }
 
-impl Fields {
-    /// Converts the fields to a row or a common prefix; `None` when they are neither.
-    pub(super) fn item(self) -> Option<Item> {
-        match from_text(self.prefix.as_deref(), self.prefix64.as_deref()) {
-            Some(prefix) => Some(Item::Prefix(prefix)),
-            None => self.row().map(Item::Row),
+/// Why fields are no row.
+type Malformed = &'static str;
+
+/// Returns the bytes of whichever form of a field is present.
+fn field_bytes(text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, Malformed> {
+    match (text, base64) {
+        (Some(text), _) => Ok(Some(text.into())),
+        (None, Some(base64)) => from_base64(&base64).map(Some).ok_or("a field is not base64"),
+        (None, None) => Ok(None),
+    }
+}
+
+impl TryFrom<Fields> for Item {
+    type Error = Malformed;
+
+    fn try_from(mut fields: Fields) -> Result<Self, Malformed> {
+        match field_bytes(fields.prefix.take(), fields.prefix64.take())? {
+            Some(prefix) => Ok(Self::Prefix(prefix)),
+            None => Row::try_from(fields).map(Self::Row),
         }
     }
+}
 
-    pub(super) fn row(self) -> Option<Row> {
-        Some(Row {
-            key: from_text(self.key.as_deref(), self.key64.as_deref())?,
-            value: from_text(self.value.as_deref(), self.value64.as_deref()),
-            etag: self.etag,
-            revision: self.revision,
-            created: self.created,
-            version: self.version,
-            modified: self.modified,
-            content_type: self.content_type,
-            lease: self.lease,
-            siblings: self.siblings,
-            context: self.context,
-            receipt: self.receipt,
+impl TryFrom<Fields> for Row {
+    type Error = Malformed;
+
+    fn try_from(fields: Fields) -> Result<Self, Malformed> {
+        Ok(Self {
+            key: field_bytes(fields.key, fields.key64)?.ok_or("a row has no key")?,
+            value: field_bytes(fields.value, fields.value64)?,
+            etag: fields.etag,
+            revision: fields.revision,
+            created: fields.created,
+            version: fields.version,
+            modified: fields.modified,
+            content_type: fields.content_type,
+            lease: fields.lease,
+            siblings: fields.siblings,
+            context: fields.context,
+            receipt: fields.receipt,
         })
     }
 }
@@ -146,14 +166,12 @@ mod tests {
         };
         let written = row.to_json();
         assert_eq!(written, json!({"key64": "_w", "value": "v", "revision": 7}));
-        let fields: Fields = serde_json::from_value(written).unwrap();
-        assert_eq!(fields.item(), Some(Item::Row(row)));
+        assert_eq!(serde_json::from_value::<Item>(written).unwrap(), Item::Row(row));
     }
 
     #[test]
     fn a_common_prefix_is_not_a_row() {
-        let fields: Fields = serde_json::from_str(r#"{"prefix":"a/"}"#).unwrap();
-        assert_eq!(fields.item(), Some(Item::Prefix(Bytes::from_static(b"a/"))));
-        assert_eq!(Fields::default().item(), None);
+        let item: Item = serde_json::from_str(r#"{"prefix":"a/"}"#).unwrap();
+        assert_eq!(item, Item::Prefix(Bytes::from_static(b"a/")));
     }
 }

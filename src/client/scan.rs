@@ -75,7 +75,7 @@ pub struct Page {
 #[derive(Deserialize)]
 struct PageBody {
     /// Missing in a count.
-    items: Option<Vec<Fields>>,
+    items: Option<Vec<Item>>,
     next: Option<String>,
     view: Option<String>,
     count: Option<u64>,
@@ -183,7 +183,7 @@ impl Client {
         let answer = self.call(Call::read(path)).await?;
         let body: PageBody = answer.json()?;
         answer.check_origin(body.items.is_some())?;
-        let items = body.items.into_iter().flatten().filter_map(Fields::item).collect();
+        let items = body.items.ok_or_else(|| answer.unusable())?;
         Ok(Page { items, next: body.next, view: body.view })
     }
 
@@ -260,7 +260,8 @@ impl Client {
                     Err(refused(problem))?;
                 } else if line.end {
                     break line.count.unwrap_or(seen);
-                } else if let Some(item) = line.fields.item() {
+                } else {
+                    let item = Item::try_from(line.fields).map_err(|why| lines.cut_off(why))?;
                     seen += 1;
                     yield (item, ItemExpiry { deadline_ms: line.expires_at_ms, ttl_ms: line.ttl_ms });
                 }

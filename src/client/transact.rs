@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::call::Repeat;
 use super::keys::invalid;
 use super::retry_state::BACKOFF;
-use super::row::{Fields, Row};
+use super::row::Row;
 use super::txn::key_of;
 use super::{Client, ClientError, LockGuard, Txn, ops};
 use tetrarch_wire::{Op, Outcome};
@@ -74,7 +74,7 @@ struct ReadReply {
 
 #[derive(Deserialize)]
 struct ReadResult {
-    row: Option<Fields>,
+    row: Option<Row>,
 }
 
 impl Client {
@@ -148,7 +148,7 @@ impl Client {
             return Err(invalid(&answer));
         }
         for (row, result) in rows.values_mut().zip(reply.results) {
-            *row = result.row.and_then(Fields::row);
+            *row = result.row;
         }
         Ok(rows)
     }

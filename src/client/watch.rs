@@ -174,7 +174,7 @@ struct Line {
     seq: u64,
     #[serde(default)]
     initial: bool,
-    previous: Option<Fields>,
+    previous: Option<Row>,
     reason: Option<String>,
     #[serde(flatten)]
     fields: Fields,
@@ -195,50 +195,63 @@ struct Position {
     has_units: bool,
 }
 
+/// Why a connection has no further event.
+enum Stop {
+    /// The server has ended the watch.
+    Ended,
+    /// A change has no row that can be decoded.
+    Malformed,
+}
+
 impl Position {
-    /// Converts a line to an event. `None`: the line has nothing new; `Err`: the server ends the
-    /// watch.
-    fn take(&mut self, line: Line) -> Result<Option<Received>, ()> {
+    /// Converts a line to an event; `None` if the line has nothing new. The position never passes a change that is
+    /// not returned.
+    fn take(&mut self, line: Line) -> Result<Option<Received>, Stop> {
         let cursor = line.cursor.clone();
-        if cursor.is_some() && !line.initial {
-            self.cursor.clone_from(&cursor);
-        }
-        let event = match line.kind.as_str() {
-            "commit" => return Ok(cursor.map(Received::Commit)),
+        let passed = cursor.clone().filter(|_| !line.initial);
+        let received = match line.kind.as_str() {
+            "commit" => Ok(cursor.map(Received::Commit)),
             "synced" => {
                 self.returns_existing = false;
-                Some(Event::Synced { cursor })
+                Ok(Some(Received::Event(Event::Synced { cursor })))
             }
-            "bookmark" => cursor.map(|cursor| Event::Bookmark { cursor }),
+            "bookmark" => Ok(cursor.map(|cursor| Received::Event(Event::Bookmark { cursor }))),
             "end" => {
                 // After other ends the view of the rows is gone.
                 let moves = matches!(line.reason.as_deref(), Some("unavailable" | "node_stopping"));
                 self.rest_of_existing = cursor.filter(|_| self.returns_existing && moves);
-                return Err(());
+                Err(Stop::Ended)
             }
-            kind => ChangeKind::of(kind).and_then(|kind| self.change(kind, line)),
+            kind => match ChangeKind::of(kind) {
+                Some(kind) => Ok(self.change(kind, line)?.map(Received::Event)),
+                None => Ok(None),
+            },
         };
-        Ok(event.map(Received::Event))
+        if passed.is_some() {
+            self.cursor = passed;
+        }
+        received
     }
 
-    fn change(&mut self, kind: ChangeKind, line: Line) -> Option<Event> {
+    fn change(&mut self, kind: ChangeKind, line: Line) -> Result<Option<Event>, Stop> {
+        let row = Row::try_from(line.fields).map_err(|_why| Stop::Malformed)?;
         let position = (line.index, line.seq);
         if !line.initial && !self.has_units {
             if self.returned.get(&line.group).is_some_and(|newest| *newest >= position) {
-                return None;
+                return Ok(None);
             }
             self.returned.insert(line.group, position);
         }
-        Some(Event::Change(Change {
+        Ok(Some(Event::Change(Change {
             kind,
-            row: line.fields.row()?,
-            previous: line.previous.and_then(Fields::row),
+            row,
+            previous: line.previous,
             group: line.group,
             index: line.index,
             seq: line.seq,
             initial: line.initial,
             cursor: line.cursor,
-        }))
+        })))
     }
 
     /// Whether the watch can resume from its position.

@@ -5,7 +5,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Call, Client, ClientError, Fields, ScanRequest};
+use super::{Call, Client, ClientError, ScanRequest};
 use crate::Row;
 
 /// A page of a scan of a namespace of the type `map`.
@@ -29,7 +29,7 @@ struct MapItem {
     #[serde(default)]
     field_types: Value,
     #[serde(flatten)]
-    fields: Fields,
+    row: Row,
 }
 
 impl Client {
@@ -47,8 +47,7 @@ impl Client {
         let path = request.path(self, ns, "value", request.limit, cursor);
         let body: MapPageBody =
             self.call(Call::read(format!("{path}&field_types=1"))).await?.json()?;
-        let maps =
-            body.items.into_iter().filter_map(|item| Some((item.fields.row()?, item.field_types)));
+        let maps = body.items.into_iter().map(|item| (item.row, item.field_types));
         Ok(MapPage { maps: maps.collect(), next: body.next })
     }
 }

@@ -5,7 +5,8 @@ use crate::call::{Call, Target};
 
 const HOME_LEASE: &str = r#"{"id":"0903f00000000001","ttl_ms":60000,"expires_in_ms":60000}"#;
 const SHARED_LEASE: &str = r#"{"id":"0901f00000000001","ttl_ms":60000,"expires_in_ms":60000}"#;
-const FREE_LOCK: &str = r#"{"name":"job","holder":null,"waiting":0}"#;
+/// A free lock, and also an empty page.
+const FREE_LOCK: &str = r#"{"name":"job","holder":null,"waiting":0,"items":[]}"#;
 
 /// Starts two servers that give the same response to every request, and name the second as the leader.
 async fn follower_and_leader(body: &'static str) -> (Client, Script, Script) {

@@ -333,3 +333,32 @@ async fn refused_batch_says_why_it_waits_and_makes_no_hasty_last_try() {
         assert_eq!(*NOTES.lock(), vec!["full (overloaded, HTTP 503)"; notes]);
     }
 }
+
+/// Returns the fields of rows that cannot be decoded.
+fn malformed_rows() -> [&'static str; 3] {
+    [r#""value":"v""#, r#""key64":"?","value":"v""#, r#""key":"b","value64":"?""#]
+}
+
+#[tokio::test]
+async fn watch_never_passes_a_change_that_it_cannot_decode() {
+    for fields in malformed_rows() {
+        let malformed = put("b", 6, 0).replace(r#""key":"b","value":"v""#, fields);
+        let first = vec![put("a", 5, 0), malformed, put("c", 7, 0)];
+        let second = vec![put("b", 6, 0), put("c", 7, 0), put("d", 8, 0)];
+        let (url, script) = serve(vec![Step::Lines(first, true), Step::Lines(second, true)]).await;
+        let events = take(&client(&[&url], 60_000), WatchRequest::default(), 3).await;
+        assert_eq!(keys(&events), ["a", "b", "c"], "{fields}");
+        assert_eq!(*script.queries.lock(), ["since=now", "since=c5"], "{fields}");
+    }
+}
+
+#[tokio::test]
+async fn page_with_a_row_that_cannot_be_decoded_fails() {
+    for fields in malformed_rows() {
+        let body = format!(r#"{{"items":[{{"key":"a"}},{{{fields}}}]}}"#).leak();
+        let (url, _script) = serve(vec![Step::Answer(200, body)]).await;
+        let page =
+            client(&[&url], 60_000).scan_page("default", &ScanRequest::default(), None).await;
+        assert!(matches!(page, Err(ClientError::Strange { .. })), "{fields}: {page:?}");
+    }
+}

@@ -7,7 +7,7 @@
 use async_stream::stream;
 use futures_util::Stream;
 
-use super::{Event, Line, Position, Received, Since, StatusSender, WatchRequest};
+use super::{Event, Line, Position, Received, Since, StatusSender, Stop, WatchRequest};
 use crate::call::Call;
 use crate::keys::invalid;
 use crate::lines::Lines;
@@ -27,16 +27,15 @@ pub(crate) struct ReceiveOptions {
 /// Returns the next event of a connection, or why there is none.
 async fn next_event(lines: &mut Lines, position: &mut Position) -> Result<Received, ClientError> {
     while let Some(line) = lines.next().await? {
-        let Ok(line) = serde_json::from_slice::<Line>(&line) else {
-            return Err(ClientError::Strange {
-                endpoint: lines.endpoint().to_owned(),
-                status: 200,
-            });
-        };
-        match position.take(line) {
+        let line = serde_json::from_slice::<Line>(&line).map_err(|_why| Stop::Malformed);
+        match line.and_then(|line| position.take(line)) {
             Ok(Some(received)) => return Ok(received),
             Ok(None) => {}
-            Err(()) => break,
+            Err(Stop::Ended) => break,
+            Err(Stop::Malformed) => {
+                let endpoint = lines.endpoint().to_owned();
+                return Err(ClientError::Strange { endpoint, status: 200 });
+            }
         }
     }
     let reason = "it closed the stream".to_owned();
