@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::keys::patch::{json_patch, no_sets, one_of};
 use crate::request::error::HttpError;
-use crate::request::exact::Exact;
+use crate::request::exact::{Exact, decimal_of};
 use crate::request::parse::{base64_any, base64url, etag, key_ttl, lease_id, media_type};
 use tetrarch_model::{Cmp, Decimal, KeyExpiry, Patch, ReturnRow, WriteOp};
 use tetrarch_service::{Comparison, Condition, KeyRequest, KeyStep, KeyTest, Step};
@@ -231,13 +231,7 @@ fn lock_comparison(mut condition: wire::TxnCondition) -> Result<Comparison, Http
 /// Returns the number of a condition with the digits that were written.
 fn compared_number(written: Option<&str>, read: &serde_json::Number) -> Result<Decimal, HttpError> {
     let text = written.map_or_else(|| read.to_string(), str::to_owned);
-    // A number with an exponent is written out, unless that may round it.
-    let written_out = || {
-        let digits =
-            text.bytes().take_while(|byte| !b"eE".contains(byte)).filter(u8::is_ascii_digit);
-        read.as_f64().filter(|_| digits.count() <= 15)?.to_string().parse().ok()
-    };
-    text.parse().ok().or_else(written_out).ok_or_else(|| {
+    decimal_of(&text).ok_or_else(|| {
         HttpError::invalid(format!(
             "value: {text:.60} has more than 38 digits, or more than 18 after the point"
         ))

@@ -54,7 +54,7 @@ pub(crate) async fn txn(
     check_txn_text(&body)?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let parsing = reserve_parsing(state, request_ctx, &body).await?;
-    let (txn, then, otherwise) = parse_txn(parse_json(&body)?, &ExactTxn::of(&body))?;
+    let (txn, then, otherwise) = parse_txn(parse_json(&body)?, &ExactTxn::of(&body)?)?;
     drop(parsing);
     request_ctx.audit.transaction(operations_of(&txn));
     if let Some(trace) = parts.extensions.get::<KeyTrace>() {

@@ -4,8 +4,8 @@
 //! members by name. A patch is therefore taken from the text itself, without the spaces between its
 //! parts.
 //!
-//! Relies on its callers to have parsed the same text as an operation before. For what cannot be
-//! read here the caller's parsed value is used.
+//! Promises: a number keeps all its digits, or is refused. Relies on its callers to have parsed the
+//! same text as an operation before.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use super::error::HttpError;
 use tetrarch_model::Decimal;
 use tetrarch_wire::Amount;
 
@@ -66,8 +67,8 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de Raw
 
 impl<'a> Exact<'a> {
     /// Reads the members of an operation from its text.
-    pub(crate) fn of(text: &'a [u8]) -> Self {
-        serde_json::from_slice(text).unwrap_or_default()
+    pub(crate) fn of(text: &'a [u8]) -> Result<Self, HttpError> {
+        parse_object(text)
     }
 
     /// Returns the text of `merge`.
@@ -88,7 +89,7 @@ impl<'a> Exact<'a> {
         written.unwrap_or_else(|| read.to_string().into())
     }
 
-    /// Returns the amounts `add`, `max` and `min`, as text if they were written as decimal numbers.
+    /// Returns the amounts `add`, `max` and `min`, each number as text.
     pub(crate) fn amounts(&self, read: [Option<Amount>; 3]) -> [Option<Amount>; 3] {
         let [add, max, min] = read;
         [amount(self.add, add), amount(self.max, max), amount(self.min, min)]
@@ -97,8 +98,8 @@ impl<'a> Exact<'a> {
 
 impl<'a> ExactTxn<'a> {
     /// Reads the operations of a transaction from its text.
-    pub(crate) fn of(text: &'a [u8]) -> Self {
-        serde_json::from_slice(text).unwrap_or_default()
+    pub(crate) fn of(text: &'a [u8]) -> Result<Self, HttpError> {
+        parse_object(text)
     }
 
     /// Returns the text of the value of the condition at a position.
@@ -107,12 +108,36 @@ impl<'a> ExactTxn<'a> {
     }
 }
 
-fn amount(written: Option<&RawValue>, read: Option<Amount>) -> Option<Amount> {
-    let is_decimal = |text: &&str| text.parse::<Decimal>().is_ok();
-    match (read, written.map(RawValue::get).filter(is_decimal)) {
-        (Some(Amount::Number(_)), Some(text)) => Some(Amount::Text(text.to_owned())),
-        (read, _) => read,
+/// Parses an object. serde reads a struct from an array too, whose members would be at other positions here.
+fn parse_object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T, HttpError> {
+    let refusal = || HttpError::invalid("each operation and condition must be a JSON object");
+    if !text.trim_ascii_start().starts_with(b"{") {
+        return Err(refusal());
     }
+    serde_json::from_slice(text).map_err(|_array| refusal())
+}
+
+fn amount(written: Option<&RawValue>, read: Option<Amount>) -> Option<Amount> {
+    let (Some(Amount::Number(_)), Some(written)) = (&read, written) else { return read };
+    let text = match decimal_of(written.get()) {
+        Some(decimal) => decimal.to_string(),
+        // The caller refuses it.
+        None => written.get().to_owned(),
+    };
+    Some(Amount::Text(text))
+}
+
+/// Returns the value of a JSON number, which may have an exponent; `None` if it would be rounded.
+pub(crate) fn decimal_of(number: &str) -> Option<Decimal> {
+    if let Ok(decimal) = number.parse() {
+        return Some(decimal);
+    }
+    let mantissa = number.split(['e', 'E']).next()?;
+    let digits = mantissa.replace(['-', '.'], "");
+    let significant = digits.trim_matches('0').len();
+    let float: f64 = number.parse().ok()?;
+    let is_exact = significant == 0 || (significant <= f64::DIGITS as usize && float.is_normal());
+    is_exact.then(|| float.to_string())?.parse().ok()
 }
 
 /// Removes the spaces between the parts of a JSON text, and changes nothing else.
@@ -142,10 +167,15 @@ mod tests {
     fn a_patch_is_taken_as_it_was_written() {
         let text =
             br#"{"patch":"k","merge":{ "z" : 2.50, "a": 98765432109876543210987, "s": "a \" b" }}"#;
-        let merge = Exact::of(text).merge(&Value::Null);
+        let merge = Exact::of(text).unwrap().merge(&Value::Null);
         assert_eq!(merge, &br#"{"z":2.50,"a":98765432109876543210987,"s":"a \" b"}"#[..]);
-        assert_eq!(Exact::of(br#"{"patch":"k","merge":null}"#).merge(&json!(1)), &b"null"[..]);
-        assert_eq!(Exact::of(b"nothing").merge(&json!({"a":1})), &br#"{"a":1}"#[..]);
+        assert_eq!(
+            Exact::of(br#"{"patch":"k","merge":null}"#).unwrap().merge(&json!(1)),
+            &b"null"[..]
+        );
+        for array in ["[1.5]", r#"{"fields":{"a":[1.5,null]}}"#] {
+            assert!(Exact::of(array.as_bytes()).is_err(), "{array}");
+        }
     }
 
     #[test]
@@ -156,9 +186,8 @@ mod tests {
             _ => None,
         };
         let read = [number(json!(2.5)), number(json!(1e3)), Some(Amount::Text("7.0".into()))];
-        let [_, max, min] = read.clone();
-        let exact = Exact::of(text).amounts(read);
-        assert_eq!(exact, [Some(Amount::Text("2.50".into())), max, min]);
+        let exact = Exact::of(text).unwrap().amounts(read);
+        assert_eq!(exact, ["2.50", "1000", "7.0"].map(|text| Some(Amount::Text(text.into()))));
     }
 
     fn documents() -> impl Strategy<Value = Value> {

@@ -68,7 +68,11 @@ pub(super) fn parse_line(mode: NamespaceMode, text: &Bytes) -> Parsed {
     };
     let id = line.id.take();
     let is_patch = line.op.patch.is_some() || line.op.patch64.is_some();
-    let exact = if is_patch { Exact::of(text) } else { Exact::default() };
+    let exact = match is_patch.then(|| Exact::of(text)) {
+        Some(Ok(exact)) => exact,
+        Some(Err(error)) => return (id, Err(error)),
+        None => Exact::default(),
+    };
     let step = match mode {
         NamespaceMode::Eventual => {
             write_requests::line(line, &exact).map(|(key, step)| ParsedOp::Eventual(key, step))

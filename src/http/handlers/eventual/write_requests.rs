@@ -36,7 +36,7 @@ pub(super) fn patch(headers: &HeaderMap, body: &Bytes) -> Result<KeyChange, Http
                 .map_err(|error| invalid(format!("the body is not a kv-op: {error}")))?;
             let KvOp { add, max, min, append, set_add, set_remove, fields } = op;
             check_single_member(max.is_some() || min.is_some() || append.is_some())?;
-            exactly_one(add, set_add, set_remove, fields, &Exact::of(body))
+            exactly_one(add, set_add, set_remove, fields, &Exact::of(body)?)
         }
     }
 }
@@ -221,7 +221,7 @@ mod tests {
         let op: KvOp = serde_json::from_str(body).unwrap();
         check_single_member(op.max.is_some() || op.min.is_some() || op.append.is_some())
             .and_then(|()| {
-                let exact = Exact::of(body.as_bytes());
+                let exact = Exact::of(body.as_bytes())?;
                 exactly_one(op.add, op.set_add, op.set_remove, op.fields, &exact)
             })
             .map_err(|error| error.code.status())

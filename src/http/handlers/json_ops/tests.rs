@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn read(json: &str) -> Result<(Verb, KeyStep), HttpError> {
-    parse_op(serde_json::from_str(json).unwrap(), &Exact::of(json.as_bytes()), &Condition::None)
+    parse_op(serde_json::from_str(json).unwrap(), &Exact::of(json.as_bytes())?, &Condition::None)
 }
 
 #[test]
@@ -55,6 +55,9 @@ fn operation_needs_exactly_one_verb() {
         r#"{"patch":"a","merge":{},"json":[]}"#,
         r#"{"patch":"a","json":[{"op":"fly"}]}"#,
         r#"{"patch":"a","add":1e300}"#,
+        r#"{"patch":"a","add":1e-400}"#,
+        r#"{"patch":"a","add":1.00000000000000000001}"#,
+        r#"{"patch":"a","max":1.00000000000000001e3}"#,
         r#"{"patch":"a","add":"five"}"#,
     ] {
         let status = read(json).unwrap_err().code.status();

@@ -79,7 +79,7 @@ impl Kind {
                     .map_err(|error| invalid(format!("the body is not a kv-op: {error}")))?;
                 let KvOp { add, max, min, append, set_add, set_remove, fields } = op;
                 no_sets(set_add.is_some() || set_remove.is_some() || fields.is_some())?;
-                one_of(Exact::of(body).amounts([add, max, min]), append)
+                one_of(Exact::of(body)?.amounts([add, max, min]), append)
             }
         }
     }
@@ -140,30 +140,18 @@ pub(crate) fn one_of(
     }
 }
 
-/// Returns a number exactly as it was written. Numbers that JSON parsers may round must be sent as
-/// text.
+/// Returns an amount of [`Exact::amounts`] as a decimal number.
 fn decimal(name: &str, amount: &Amount) -> Result<Decimal, HttpError> {
     let text = match amount {
         Amount::Text(text) => text.clone(),
-        Amount::Number(number) => match (number.as_i64(), number.as_u64(), number.as_f64()) {
-            (Some(_), _, _) | (_, Some(_), _) => number.to_string(),
-            (_, _, Some(float)) if exact(float) => format!("{float}"),
-            _ => {
-                let detail = format!(
-                    "{name}: write the number as text, so that it stays exact; it can have 38 digits, 18 of them decimals"
-                );
-                return Err(invalid(detail));
-            }
-        },
+        Amount::Number(number) => number.to_string(),
     };
-    text.parse()
-        .map_err(|_fault| invalid(format!("{name}: {text:?} is not a decimal number in range")))
-}
-
-/// Returns whether the shortest text of a number has no more digits than every double preserves.
-fn exact(float: f64) -> bool {
-    let text = format!("{float}");
-    float.is_finite() && text.bytes().filter(u8::is_ascii_digit).count() <= 15
+    text.parse().map_err(|_fault| {
+        invalid(format!(
+            "{name}: {text:.60} cannot be kept exactly: write it without an exponent, with at most 38 digits, \
+             18 of them after the point"
+        ))
+    })
 }
 
 pub(crate) fn not_json(error: &serde_json::Error) -> HttpError {
