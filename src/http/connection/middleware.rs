@@ -454,7 +454,7 @@ fn counted(
 }
 
 fn generate_request_id(number: u64) -> (RequestId, HeaderValue) {
-    let value = formatted(format_args!("{number:016x}")).expect("hex digits are a header value");
+    let value = formatted(format_args!("{number:016x}"));
     (RequestId::Generated(number), value)
 }
 

@@ -1,7 +1,7 @@
 //! Leases: grant, read, renew, end.
 
 use axum::extract::Request;
-use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use bytes::Bytes;
 
@@ -12,6 +12,7 @@ use crate::request::access::check_known;
 use crate::request::body::read_json_and_bytes;
 use crate::request::context::{RequestContext, record_group};
 use crate::request::error::HttpError;
+use crate::request::header_text::formatted;
 use crate::request::idempotency;
 use crate::request::parse::accept::Prefer;
 use crate::request::parse::time::duration_of;
@@ -46,9 +47,8 @@ pub(crate) async fn grant(
     let granted = state.service.lease_grant(ttl, near, context).await?;
     request_ctx.audit.detail("lease", &granted.id.to_string());
     let mut response = granted_lease(StatusCode::CREATED, &granted, state, request_ctx);
-    if let Ok(location) = HeaderValue::try_from(format!("{LEASES_PATH}/{}", granted.id)) {
-        response.headers_mut().insert(header::LOCATION, location);
-    }
+    let location = formatted(format_args!("{LEASES_PATH}/{}", granted.id));
+    response.headers_mut().insert(header::LOCATION, location);
     Ok(response)
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequestParts, Path, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::response::Response;
 
 use super::keys::envelope::json;
@@ -18,6 +18,7 @@ use crate::request::access::check_namespace;
 use crate::request::body::read_json_and_bytes;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
+use crate::request::header_text::{formatted, url_text};
 use crate::request::idempotency;
 use crate::request::parse::refuse_query;
 use crate::request::parse::time::{duration_text, history_of};
@@ -76,8 +77,8 @@ pub(crate) async fn create(
     let status = if made.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response =
         namespace_response(status, &view(&made.view), made.replayed, state, request_ctx);
-    let location = HeaderValue::try_from(format!("{NAMESPACES_PATH}/{}", made.view.name));
-    if let (true, Ok(location)) = (made.created, location) {
+    if made.created {
+        let location = formatted(format_args!("{NAMESPACES_PATH}/{}", url_text(&made.view.name)));
         response.headers_mut().insert(header::LOCATION, location);
     }
     Ok(response)

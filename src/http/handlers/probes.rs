@@ -11,6 +11,7 @@ use crate::ApiState;
 use crate::request::access::{knows_all_namespaces, knows_namespace};
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
+use crate::request::header_text::formatted;
 use crate::request::parameters::query::{SERVED_NAMESPACE, SERVES};
 use crate::request::parse::accept::Accept;
 use tetrarch_placement::Mode;
@@ -46,9 +47,8 @@ pub(crate) async fn livez(
 
 /// Adds the id of the node's cluster to a response, if the node knows it.
 pub(crate) fn name_cluster(state: &ApiState, response: &mut Response) {
-    let id = state.service.catalog().map(|catalog| catalog.cluster.to_string());
-    if let Some(id) = id.and_then(|id| HeaderValue::try_from(id).ok()) {
-        response.headers_mut().insert(KV_CLUSTER, id);
+    if let Some(catalog) = state.service.catalog() {
+        response.headers_mut().insert(KV_CLUSTER, formatted(format_args!("{}", catalog.cluster)));
     }
 }
 

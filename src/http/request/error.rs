@@ -11,6 +11,7 @@ use super::memory::hold;
 use super::response_headers::KvHeaders;
 use crate::ApiState;
 use crate::request::context::RequestContext;
+use crate::request::header_text::formatted;
 use crate::request::parse;
 use crate::request::parse::time::rfc3339;
 use tetrarch_model::LockQueueEntry;
@@ -150,8 +151,8 @@ impl HttpError {
         if let Some(revision) = revision {
             headers.insert(KV_REVISION, HeaderValue::from(revision));
         }
-        if let Some(receipt) = receipt.and_then(|dot| HeaderValue::try_from(dot.to_string()).ok()) {
-            headers.insert(KV_RECEIPT, receipt);
+        if let Some(receipt) = receipt {
+            headers.insert(KV_RECEIPT, formatted(format_args!("{receipt}")));
         }
         self.kv_headers.insert_headers(headers, state, request_ctx);
         response.extensions_mut().insert(self.outcome);

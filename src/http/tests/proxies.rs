@@ -185,3 +185,17 @@ async fn eventual_patch_that_was_tried_elsewhere_is_only_replayed() {
         assert_eq!(again.body, first.body);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn link_and_location_escape_a_url_that_was_sent_as_typed() {
+    let api = both_modes().await;
+    for namespace in ["default", "e"] {
+        let keys = format!("/v1/ns/{namespace}/keys");
+        for number in 0..5 {
+            let made = api.request("PUT", &format!("{keys}/städte/{number}"), "v").await;
+            assert_eq!(made.header("location"), format!("{keys}/st%C3%A4dte/{number}"));
+        }
+        let (found, _) = paged_by_link(&api, format!("{keys}?prefix=städte/&limit=2")).await;
+        assert_eq!(found.len(), 5);
+    }
+}

@@ -77,7 +77,7 @@ mod tests {
     fn only_first_value_of_a_header_is_indexed() {
         let (index, clock) = (HeaderIndex::default(), ManualClock::default());
         let response = |names: &[&'static str]| {
-            let value = formatted(format_args!("a")).unwrap();
+            let value = formatted(format_args!("a"));
             let all = names.iter().map(|name| (HeaderName::from_static(name), value.clone()));
             let mut headers: HeaderMap = all.collect();
             index.prepare(&mut headers, &clock);

@@ -69,15 +69,12 @@ pub(crate) fn row_headers(headers: &mut HeaderMap, group: GroupId, row: &Row) {
     sandbox(headers);
     headers.insert(header::VARY, HeaderValue::from_static("accept"));
     headers.insert(header::ETAG, etag::header_value(tag(group, row)));
-    if let Some(date) = formatted(format_args!("{}", http_date(row.modified_ms))) {
-        headers.insert(header::LAST_MODIFIED, date);
-    }
+    headers
+        .insert(header::LAST_MODIFIED, formatted(format_args!("{}", http_date(row.modified_ms))));
     headers.insert(REVISION, number(row.revision));
     headers.insert(VERSION, number(row.version));
-    if let Some(lease) = row.lease
-        && let Ok(lease) = HeaderValue::try_from(lease.to_string())
-    {
-        headers.insert(KV_LEASE, lease);
+    if let Some(lease) = row.lease {
+        headers.insert(KV_LEASE, formatted(format_args!("{lease}")));
     }
 }
 

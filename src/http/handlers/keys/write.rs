@@ -6,8 +6,6 @@
 //! most as many bytes are buffered as the namespace's limit allows. A condition travels with the
 //! write, and the group that orders the write evaluates it.
 
-use std::borrow::Cow;
-
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
@@ -24,7 +22,7 @@ use crate::handlers::eventual;
 use crate::request::body::read_body;
 use crate::request::context::{RequestContext, record_group};
 use crate::request::error::HttpError;
-use crate::request::header_text::number;
+use crate::request::header_text::{formatted, number, url_text};
 use crate::request::idempotency;
 use crate::request::key_selection::{KeyTarget, key_address, text_or_64};
 use crate::request::memory::{hold, reserve_result};
@@ -110,9 +108,7 @@ pub(crate) fn put_key(
             let mut response = preference.representation(&key, &result, row);
             if created {
                 *response.status_mut() = StatusCode::CREATED;
-                if let Ok(location) = HeaderValue::from_str(&location(&parts)) {
-                    response.headers_mut().insert(header::LOCATION, location);
-                }
+                response.headers_mut().insert(header::LOCATION, location(&parts));
             }
             response
         };
@@ -122,13 +118,14 @@ pub(crate) fn put_key(
 }
 
 /// Returns the URL of the key, without the query parameters that only concern this request.
-pub(crate) fn location(parts: &Parts) -> Cow<'_, str> {
+pub(crate) fn location(parts: &Parts) -> HeaderValue {
+    let path = url_text(parts.uri.path());
     let key64 = parts.uri.query().unwrap_or_default();
     match key64.split('&').find(|pair| TARGET_KEY64.value_in(pair).is_some()) {
         Some(key64) if !parse::names_key(parts.uri.path()) => {
-            format!("{}?{key64}", parts.uri.path()).into()
+            formatted(format_args!("{path}?{}", url_text(key64)))
         }
-        _ => parts.uri.path().into(),
+        _ => formatted(format_args!("{path}")),
     }
 }
 

@@ -80,7 +80,6 @@ const TEXT_BYTES: usize = 24;
 /// Returns the ETag as a header value.
 pub(crate) fn header_value(tag: EntityTag) -> HeaderValue {
     formatted(format_args!("\"{}-{}\"", tag.group, tag.at))
-        .expect("digits and quotes are a header value")
 }
 
 /// Returns the ETag of the envelope as a header value.
