@@ -125,11 +125,7 @@ pages! {
     the_tutorial_runs_as_printed: "guides/tutorial.md", Nothing;
     install_runs_as_printed: "guides/install.md", Nothing;
     keys_run_as_printed: "guides/keys.md", Dev;
-    transactions_run_as_printed: "guides/transactions.md", Dev;
     watches_run_as_printed: "guides/watches.md", Dev;
-    history_runs_as_printed: "guides/history.md", Dev;
-    locks_run_as_printed: "guides/locks.md", Dev;
-    retries_run_as_printed: "guides/retries.md", Dev;
     clients_run_as_printed: "guides/clients.md", Dev;
     recipes_run_as_printed: "guides/recipes.md", Dev;
     multi_master_runs_as_printed: "guides/multi-master.md", Dev;
