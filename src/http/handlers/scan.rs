@@ -24,6 +24,7 @@ use crate::ApiState;
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
+use crate::request::header_text::{formatted, url_text};
 use crate::request::json_text::{JsonText, line};
 use crate::request::key_selection::range_of;
 use crate::request::memory::hold;
@@ -113,7 +114,7 @@ pub(crate) async fn list(
                 .await;
         }
     }
-    let link = scanned.next.as_ref().and_then(|next| link(&parts, next));
+    let link = scanned.next.as_ref().map(|next| link(&parts, next));
     let page = JsonPage {
         items: scanned.items.iter().map(JsonItem).collect(),
         next: scanned.next,
@@ -186,13 +187,14 @@ fn with_headers(
 }
 
 /// Returns a link to the same request with the cursor of the next page (RFC 8288).
-pub(crate) fn link(parts: &Parts, next: &str) -> Option<HeaderValue> {
+pub(crate) fn link(parts: &Parts, next: &str) -> HeaderValue {
     let query = parts.uri.query().unwrap_or_default();
     let kept = query.split('&').filter(|pair| !pair.is_empty() && CURSOR.value_in(pair).is_none());
     let mut all: Vec<&str> = kept.collect();
     let cursor = format!("{}={next}", CURSOR.name());
     all.push(&cursor);
-    HeaderValue::try_from(format!("<{}?{}>; rel=\"next\"", parts.uri.path(), all.join("&"))).ok()
+    let target = format!("{}?{}", parts.uri.path(), all.join("&"));
+    formatted(format_args!("<{}>; rel=\"next\"", url_text(&target)))
 }
 
 /// Returns the room for the cursor in the link of a page that reflects `seen`.
@@ -204,7 +206,7 @@ pub(crate) fn capacity_in_link(
     let mut session = request_ctx.session.clone();
     session.merge(seen);
     let session_bytes = session.to_string().len() + SessionOrigin::TEXT_BYTES_MAX;
-    cursor_capacity(parts, session_bytes + link(parts, "").map_or(0, |link| link.len()))
+    cursor_capacity(parts, session_bytes + link(parts, "").len())
 }
 
 /// Returns a short value as one line of JSON.

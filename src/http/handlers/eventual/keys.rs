@@ -24,6 +24,7 @@ use crate::handlers::keys::patch::Kind;
 use crate::request::access::check_key;
 use crate::request::body::read_body;
 use crate::request::error::{ErrorExtras, HttpError};
+use crate::request::header_text::formatted;
 use crate::request::idempotency;
 use crate::request::key_selection::{KeyTarget, key_address};
 use crate::request::memory::{hold, read_within, reserve_result};
@@ -138,9 +139,7 @@ pub(crate) async fn put(
     };
     if result.created && response.status() != StatusCode::MULTIPLE_CHOICES {
         *response.status_mut() = StatusCode::CREATED;
-        if let Ok(location) = HeaderValue::from_str(&location(&parts)) {
-            response.headers_mut().insert(header::LOCATION, location);
-        }
+        response.headers_mut().insert(header::LOCATION, location(&parts));
     }
     Ok(eventual.write_response(hold(&eventual.state, response, memory), &result))
 }
@@ -251,9 +250,7 @@ impl EventualRequest {
         let written = &result.result;
         let headers = response.headers_mut();
         let mut put = |name: &'static str, value: String| {
-            if let Ok(value) = HeaderValue::try_from(value) {
-                headers.insert(name, value);
-            }
+            headers.insert(name, formatted(format_args!("{value}")));
         };
         put(KV_RECEIPT, written.dot.to_string());
         if matches!(self.namespace.data_type(), DataType::Lww | DataType::Mv) {

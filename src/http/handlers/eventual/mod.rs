@@ -30,6 +30,7 @@ use axum::response::Response;
 use crate::ApiState;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
+use crate::request::header_text::formatted;
 use crate::request::parameters::query::{ACK, MIN_VECTOR, PREV, READ, TTL};
 use crate::request::parse::{Query, namespace_text, text_header};
 use crate::request::response_headers::KvHeaders;
@@ -103,9 +104,7 @@ impl EventualRequest {
         replayed: bool,
     ) -> Response {
         let headers = response.headers_mut();
-        if let Ok(text) = HeaderValue::try_from(vector.to_string()) {
-            headers.insert(KV_VECTOR, text);
-        }
+        headers.insert(KV_VECTOR, formatted(format_args!("{vector}")));
         self.kv_headers(seen, replayed).insert_headers(headers, &self.state, &self.request_ctx);
         response
     }

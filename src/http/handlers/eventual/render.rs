@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::super::keys::envelope::{json_as, sandbox};
 use crate::limits::SIBLINGS_WARN;
+use crate::request::header_text::formatted;
 use crate::request::key_selection::text_or_64;
 use crate::request::parse::accept::Form;
 use crate::request::parse::etag;
@@ -142,9 +143,7 @@ pub(super) fn headers(to: &mut HeaderMap, namespace: NamespaceId, view: &KeyView
     to.insert(header::VARY, HeaderValue::from_static("accept"));
     to.insert(header::ETAG, etag::header_value(tag(namespace, view)));
     let mut put = |name: &'static str, value: String| {
-        if let Ok(value) = HeaderValue::try_from(value) {
-            to.insert(name, value);
-        }
+        to.insert(name, formatted(format_args!("{value}")));
     };
     if let Some(ms) = modified_ms(view) {
         put("last-modified", http_date(ms).to_string());

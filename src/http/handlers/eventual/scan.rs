@@ -133,7 +133,7 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
         Box::pin(eventual.namespace.shorten_cursor(&scan, &mut scanned, capacity_left, &context))
             .await;
     }
-    let link = scanned.next.as_ref().and_then(|next| link(parts, next));
+    let link = scanned.next.as_ref().map(|next| link(parts, next));
     let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, item_form);
     let view = view(eventual, &scanned.vector);
     let rest = ScanPage { next: scanned.next, view, ..ScanPage::default() };
