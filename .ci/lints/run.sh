@@ -15,5 +15,5 @@ mkdir "$tools"/{page,clients}
 cp src/http/ui/*.js "$tools/page"
 cp docs/examples/generated/*.ts tests/clients/*.ts "$tools/clients"
 cd "$tools"
-tsc --allowJs --noEmit --strict false --noImplicitAny --skipLibCheck --target es2023 --lib es2023,dom page/*.js
+tsc --allowJs --noEmit --strict false --noImplicitAny --skipLibCheck --target esnext --lib esnext,dom page/*.js
 grep -lx '// @ts-check' page/*.js | xargs eslint eslint.config.js clients

@@ -38,6 +38,7 @@ const SCRIPT: &str = concat!(
     include_str!("../ui/homes.js"),
     include_str!("../ui/keys.js"),
     include_str!("../ui/key.js"),
+    include_str!("../ui/typed_json.js"),
     include_str!("../ui/editor.js"),
     include_str!("../ui/diff.js"),
     include_str!("../ui/history.js"),

@@ -1,5 +1,8 @@
 // What is shown of one key: its value in an editor, a conflict, and its history.
 
+/** The most characters of the names of a map's counters, and of its sets, that are shown. */
+const FIELD_NAMES_SHOWN_MAX = 500;
+
 function keyPanel() {
   if (!entry.ns) return el("section.sheet", { key: "none" }, el("p.faint", {}, "Choose a key to see its value and history."));
   const name = entry.id === null ? "New key" : keyText(entry.id) || "(the empty key)";
@@ -46,6 +49,7 @@ function editor(name) {
     siblings.length > 0 && siblingValues(isAllowed),
     el("label.field", {}, siblings.length > 0 ? "One value instead of these" : "Value",
       el("textarea", { name: "value", spellcheck: "false", readonly: !isAllowed || entry.isBusy, value: entry.text ?? "", oninput: (event) => type(event.target.value) })),
+    space.type === "map" && fieldTypesNote(row?.field_types ?? {}),
     isNew && !["set", "map"].includes(space.type) && el("label.field", {}, "Content type", el("input", { name: "type", value: entry.type, oninput: (event) => { entry.type = event.target.value; draw(); } })),
     isAllowed && isEventual() && ["lww", "mv"].includes(space.type) && ttlField(),
     fault && el("p.message.warning", { key: "json" }, `The content type is ${entry.type}, but the value is not JSON: ${fault}.`),
@@ -55,6 +59,13 @@ function editor(name) {
       canDelete && el("button.bad", { type: "button", disabled: entry.isBusy, onclick: remove }, "Delete"),
       entry.isBusy && el("span.faint", { role: "status" }, "Waiting for the node…")),
     !isAllowed && el("p.small.faint", {}, `User ${access.user} may read this key and not change it.`));
+}
+
+/** Names the counters and sets of a map, which look like plain numbers and arrays. */
+function fieldTypesNote(types) {
+  const listed = (label, paths) => paths.length > 0 && `${label}: ${shortened(paths.join(", "), FIELD_NAMES_SHOWN_MAX)}. `;
+  return el("p.small.faint", { key: "types" },
+    listed("Counters", fieldsOfType(types, "counter")), listed("Sets", fieldsOfType(types, "set")), "A field that you add here is a plain value.");
 }
 
 /** Shows a value that the page cannot change, and why. */
@@ -76,10 +87,9 @@ function siblingValues(isAllowed) {
 function counter(row, isAllowed, canDelete) {
   const add = (event) => {
     event.preventDefault();
-    const body = JSON.stringify({ add: event.currentTarget.elements.add.value });
-    change({ method: "PATCH", headers: { "content-type": "application/kv-op+json" }, body }, entry.id ?? key64(entry.name), "Added.");
+    change(patchRequest({ add: event.currentTarget.elements.add.value }), entry.id ?? key64(entry.name), "Added.");
   };
-  return [entry.id !== null && el("p.key-name", {}, row?.value ?? "0"), isAllowed && el("form.row", { onsubmit: add, style: "align-items:end" },
+  return [entry.id !== null && (row ? el("p.key-name", {}, row.value) : el("p.message.warning", {}, "This key does not exist.")), isAllowed && el("form.row", { onsubmit: add, style: "align-items:end" },
     entry.id === null && nameField(),
     el("label.field", {}, "Add", el("input", { name: "add", type: "number", required: true, value: "1", "data-own": true })),
     el("button.first", { type: "submit", disabled: entry.isBusy }, "Add"),
@@ -99,7 +109,7 @@ function ttlField() {
 }
 
 function conflict() {
-  const theirs = entry.theirs.isDeleted ? "(deleted)" : (entry.theirs.value ?? "(binary)");
+  const theirs = entry.theirs.isDeleted ? "(deleted)" : (entry.theirs.siblings ?? [entry.theirs]).map((one) => one.value ?? "(binary)").join("\n");
   return el("div.message.warning", { key: "conflict", role: "alert" },
     el("p", {}, el("strong", {}, "Another client has changed this key while you were editing."), entry.theirs.modified && [" Its change is from ", moment(Date.parse(entry.theirs.modified)), "."]),
     el("div.versus", {},

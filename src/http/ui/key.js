@@ -12,6 +12,9 @@ const NOTHING = {
 };
 const entry = { ...NOTHING };
 
+/** What the editor has for a key that does not exist. */
+const NO_VALUE = { value: "", content_type: NOTHING.type };
+
 /** What the user has typed for keys that are not shown now, with the version that the user had seen. */
 const drafts = new Map();
 
@@ -87,6 +90,13 @@ async function readRow(ns, id, signal, isStale = false) {
   }
 }
 
+/** Returns a map with the types of its fields, which only a scan tells; `null` if it does not exist. */
+async function readMap(ns, id, signal) {
+  const end64 = toBase64(new Uint8Array([...fromBase64(id), 0]));
+  const page = await askJson(withQuery(`${spacePath(ns)}/keys`, { start64: id, end64, field_types: "1" }), { signal });
+  return page.items[0] ?? null;
+}
+
 /**
  * Repeats a read until the node answers it, and shows meanwhile why it fails.
  * @param {() => Promise<void>} attempt
@@ -115,23 +125,24 @@ const keyReads = { begun: 0, shown: 0 };
 /** Reads the key. What the user has typed stays. */
 async function read(signal) {
   const number = ++keyReads.begun;
-  const row = await readRow(entry.ns, entry.id, signal, entry.isStale);
+  const row = await (entry.space.type === "map" ? readMap : readRow)(entry.ns, entry.id, signal, entry.isStale);
   if (signal.aborted || number < keyReads.shown) return;
   keyReads.shown = number;
   Object.assign(entry, { isRead: true, age: row?.age ?? null, group: row?.group ?? entry.group, siblings: row?.siblings ?? [], context: row?.context ?? null });
   entry.past?.reload();
   if (!entry.isDirty) {
     Object.assign(entry, { row, theirs: null });
-    edit(row ? (entry.siblings[0] ?? row) : { value: "" });
+    edit(row ? (entry.siblings[0] ?? row) : NO_VALUE);
   } else if (row?.etag !== entry.row?.etag) {
     entry.theirs = row ?? { isDeleted: true };
   }
   draw();
 }
 
-/** Puts a version of the value into the editor, with its type and line ends. */
-function edit({ value = null, content_type: type }) {
-  Object.assign(entry, { text: value, type: type ?? entry.row?.content_type ?? "text/plain", isCrlf: value?.includes("\r\n") ?? false });
+/** Puts a version of the value into the editor, with its type and line ends, unless a text field would change it. */
+function edit({ value = null, content_type: type = "" }) {
+  const text = value === null || isMixed(value) ? null : value;
+  Object.assign(entry, { text, type, isCrlf: text?.includes("\r\n") ?? false });
 }
 
 async function poll(signal) {
@@ -195,7 +206,10 @@ function textToSend() {
 
 function save(event) {
   event?.preventDefault();
-  return putValue(textToSend(), entry.type, "Saved.");
+  if (![entry.text, entry.name ?? ""].every((text) => text.isWellFormed())) return tell("Not saved: the text has half of a character, which UTF-8 cannot store. Type it again.");
+  if (/[^ -~]/.test(entry.type)) return tell("Not saved: a content type has only ASCII characters, as in text/plain.");
+  // For a string, the browser would add a content type of its own.
+  return putValue(new TextEncoder().encode(textToSend()), entry.type, "Saved.");
 }
 
 /** Writes a value, on condition that the key is as the user has seen it. The key keeps its TTL or lease. */
@@ -227,26 +241,13 @@ async function putValue(body, contentType, done) {
 
 /**
  * Returns the write of an eventual key. Such a namespace knows no conditions: the context says which versions the user
- * has seen, and sets and maps get only what has changed, so that what other clients write at the same time stays.
+ * has seen.
  */
 async function eventualWrite(id, isNew) {
   if (isNew && (await readRow(entry.ns, id))) throw "not saved: the key exists already. Search for it to change it";
   const { row, context, space } = entry;
-  if (space.type === "set") {
-    const [before, after] = [parsed(row?.value ?? "[]"), parsed(entry.text)];
-    if (!Array.isArray(after) || after.some((element) => typeof element !== "string")) throw "not saved: a set is a JSON array of strings";
-    const body = { set_add: after.filter((one) => !before.includes(one)), set_remove: before.filter((one) => !after.includes(one)) };
-    return { method: "PATCH", headers: { "content-type": "application/kv-op+json" }, body: JSON.stringify(body) };
-  }
-  if (space.type === "map") {
-    const after = parsed(entry.text);
-    if (!isObject(after)) throw "not saved: a map is a JSON object";
-    const body = JSON.stringify(mergePatch(parsed(row?.value ?? "{}"), after), (_, value) => {
-      if (Number.isInteger(value) && !Number.isSafeInteger(value)) throw "not saved: a browser cannot keep all digits of so long a number. Use `tetrarch kv patch`";
-      return value;
-    });
-    return { method: "PATCH", headers: { "content-type": "application/merge-patch+json" }, body };
-  }
+  if (space.type === "set") return setWrite(row, entry.text);
+  if (space.type === "map") return mapWrite(row, entry.text);
   return { method: "PUT", headers: context ? { "kv-context": context } : {}, query: ttlQuery() };
 }
 
@@ -256,14 +257,6 @@ function ttlQuery() {
   if (wanted) return wanted === "none" ? "" : `&ttl=${encodeURIComponent(wanted)}`;
   // With `keep` alone, a key that has just expired would become permanent.
   return deadline ? `&ttl=keep,${Math.max(TTL_LEFT_MIN_MS, deadline - nodeTime())}ms` : "";
-}
-
-function parsed(text) {
-  try {
-    return JSON.parse(text);
-  } catch (error) {
-    throw `not saved: this is not JSON (${error.message})`;
-  }
 }
 
 /** Returns why the text is not the JSON that its media type promises; `null` if there is no such fault. */
@@ -276,25 +269,6 @@ function jsonFault() {
   } catch (error) {
     return error.message;
   }
-}
-
-const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
-
-/** Returns the merge patch (RFC 7396) that makes one object of another. */
-function mergePatch(before, after) {
-  const patch = {};
-  for (const name of Object.keys(before)) if (!Object.hasOwn(after, name)) patch[name] = null;
-  for (const [name, value] of Object.entries(after)) {
-    const old = Object.hasOwn(before, name) ? before[name] : undefined;
-    if (isObject(value)) {
-      const inner = mergePatch(isObject(old) ? old : {}, value);
-      if (!isObject(old) || Object.keys(inner).length > 0) patch[name] = inner;
-    } else if (JSON.stringify(value) !== JSON.stringify(old)) {
-      if (value === null) throw `not saved: null would delete the field ${name}. Leave the field out if you want that`;
-      patch[name] = value;
-    }
-  }
-  return patch;
 }
 
 async function remove() {
@@ -344,7 +318,7 @@ function decide(isTheirs) {
   Object.assign(entry, { row, theirs: null, message: null });
   if (!isTheirs) return save();
   Object.assign(entry, { isDirty: false, ttl: "" });
-  edit(row ? (row.siblings?.[0] ?? row) : { value: "" });
+  edit(row ? (row.siblings?.[0] ?? row) : NO_VALUE);
   draw();
 }
 
