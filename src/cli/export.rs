@@ -1,14 +1,13 @@
 //! `tetrarch kv export`: writes keys and their values to standard output, as NDJSON or TSV.
 //!
-//! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot. It counts and
-//! reports what a format cannot carry, and each key that differs from the snapshot because its lease ended during the
-//! export.
+//! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot. It fails if a key
+//! would lose its expiry or the types of its fields, unless a flag accepts that. It reports each key that differs from
+//! the snapshot because its lease ended during the export.
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
@@ -18,11 +17,10 @@ use super::input::open;
 use super::lines::text_lines;
 use super::record_ops::USE_NS_EXPORT;
 use super::records::{Format, OCTETS, Record, bytes_of, record_json};
-use super::{CommandError, ConnectionArgs, print, quote, tsv};
+use super::tsv::{self, table};
+use super::{CommandError, ConnectionArgs, print, quote};
 use crate::limits;
-use tetrarch_client::{
-    Client, ClientError, Exported, ExportedWithTtl, Item, MapPage, Row, ScanRequest,
-};
+use tetrarch_client::{Client, Exported, ExportedWithTtl, MapPage, Row, ScanRequest};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{NamespaceView, Sibling};
 
@@ -40,9 +38,16 @@ pub(super) struct ExportArgs {
     /// Exports only keys with this prefix.
     #[arg(long, default_value = "", conflicts_with = "keys")]
     prefix: String,
-    /// The format of the records: ndjson or tsv.
+    /// The format of the records: ndjson, or tsv for spreadsheets.
     #[arg(long, value_enum, default_value = "ndjson")]
     format: Format,
+    /// Writes tsv as key, tab, value, with all bytes unchanged and without a header. A spreadsheet may run such cells
+    /// as formulas. Leaves out media types and the types of a map's fields, and fails for keys that expire.
+    #[arg(long)]
+    raw: bool,
+    /// Writes keys that expire as permanent ones.
+    #[arg(long)]
+    drop_expiry: bool,
     /// Concurrent requests.
     #[arg(long, default_value_t = 64)]
     concurrency: usize,
@@ -59,6 +64,9 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
     if args.format == Format::Deb822 {
         return Err(CommandError::usage("export supports only the formats ndjson and tsv"));
     }
+    if args.raw && args.format != Format::Tsv {
+        return Err(CommandError::usage("--raw applies only to --format tsv"));
+    }
     let client = args.connection.client(env)?;
     // An error is ignored here: the first read meets it again, and reports it.
     let namespace = client.namespace(&args.ns).await.ok();
@@ -69,7 +77,8 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
         Some(path) => source.export_named(path, &mut output).await?,
         None => source.export_all(&mut output).await?,
     }
-    let ExportOutput { newer, missing, unread, .. } = output;
+    output.begin(&args);
+    let ExportOutput { newer, missing, .. } = output;
     if newer > 0 {
         print::note(format!(
             "{newer} keys got another TTL or lease during the export, and have their newer value: the deadline of \
@@ -81,38 +90,7 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
             "{missing} keys were left out, since they expired or were deleted during the export"
         ));
     }
-    if output.types + output.expiries > 0 {
-        let ExportOutput { types, expiries, .. } = output;
-        print::note(format!(
-            "tsv carries only keys and values: {types} media types and the expiry of {expiries} keys were left \
-             out; --format ndjson includes them"
-        ));
-    }
-    if let untyped @ 1.. = output.untyped_maps {
-        let advice = match args.format {
-            Format::Ndjson => {
-                format!("the node did not tell their types; upgrade it, or {USE_NS_EXPORT}")
-            }
-            _ => "--format ndjson keeps them".to_owned(),
-        };
-        print::note(format!(
-            "warning: any counters and sets in {untyped} maps would be imported as plain values: {advice}"
-        ));
-    }
-    if output.omitted > 0 {
-        let omitted = output.omitted;
-        let text = format!(
-            "{omitted} records were left out, since a tab or newline in the key or a newline in the value \
-             ends it in tsv; use --format ndjson for them"
-        );
-        return Err(CommandError::failed(text));
-    }
-    if unread > 0 {
-        let text = format!(
-            "{unread} keys were left out, since their TTLs changed too fast: export them with --keys"
-        );
-        return Err(CommandError::failed(text));
-    }
+    output.check_complete()?;
     if missing > 0 && args.keys.is_some() {
         return Err(CommandError::not_found(format!("{missing} keys do not exist")));
     }
@@ -122,13 +100,12 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
 /// The output and the counts of what its format could not carry.
 #[derive(Debug, Default)]
 struct ExportOutput {
-    tsv: tsv::Writer,
-    /// Records that were left out.
+    has_begun: bool,
+    raw: tsv::Writer,
+    /// Records that `--raw` has left out for a tab or a newline.
     omitted: u64,
-    /// Media types that were left out.
-    types: u64,
-    /// Keys whose expiry was left out.
-    expiries: u64,
+    /// Records that `--raw` has left out because they expire.
+    expiring: u64,
     /// Keys with a later value than that of the snapshot.
     newer: u64,
     missing: u64,
@@ -139,7 +116,45 @@ struct ExportOutput {
 }
 
 impl ExportOutput {
-    fn add_map(&mut self, row: Row, field_types: Value) {
+    /// Fails if records were left out, or lack something that an import needs.
+    fn check_complete(&self) -> Result<(), CommandError> {
+        let Self { omitted, expiring, unread, untyped_maps, .. } = *self;
+        let mut faults = Vec::new();
+        if omitted > 0 {
+            faults.push(format!(
+                "{omitted} records were left out, since a tab or newline in the key or a newline in the value \
+                 ends it: export without --raw"
+            ));
+        }
+        if expiring > 0 {
+            faults.push(format!(
+                "{expiring} keys were left out, since they expire: export without --raw, or as permanent keys \
+                 with --drop-expiry"
+            ));
+        }
+        if unread > 0 {
+            faults.push(format!(
+                "{unread} keys were left out, since their TTLs changed too fast: export them with --keys"
+            ));
+        }
+        if untyped_maps > 0 {
+            faults.push(format!(
+                "any counters and sets in {untyped_maps} maps would be imported as plain values, since the node \
+                 did not tell their types: upgrade it, or {USE_NS_EXPORT}"
+            ));
+        }
+        if faults.is_empty() { Ok(()) } else { Err(CommandError::failed(faults.join("\n"))) }
+    }
+
+    /// Writes the header of TSV, unless that was done. An export that fails at once has none.
+    fn begin(&mut self, args: &ExportArgs) {
+        let has_begun = std::mem::replace(&mut self.has_begun, true);
+        if !has_begun && args.format == Format::Tsv && !args.raw {
+            print::bytes(table::HEADER.as_bytes());
+        }
+    }
+
+    fn add_map(&mut self, row: Row, field_types: Value, args: &ExportArgs) {
         let has_types = field_types.as_object().is_some_and(|types| !types.is_empty());
         let record = Record {
             key: row.key,
@@ -148,7 +163,7 @@ impl ExportOutput {
             field_types: has_types.then_some(field_types),
             ..Record::default()
         };
-        self.write(&record, Format::Ndjson);
+        self.write(record, args);
     }
 
     fn add(&mut self, key: ExportedWithTtl, args: &ExportArgs) -> Result<(), CommandError> {
@@ -163,10 +178,9 @@ impl ExportOutput {
                     content_type: row.content_type.filter(|text| text != OCTETS),
                     expires_at_ms,
                     ttl_ms,
-                    is_leased: row.lease.is_some(),
                     ..Record::default()
                 };
-                self.write(&record, args.format);
+                self.write(record, args);
                 return Ok(());
             }
             Exported::Missing(key) => {
@@ -182,17 +196,19 @@ impl ExportOutput {
         Ok(())
     }
 
-    fn write(&mut self, record: &Record, format: Format) {
-        if format == Format::Ndjson {
-            return print::json(&record_json(record));
-        }
-        match self.tsv.record(&record.key, &record.value) {
-            Some(line) => {
-                print::bytes(&line);
-                self.types += u64::from(record.content_type.is_some());
-                self.expiries += u64::from(record.is_leased || record.expires_at_ms.is_some());
-            }
-            None => self.omitted += 1,
+    fn write(&mut self, record: Record, args: &ExportArgs) {
+        self.begin(args);
+        let record = if args.drop_expiry { record.without_expiry() } else { record };
+        if args.format == Format::Ndjson {
+            print::json(&record_json(&record));
+        } else if !args.raw {
+            print::bytes(table::row(&record).as_bytes());
+        } else if record.expires() {
+            self.expiring += 1;
+        } else if let Some(line) = self.raw.record(&record.key, &record.value) {
+            print::bytes(&line);
+        } else {
+            self.omitted += 1;
         }
     }
 }
@@ -225,7 +241,7 @@ impl Source<'_> {
         cursor: Option<&str>,
     ) -> Result<Option<MapPage>, CommandError> {
         let may_have_maps = self.has_maps() || self.namespace.is_none();
-        if !may_have_maps || self.args.format != Format::Ndjson {
+        if !may_have_maps || self.args.raw {
             return Ok(None);
         }
         match self.client.scan_map_page(&self.args.ns, request, cursor).await {
@@ -265,26 +281,13 @@ impl Source<'_> {
             matches!(key.exported, Exported::Value(_, Some(_)) | Exported::Newer(_, Some(_)));
         // Only the deadline of a lease is computed from the clock. A value of an eventual namespace stores its own.
         let has_lease = matches!(&key.exported, Exported::Value(row, _) | Exported::Newer(row, _) if row.lease.is_some());
-        if has_deadline && has_lease && self.args.format == Format::Ndjson {
+        if has_deadline && has_lease && !self.args.drop_expiry {
             self.clock.now().await.map_err(CommandError::failed)?;
         }
-        output.untyped_maps +=
-            u64::from(self.has_maps() && matches!(key.exported, Exported::Value(..)));
+        output.untyped_maps += u64::from(
+            self.has_maps() && !self.args.raw && matches!(key.exported, Exported::Value(..)),
+        );
         output.add(key, self.args)
-    }
-
-    /// Streams the items of a scan. Only an eventual value needs its deadline to show that it expires, so a linearizable
-    /// namespace can be read while the cluster time is unknown.
-    fn items_for_tsv(
-        &self,
-        request: ScanRequest,
-    ) -> BoxStream<'static, Result<(Item, Option<u64>), ClientError>> {
-        let (client, name) = (&self.client, &self.args.ns);
-        if self.namespace.as_ref().is_some_and(|namespace| namespace.mode == "linearizable") {
-            client.scan_stream(name, request).map_ok(|item| (item, None)).boxed()
-        } else {
-            client.scan_stream_with_deadlines(name, request).boxed()
-        }
     }
 
     async fn export_all(&self, output: &mut ExportOutput) -> Result<(), CommandError> {
@@ -294,7 +297,7 @@ impl Source<'_> {
         let mut cursor = None;
         while let Some(page) = self.map_page(&request, cursor.as_deref()).await? {
             for (row, field_types) in page.maps {
-                output.add_map(row, field_types);
+                output.add_map(row, field_types, self.args);
                 bar.inc(1);
             }
             cursor = page.next;
@@ -303,21 +306,7 @@ impl Source<'_> {
                 return Ok(());
             }
         }
-        let keys = match self.args.format {
-            Format::Ndjson => {
-                self.client.export_with_ttls(&self.args.ns, request, self.concurrency()).boxed()
-            }
-            // The format has no deadlines, so no lease is read.
-            _ => {
-                let value = async |(item, deadline_ms)| match item {
-                    Item::Row(row) => {
-                        Ok::<_, ClientError>(Some(Exported::Value(row, deadline_ms).into()))
-                    }
-                    Item::Prefix(_) => Ok(None),
-                };
-                self.items_for_tsv(request).try_filter_map(value).boxed()
-            }
-        };
+        let keys = self.client.export_with_ttls(&self.args.ns, request, self.concurrency()).boxed();
         let mut keys = keys.map_err(|error| CommandError::read(&error));
         while let Some(exported) = keys.try_next().await? {
             self.add(exported, output).await?;
@@ -342,7 +331,7 @@ impl Source<'_> {
         let mut reads = std::pin::pin!(reads.buffered(self.concurrency()));
         while let Some(key) = reads.try_next().await? {
             match key {
-                NamedKey::Map(row, field_types) => output.add_map(row, field_types),
+                NamedKey::Map(row, field_types) => output.add_map(row, field_types, self.args),
                 NamedKey::Other(exported) => self.add(exported, output).await?,
             }
         }

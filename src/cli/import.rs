@@ -145,7 +145,8 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     }
     futures_util::future::join_all(tasks).await;
     import.bar.finish_and_clear();
-    import.finish(env.clock.now().since(started), args.json)
+    import.finish(env.clock.now().since(started), args.json)?;
+    args.source.check_records(import.counts.has_records())
 }
 
 /// Waits until the requests of an import that was killed can take no effect.

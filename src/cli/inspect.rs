@@ -133,9 +133,14 @@ fn note_damage(directory: &NodeDirectory) -> usize {
 }
 
 fn key_json(stored: StoredKey, with_namespace: bool) -> Value {
-    let StoredKey { namespace, key, value, content_type, siblings } = stored;
-    let mut object = record_json(&Record { key, value, content_type, ..Record::default() });
+    let StoredKey { namespace, key, value, content_type, siblings, lease, deadline_ms } = stored;
+    let record =
+        Record { key, value, content_type, expires_at_ms: deadline_ms, ..Record::default() };
+    let mut object = record_json(&record);
     if let Some(fields) = object.as_object_mut() {
+        if let Some(lease) = lease {
+            fields.insert("lease".to_owned(), json!(lease.to_string()));
+        }
         if with_namespace {
             fields.insert("namespace".to_owned(), json!(namespace));
         }

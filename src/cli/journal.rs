@@ -39,8 +39,7 @@ pub(super) struct RecordHash {
 impl RecordHash {
     pub(super) fn of(record: &Record) -> Self {
         let Record { content_type, expires_at_ms, ttl_ms, field_types, .. } = record;
-        let has_attributes =
-            content_type.is_some() || expires_at_ms.is_some() || field_types.is_some();
+        let has_attributes = content_type.is_some() || record.expires() || field_types.is_some();
         let attributes =
             has_attributes.then(|| json!([content_type, expires_at_ms, ttl_ms, field_types]));
         Self {

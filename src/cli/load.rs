@@ -28,7 +28,7 @@ use super::records::Record;
 use super::{CommandError, print, quote};
 use crate::limits::IMPORT_FAILURES_SHOWN;
 use tetrarch_client::{BatchResult, Client, ClientError};
-use tetrarch_runtime::{Env, limits};
+use tetrarch_runtime::Env;
 
 pub(super) use order::WriteOrder;
 
@@ -42,16 +42,20 @@ pub(super) struct Counts {
     repeated: AtomicU64,
     /// Records that had expired before they were written.
     expired: AtomicU64,
-    /// Records that had a lease, whose time to live is not in the input.
-    leased: AtomicU64,
-    /// Records whose deadline is beyond the longest TTL.
-    shortened: AtomicU64,
     /// Records that are not text and may have been read wrongly.
     not_text: AtomicU64,
     /// Responses received from nodes.
     answers: AtomicU64,
     /// The members of the input that were not stored, each with the number of its occurrences.
     ignored: Mutex<BTreeMap<String, u64>>,
+}
+
+impl Counts {
+    /// Whether the input has had a record, with any outcome.
+    pub(super) fn has_records(&self) -> bool {
+        let Self { acknowledged, skipped, malformed, not_applied, unknown, expired, .. } = self;
+        [acknowledged, skipped, malformed, not_applied, unknown, expired].map(of) != [0; 6]
+    }
 }
 
 #[derive(Debug)]
@@ -104,14 +108,8 @@ impl Import {
         self.stopped.lock().is_some() || self.journal_error.lock().is_some()
     }
 
-    /// Counts a record that loses information or may have been read wrongly.
+    /// Counts a record that may have been read wrongly.
     pub(super) fn count_record(&self, record: &Record) {
-        add(&self.counts.leased, u64::from(record.is_leased));
-        let left_ms = record.expires_at_ms.map(|at| at.saturating_sub(self.env.clock.wall_ms()));
-        // The clock of an export may be ahead.
-        let is_cut = left_ms.map(Duration::from_millis)
-            > Some(limits::LEASE_TTL_MAX + Duration::from_secs(3_600));
-        add(&self.counts.shortened, u64::from(is_cut));
         add(&self.counts.not_text, u64::from(record.is_doubtful));
     }
 
@@ -239,23 +237,11 @@ impl Import {
 
     /// Prints notes on records that lost information or may have been read wrongly.
     fn print_notes(&self) {
-        let (leased, not_text) = (of(&self.counts.leased), of(&self.counts.not_text));
+        let not_text = of(&self.counts.not_text);
         let ignored = self.counts.ignored.lock().clone();
         if !ignored.is_empty() {
             let counts: Vec<_> = ignored.iter().map(|(name, n)| format!("{name} {n}")).collect();
             print::note(format!("records with ignored fields: {}", counts.join(", ")));
-        }
-        if leased > 0 {
-            print::note(format!(
-                "{leased} records had a lease without an expiry: their keys no longer expire \
-                 (`kv export` writes the expiry)"
-            ));
-        }
-        if let shortened @ 1.. = of(&self.counts.shortened) {
-            print::note(format!(
-                "warning: {shortened} records have an expires_at_ms beyond the longest TTL, so their keys expire early, \
-                 in 366 days: check that it is in milliseconds, or import them again without it"
-            ));
         }
         if self.target.may_ignore_deadlines() {
             print::note(
@@ -277,7 +263,7 @@ impl Import {
     fn advice(&self, malformed: u64, not_applied: u64, unknown: u64) -> String {
         let again = match &self.journal {
             Some((path, _)) => {
-                format!("run the command again with --resume {} for the rest", path.display())
+                format!("run the command again with --resume {} for the rest", quote::argument(path.display()))
             }
             None => {
                 "run the command again; with --acked FILE a later run can continue with --resume FILE".to_owned()
@@ -293,8 +279,8 @@ impl Import {
         }
         if malformed > 0 {
             advice.push(format!(
-                "{malformed} records are malformed and were skipped: correct their lines, listed \
-                 above, then {again}"
+                "{malformed} records are malformed and were skipped: do what their lines above \
+                 say, then {again}"
             ));
         }
         advice.join("\n")

@@ -18,14 +18,14 @@ use serde_json::Value;
 
 use super::documents::{Documents, Object};
 use super::omissions::{Omissions, UNKNOWN};
+use super::records::expiry::{is_expiry_name, is_set};
 use super::records::{Record, RecordError, bytes_of, check};
 use crate::limits::{IMPORT_DETECTION_ERRORS_MAX, IMPORT_RECORD_BYTES_MAX};
 
 const NO_FLAGS: &str = "Tetrarch stores no flags with a key";
-const NO_SESSION: &str =
-    "keys that a session of Consul holds become ordinary keys, and do not expire";
-const NO_LEASE: &str = "the export lacks the leases' times, so these keys do not expire; \
-                        `tetrarch etcd copy` keeps leases";
+const NO_SESSION: &str = "a session of Consul holds it, which is not imported";
+const NO_LEASE: &str =
+    "it has a lease, whose end is not in the export (`tetrarch etcd copy` keeps leases)";
 const NO_NAMESPACE: &str = "all keys are written to the namespace of --ns";
 const REPLACED: &str = "a key has the character U+FFFD, which Consul exports in place of bytes that \
                         are not UTF-8; the original bytes are not in the export";
@@ -96,17 +96,28 @@ impl Store {
         Ok((key, value))
     }
 
+    /// Returns why the expiry in a member of a record cannot be kept, if it has one.
+    fn expiry_error(self, name: &str, value: &Value) -> Option<String> {
+        match (self, name) {
+            _ if !is_set(value) => None,
+            (Self::Etcd, "lease") => Some(NO_LEASE.to_owned()),
+            (Self::Consul, "Session") => Some(NO_SESSION.to_owned()),
+            _ => {
+                is_expiry_name(name).then(|| format!("its expiry \"{name}\" is no field of {self}"))
+            }
+        }
+    }
+
     /// The reason for which a member of a record is reported; `None` if nothing is lost with it.
     fn loss(self, name: &str, value: &Value) -> Option<&'static str> {
-        let is_set = !(value.is_null() || *value == 0 || *value == "0" || *value == "");
+        let is_set = is_set(value);
         match (self, name) {
             (_, "key" | "value" | "Key" | "Value")
-            | (Self::Consul, "CreateIndex" | "ModifyIndex" | "LockIndex")
-            | (Self::Etcd, "version") => None,
+            | (Self::Consul, "CreateIndex" | "ModifyIndex" | "LockIndex" | "Session")
+            | (Self::Etcd, "version" | "lease") => None,
+            _ if is_expiry_name(name) => None,
             (Self::Etcd, _) if REVISIONS.contains(&name) => None,
-            (Self::Etcd, "lease") => is_set.then_some(NO_LEASE),
             (Self::Consul, "flags" | "Flags") => is_set.then_some(NO_FLAGS),
-            (Self::Consul, "Session") => is_set.then_some(NO_SESSION),
             (Self::Consul, "namespace" | "partition" | "Namespace" | "Partition") => {
                 is_set.then_some(NO_NAMESPACE)
             }
@@ -270,8 +281,9 @@ impl<R: BufRead> ExportRecords<R> {
         let too_long = || format!("longer than {IMPORT_RECORD_BYTES_MAX} bytes");
         let (line, content) = (object.line, object.content.as_ref().ok_or_else(too_long)?);
         let (key, value) = self.store.decode(content)?;
-        let record = check(Record { line, key, value, ..Record::default() })?;
+        let mut record = check(Record { line, key, value, ..Record::default() })?;
         for (name, value) in content.as_object().into_iter().flatten() {
+            record.expiry_error = record.expiry_error.or(self.store.expiry_error(name, value));
             if let Some(why) = self.store.loss(name, value) {
                 self.omissions.ignore(line, name, why);
             }

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use super::deadline_clock::DeadlineTime;
 use super::records::Record;
+use super::source::DROP_EXPIRY;
 use crate::limits::{IMPORT_PATCH_CELLS_MAX, IMPORT_PUT_CELLS_BYTES_MAX};
 use tetrarch_client::{BatchOp, ops, to_text};
 use tetrarch_model::eventual::limits::FIELD_BYTES_MAX;
@@ -29,6 +30,9 @@ use tetrarch_wire::{Amount, FieldOp, FieldOps, Op};
 /// What to do with a key that a record cannot copy.
 pub(super) const USE_NS_EXPORT: &str =
     "copy into an empty namespace with `tetrarch ns export` and `tetrarch ns import --as-new`";
+
+/// By how much the clock of an exporting cluster may be ahead, when a key has the longest TTL.
+const EXPORT_CLOCK_AHEAD_MAX: Duration = Duration::from_secs(3_600);
 
 /// What a record does to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +71,10 @@ fn patch_of(record: &Record, change: Op) -> BatchOp {
 pub(super) fn put_of(record: &Record, time: Option<DeadlineTime>) -> BatchOp {
     let mut op = ops::put(&record.key, &record.value);
     op.content_type.clone_from(&record.content_type);
-    op.ttl = time.and_then(|time| ttl_text(record, time));
+    op.ttl = match record.expires_at_ms {
+        Some(_) => time.and_then(|time| ttl_text(record, time)),
+        None => record.ttl_ms.map(|ms| format!("{}ms", within_ttl_limits(ms))),
+    };
     line(op)
 }
 
@@ -79,6 +86,11 @@ fn ttl_text(record: &Record, time: DeadlineTime) -> Option<String> {
         Some(ttl_ms) if time.resumes_ttls && ttl_ms > left_ms => format!("{left_ms}ms/{ttl_ms}ms"),
         _ => format!("{left_ms}ms"),
     })
+}
+
+fn outlasts_longest_ttl(record: &Record, time: DeadlineTime) -> bool {
+    let left_ms = record.expires_at_ms.map_or(0, |at| at.saturating_sub(time.now_ms));
+    Duration::from_millis(left_ms) > limits::LEASE_TTL_MAX + EXPORT_CLOCK_AHEAD_MAX
 }
 
 fn within_ttl_limits(ms: u64) -> u128 {
@@ -109,9 +121,12 @@ pub(super) fn ops_of(
     time: Option<DeadlineTime>,
 ) -> Result<Vec<BatchOp>, String> {
     match (data_type, &record.field_types) {
-        (Some(name @ ("counter" | "set" | "map")), _) if record.expires_at_ms.is_some() => {
-            Err(format!("a {name} cannot expire: remove expires_at_ms"))
+        (Some(name @ ("counter" | "set" | "map")), _) if record.expires() => {
+            Err(format!("a {name} cannot expire; {DROP_EXPIRY}"))
         }
+        _ if time.is_some_and(|time| outlasts_longest_ttl(record, time)) => Err(format!(
+            "expires_at_ms is beyond the longest TTL, 366 days: check that it is in milliseconds; {DROP_EXPIRY}"
+        )),
         (Some("counter"), _) => {
             let add = Some(amount(&String::from_utf8_lossy(&record.value))?);
             Ok(vec![delete_of(record), patch_of(record, Op { add, ..Op::default() })])

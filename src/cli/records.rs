@@ -1,23 +1,24 @@
 //! The formats of records: NDJSON, `key<TAB>value`, and Debian package stanzas.
 //!
 //! Promises: a malformed record is reported with its line, and reading continues with the next one.
-//! No record longer than the limit is held in memory. NDJSON has the fields `key` and `value`, or
-//! either in base64 with the suffix `64` or `_b64`; only this format carries a media type and an
-//! expiry; members that it does not store are reported. TSV has no escapes: the value is the text
-//! after the first tab. The key of a `deb822` stanza consists of its `Package` and `Version`.
+//! No record longer than the limit is held in memory. NDJSON, and TSV whose header names them, carry a media type and an
+//! expiry. In other TSV the value is the text after the first tab. The key of a `deb822` stanza consists of its `Package`
+//! and `Version`.
+
+pub(super) mod expiry;
+mod json;
 
 use std::io::BufRead;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::lines::{Line, Lines};
-use super::omissions::{Omissions, UNKNOWN};
-use super::tsv;
-use tetrarch_client::from_base64;
+use super::omissions::Omissions;
+use super::tsv::{self, table};
 use tetrarch_runtime::limits;
+
+pub(super) use json::{bytes_of, record_json};
 
 /// The media type of bytes of unknown type.
 pub(super) const OCTETS: &str = "application/octet-stream";
@@ -27,7 +28,7 @@ pub(super) const OCTETS: &str = "application/octet-stream";
 pub(super) enum Format {
     /// One JSON object per line.
     Ndjson,
-    /// Key, tab, value.
+    /// Tab-separated values.
     Tsv,
     /// Stanzas separated by blank lines, as `apt-cache dumpavail` prints them.
     Deb822,
@@ -61,7 +62,7 @@ pub(super) struct Record {
     pub(super) content_type: Option<String>,
     /// The expiry of the key, in milliseconds since 1970.
     pub(super) expires_at_ms: Option<u64>,
-    /// The time that a renewal gives a key with an expiry, in milliseconds.
+    /// The time that a renewal gives the key, in milliseconds. Without `expires_at_ms`, its write gives that too.
     pub(super) ttl_ms: Option<u64>,
     /// The counters and sets of a map, in the shape of its value: `{"home":{"visits":"counter"}}`.
     pub(super) field_types: Option<Value>,
@@ -69,10 +70,20 @@ pub(super) struct Record {
     pub(super) has_earlier: bool,
     /// Whether the import that is being resumed has written the key.
     pub(super) is_in_journal: bool,
-    /// Whether the key had a lease whose end is not recorded.
-    pub(super) is_leased: bool,
+    /// Why the expiry that the input gives the key cannot be kept.
+    pub(super) expiry_error: Option<String>,
     /// Whether the bytes are not text and may have been read wrongly.
     pub(super) is_doubtful: bool,
+}
+
+impl Record {
+    pub(super) const fn expires(&self) -> bool {
+        self.expires_at_ms.is_some() || self.ttl_ms.is_some()
+    }
+
+    pub(super) fn without_expiry(self) -> Self {
+        Self { expires_at_ms: None, ttl_ms: None, expiry_error: None, ..self }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +105,8 @@ pub(super) struct Records<R> {
     is_exact: bool,
     /// Whether a line that is not blank was read.
     has_begun: bool,
+    /// The header of TSV with further columns.
+    table: Option<table::Header>,
     pub(super) omissions: Omissions,
     ended: bool,
 }
@@ -109,12 +122,13 @@ impl<R: BufRead> Records<R> {
             mark: tsv::MarkDetector::default(),
             is_exact: false,
             has_begun: false,
+            table: None,
             omissions: Omissions::default(),
             ended: false,
         }
     }
 
-    /// Creates a reader that takes all bytes unchanged.
+    /// Creates a reader that takes all bytes unchanged, unless they begin with the header that `kv export` writes.
     pub(super) fn raw(input: R, format: Format) -> Self {
         Self { is_exact: true, ..Self::new(input, format, Dialect::default()) }
     }
@@ -130,14 +144,14 @@ impl<R: BufRead> Records<R> {
     fn line_record(&mut self) -> std::io::Result<Option<Result<Record, RecordError>>> {
         loop {
             let first = self.lines.number + 1;
-            let quoted = self.dialect.quoted && !self.is_exact;
+            let quoted = self.table.is_some() || (self.dialect.quoted && !self.is_exact);
             let line = if quoted { self.lines.next_quoted()? } else { self.lines.next()? };
             let line = match line {
                 None => return Ok(None),
                 Some(Line::TooLong) => return Ok(Some(Err(self.too_long()))),
                 Some(Line::Whole(line)) => line,
             };
-            if self.format == Format::Tsv && self.mark.found(&line) {
+            if self.format == Format::Tsv && self.table.is_none() && self.mark.found(&line) {
                 self.is_exact = true;
             }
             let text = match self.is_exact {
@@ -148,15 +162,19 @@ impl<R: BufRead> Records<R> {
                 continue;
             }
             let is_first = !std::mem::replace(&mut self.has_begun, true);
-            if is_first && self.dialect.title {
+            if self.takes_table_header(text, is_first) || (is_first && self.dialect.title) {
                 continue;
             }
             let is_doubtful = !self.is_exact && std::str::from_utf8(text).is_err();
             let pair = |(key, value)| Record { key, value, is_doubtful, ..Record::default() };
-            let parsed = match self.format {
-                Format::Tsv if quoted => tsv::split_quoted(text).map(pair),
-                Format::Tsv => tsv::split(text).map(pair),
-                Format::Ndjson | Format::Deb822 => ndjson(text, first, &mut self.omissions),
+            let parsed = match (self.format, &self.table) {
+                (_, Some(header)) => header.row(text, text.len() < line.len()).and_then(|row| {
+                    let record = json::attributes(&row.fields, first, &mut self.omissions)?;
+                    Ok(Record { key: row.key, value: row.value, is_doubtful, ..record })
+                }),
+                (Format::Tsv, None) if quoted => tsv::split_quoted(text).map(pair),
+                (Format::Tsv, None) => tsv::split(text).map(pair),
+                (_, None) => json::ndjson(text, first, &mut self.omissions),
             };
             if parsed.as_ref().is_ok_and(|record| self.skips_header(first, record, is_first)) {
                 continue;
@@ -170,6 +188,24 @@ impl<R: BufRead> Records<R> {
         }
     }
 
+    /// Returns whether a line is the header of TSV with further columns, which then applies to the following rows. It
+    /// is repeated where exports were concatenated.
+    fn takes_table_header(&mut self, text: &[u8], is_first: bool) -> bool {
+        let is_export = self.lines.number == 1 && text == table::HEADER.trim_end().as_bytes();
+        let may_begin = is_first && (is_export || !self.is_exact);
+        if self.format != Format::Tsv || !(may_begin || self.table.is_some()) {
+            return false;
+        }
+        let Some(header) = table::Header::parse(text) else { return false };
+        self.table = Some(header);
+        true
+    }
+
+    /// Returns whether the input has begun with the header of TSV with further columns.
+    pub(super) const fn is_table(&self) -> bool {
+        self.table.is_some()
+    }
+
     /// Returns whether all further bytes are taken unchanged.
     pub(super) const fn is_exact(&self) -> bool {
         self.is_exact
@@ -177,7 +213,8 @@ impl<R: BufRead> Records<R> {
 
     /// Warns of a TSV record that looks like a title or a header; returns whether it repeats the file's header.
     fn skips_header(&mut self, line: u64, record: &Record, is_first: bool) -> bool {
-        if self.format != Format::Tsv || self.is_exact || self.dialect.has_no_header {
+        let is_certain = self.is_exact || self.is_table() || self.dialect.has_no_header;
+        if self.format != Format::Tsv || is_certain {
             return false;
         }
         let is_header = tsv::is_header(&record.key, &record.value);
@@ -296,108 +333,6 @@ fn field<'a>(stanza: &'a [u8], name: &str) -> Option<&'a [u8]> {
 /// Whether a line looks like a TSV record.
 pub(super) fn seems_tsv(line: &[u8]) -> bool {
     !line.trim_ascii().starts_with(b"{") && line.contains(&b'\t')
-}
-
-/// The reason for which a member of NDJSON is reported; `None` if it is stored, or is metadata that
-/// a write sets anew.
-fn loss(name: &str) -> Option<&'static str> {
-    match name {
-        "key" | "key64" | "key_b64" | "value" | "value64" | "value_b64" | "content_type"
-        | "expires_at_ms" | "lease" | "etag" | "revision" | "created" | "version" | "modified"
-        | "context" | "receipt" | "field_types" => None,
-        "ttl" | "ttl_ms" => Some("a key expires only with expires_at_ms; `kv batch` takes a ttl"),
-        "siblings" => Some("only one value of each key is written"),
-        "namespace" => Some("all keys are written to the namespace of --ns"),
-        "flags" => Some("if the input is from Consul, --format consul decodes its base64"),
-        "mod_revision" => Some("if the input is from etcd, --format etcd decodes its base64"),
-        _ => Some(UNKNOWN),
-    }
-}
-
-fn ndjson(line: &[u8], number: u64, omissions: &mut Omissions) -> Result<Record, String> {
-    let object: Value = serde_json::from_slice(line).map_err(|error| match seems_tsv(line) {
-        true => format!("not JSON: {error}; if a tab separates key and value, use --format tsv"),
-        false => format!("not JSON: {error}"),
-    })?;
-    if !object.is_object() {
-        return Err("not a JSON object; each record must be an object on its own line".to_owned());
-    }
-    let content_type = match object.get("content_type") {
-        None | Some(Value::Null) => None,
-        Some(Value::String(text)) => Some(text.clone()),
-        Some(_) => return Err("content_type is not a string".to_owned()),
-    };
-    let expires_at_ms = match object.get("expires_at_ms") {
-        None | Some(Value::Null) => None,
-        Some(number) => Some(number.as_u64().ok_or("expires_at_ms is not a whole number")?),
-    };
-    if expires_at_ms.is_some_and(|ms| ms < crate::limits::IMPORT_DEADLINE_MS_MIN) {
-        let advice =
-            "give milliseconds, not seconds, and leave it out for a key that does not expire";
-        return Err(format!("expires_at_ms is before 1973: {advice}"));
-    }
-    let ttl_ms = object.get("ttl_ms").and_then(Value::as_u64).filter(|_| expires_at_ms.is_some());
-    let field_types = object.get("field_types").filter(|types| !types.is_null()).cloned();
-    if field_types.as_ref().is_some_and(|types| !types.is_object()) {
-        return Err("field_types is not an object".to_owned());
-    }
-    let (key, value) = (bytes_of(&object, "key")?, bytes_of(&object, "value")?);
-    for (name, _) in object.as_object().into_iter().flatten() {
-        let is_stored = name == "ttl_ms" && ttl_ms.is_some();
-        if let Some(why) = loss(name).filter(|_| !is_stored) {
-            omissions.ignore(number, name, why);
-        }
-    }
-    Ok(Record {
-        key,
-        value,
-        content_type: content_type.filter(|text| text != OCTETS),
-        expires_at_ms,
-        ttl_ms,
-        field_types,
-        is_leased: expires_at_ms.is_none() && object.get("lease").is_some_and(Value::is_string),
-        ..Record::default()
-    })
-}
-
-/// The bytes of a field, given as text, or in base64 with the suffix `64` or `_b64` in its name.
-pub(super) fn bytes_of(object: &Value, name: &str) -> Result<Bytes, String> {
-    let names = [name.to_owned(), format!("{name}64"), format!("{name}_b64")];
-    let mut given = names.iter().filter_map(|name| Some((name, object.get(name)?)));
-    let missing = || format!("there is neither {name} nor {name}_b64");
-    let (found, content) = given.next().ok_or_else(missing)?;
-    if let Some((other, _)) = given.next() {
-        return Err(format!("there are both {found} and {other}"));
-    }
-    match content {
-        Value::String(text) if found == name => Ok(Bytes::from(text.clone())),
-        Value::String(text) => from_base64(text).ok_or_else(|| format!("{found} is not base64")),
-        _ => Err(format!("{found} is not a string")),
-    }
-}
-
-/// Formats a record as an NDJSON line, without the newline.
-pub(super) fn record_json(record: &Record) -> Value {
-    let mut object = serde_json::Map::new();
-    for (name, bytes) in [("key", &record.key), ("value", &record.value)] {
-        match std::str::from_utf8(bytes) {
-            Ok(text) => object.insert(name.to_owned(), json!(text)),
-            Err(_) => object.insert(format!("{name}_b64"), json!(STANDARD.encode(bytes))),
-        };
-    }
-    if let Some(content_type) = &record.content_type {
-        object.insert("content_type".to_owned(), json!(content_type));
-    }
-    if let Some(at) = record.expires_at_ms {
-        object.insert("expires_at_ms".to_owned(), json!(at));
-    }
-    if let Some(ms) = record.ttl_ms {
-        object.insert("ttl_ms".to_owned(), json!(ms));
-    }
-    if let Some(types) = &record.field_types {
-        object.insert("field_types".to_owned(), types.clone());
-    }
-    Value::Object(object)
 }
 
 #[cfg(test)]

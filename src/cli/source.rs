@@ -2,7 +2,8 @@
 //!
 //! Promises: without `--format`, the first record decides whether the input is NDJSON or may be an
 //! export of another store. NDJSON from a pipe, and everything with `--raw`, is returned as it
-//! arrives. Every other input is examined whole before its first record is returned.
+//! arrives. Every other input is examined whole before its first record is returned. A record whose expiry cannot be
+//! kept is an error, unless the user drops all expiries.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -14,9 +15,12 @@ use super::omissions::Omissions;
 use super::other_stores::{Beginning, ExportRecords, Mismatch, Store, beginning, check_all};
 use super::records::{Dialect, Format, Record, RecordError, Records};
 use super::survey::{Refusal, encoding, survey};
-use super::{CommandError, print};
+use super::{CommandError, print, quote};
 use crate::limits::{IMPORT_RECORD_BYTES_MAX, IMPORT_SURVEY_QUIET};
 use tetrarch_runtime::Env;
+
+/// The advice for a record whose expiry cannot be kept.
+pub(super) const DROP_EXPIRY: &str = "--drop-expiry takes all keys as permanent";
 
 type Text = Box<dyn BufRead + Send>;
 
@@ -25,7 +29,7 @@ type Text = Box<dyn BufRead + Send>;
 pub(super) enum InputFormat {
     /// One JSON object per line.
     Ndjson,
-    /// Key, tab, value.
+    /// Key, tab, value; or the columns that a header names.
     Tsv,
     /// Stanzas separated by blank lines, as `apt-cache dumpavail` prints them.
     Deb822,
@@ -69,18 +73,30 @@ pub(super) struct SourceArgs {
     no_header: bool,
     /// Takes every byte unchanged and records as they arrive, without detecting a format, byte-order
     /// mark, encoding, quotation marks or header. Without this flag all of the input is read before
-    /// anything is written, except NDJSON from a pipe.
+    /// anything is written, except NDJSON from a pipe. The header that `kv export` writes still applies.
     #[arg(long)]
     raw: bool,
+    /// Takes all keys as permanent. Without this flag a record fails if its expiry cannot be kept, such as that of a
+    /// key with a lease in an export of etcd.
+    #[arg(long)]
+    drop_expiry: bool,
+    /// Accepts an input without records. Without this flag that is an error, since the export has probably failed.
+    #[arg(long)]
+    allow_empty: bool,
 }
 
 /// The records of an input.
-pub(super) enum Source {
+pub(super) struct Source {
+    parser: Parser,
+    drops_expiry: bool,
+}
+
+enum Parser {
     Lines(Box<Records<Text>>),
     Export(Box<ExportRecords<Text>>),
 }
 
-impl Source {
+impl Parser {
     fn lines(text: Text, format: Format, dialect: Dialect) -> Self {
         Self::Lines(Box::new(Records::new(text, format, dialect)))
     }
@@ -88,12 +104,14 @@ impl Source {
     fn export(text: Text, store: Store) -> Self {
         Self::Export(Box::new(ExportRecords::new(text, store)))
     }
+}
 
+impl Source {
     /// What has been left out of the records so far.
     pub(super) fn omissions(&mut self) -> &mut Omissions {
-        match self {
-            Self::Lines(records) => &mut records.omissions,
-            Self::Export(records) => &mut records.omissions,
+        match &mut self.parser {
+            Parser::Lines(records) => &mut records.omissions,
+            Parser::Export(records) => &mut records.omissions,
         }
     }
 }
@@ -102,10 +120,18 @@ impl Iterator for Source {
     type Item = Result<Record, RecordError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        match self {
-            Self::Lines(records) => records.next(),
-            Self::Export(records) => records.next(),
-        }
+        let read = match &mut self.parser {
+            Parser::Lines(records) => records.next(),
+            Parser::Export(records) => records.next(),
+        };
+        Some(match read? {
+            Ok(record) if self.drops_expiry => Ok(record.without_expiry()),
+            Ok(Record { line, key, expiry_error: Some(why), .. }) => {
+                let reason = format!("key \"{}\": {why}; {DROP_EXPIRY}", quote::key(&key));
+                Err(RecordError { line, reason, last: false })
+            }
+            other => other,
+        })
     }
 }
 
@@ -116,6 +142,7 @@ pub(super) struct Examined {
     encoding: Encoding,
     reader: Reader,
     dialect: Dialect,
+    args: SourceArgs,
 }
 
 impl Examined {
@@ -123,10 +150,10 @@ impl Examined {
     pub(super) fn records(&self) -> Result<Source, CommandError> {
         let text = self.input.text(self.encoding);
         let text = text.map_err(|error| CommandError::file("read", &self.file, &error))?;
-        Ok(match self.reader {
-            Reader::Lines(format) => Source::lines(text, format, self.dialect),
-            Reader::Export(store) => Source::export(text, store),
-        })
+        Ok(self.args.source(match self.reader {
+            Reader::Lines(format) => Parser::lines(text, format, self.dialect),
+            Reader::Export(store) => Parser::export(text, store),
+        }))
     }
 }
 
@@ -161,6 +188,20 @@ impl SourceArgs {
         Ok(())
     }
 
+    /// Fails for an input without records, unless the user expects that.
+    pub(super) fn check_records(self, has_records: bool) -> Result<(), CommandError> {
+        if has_records || self.allow_empty {
+            return Ok(());
+        }
+        Err(CommandError::failed(
+            "the input has no records: check the command that wrote it, or pass --allow-empty if there are no keys",
+        ))
+    }
+
+    const fn source(self, parser: Parser) -> Source {
+        Source { parser, drops_expiry: self.drop_expiry }
+    }
+
     /// Opens the records of a file; `-` is standard input. Fails if the input is ambiguous.
     pub(super) async fn open(self, file: PathBuf, env: &Env) -> Result<Input, CommandError> {
         let path = file.clone();
@@ -186,10 +227,10 @@ impl SourceArgs {
         let reader = self.format.map_or(Reader::Lines(Format::Ndjson), Reader::from);
         if self.raw {
             let text = open_raw(file)?;
-            return Ok(Begun::Arriving(match reader {
-                Reader::Lines(format) => Source::Lines(Box::new(Records::raw(text, format))),
-                Reader::Export(store) => Source::export(text, store),
-            }));
+            return Ok(Begun::Arriving(self.source(match reader {
+                Reader::Lines(format) => Parser::Lines(Box::new(Records::raw(text, format))),
+                Reader::Export(store) => Parser::export(text, store),
+            })));
         }
         if reader != Reader::Lines(Format::Ndjson) || is_file(file)? {
             return Ok(Begun::Whole(None));
@@ -204,7 +245,7 @@ impl SourceArgs {
             text = whole;
         }
         // Each line of NDJSON can be interpreted alone, so a pipe without an end is not buffered.
-        Ok(Begun::Arriving(Source::lines(text, Format::Ndjson, Dialect::default())))
+        Ok(Begun::Arriving(self.source(Parser::lines(text, Format::Ndjson, Dialect::default()))))
     }
 
     fn read_whole(self, file: &Path, pipe: Option<Text>) -> Result<Examined, CommandError> {
@@ -238,6 +279,7 @@ impl SourceArgs {
                         encoding,
                         reader,
                         dialect: Dialect::default(),
+                        args: self,
                     });
                 }
                 Format::Ndjson
@@ -262,6 +304,7 @@ impl SourceArgs {
             encoding,
             reader: Reader::Lines(format),
             dialect: reading.dialect,
+            args: self,
         })
     }
 }

@@ -33,6 +33,7 @@ const ONE_A_LINE: &str = "use --format consul if its values are base64, as in an
                           otherwise write one object per line (`jq -c '.[]'`)";
 const SAY_TSV: &str = "use --format tsv if a tab separates key and value";
 const TITLE: &str = "use --header to skip both, or --no-header if they are records";
+const SAY_HEADER: &str = "use --header to skip it, or --no-header if it is a record";
 const SWAPPED: &str = "put the key column first, or use --no-header if this line is a record";
 
 /// The encoding and dialect of an input.
@@ -54,7 +55,6 @@ pub(super) fn survey(
     format: Format,
     header: Option<bool>,
 ) -> Result<Reading, Refusal> {
-    let refused = |line, why: &str, advice| Refusal::Line { line, why: why.to_owned(), advice };
     let encoding = encoding(input)?;
     let counts = Counts::of(text(input, encoding)?)?;
     let mut dialect = Dialect {
@@ -88,43 +88,80 @@ pub(super) fn survey(
             return Err(refused(number, why, advice));
         }
     }
-    if format == Format::Tsv {
-        dialect.empty_columns = empty_columns(text(input, encoding)?, dialect)?;
-        let columns = Columns::of(text(input, encoding)?, dialect)?;
-        if columns.has_quotes {
-            let mut quoted = Dialect { quoted: true, ..dialect };
-            quoted.empty_columns = empty_columns(text(input, encoding)?, quoted)?;
-            let quotes = Quotes::of(text(input, encoding)?, quoted)?;
-            if quotes.all || quotes.needed {
-                dialect = quoted;
-            }
-            if let (Some((line, why)), true) = (quotes.violation, columns.in_quotes) {
-                return Err(Refusal::Line { line, why, advice: TWO_COLUMNS });
-            }
-        }
-        if !dialect.quoted && columns.lines > 1 && columns.same.is_some_and(|tabs| tabs > 1) {
-            return Err(refused(
-                1,
-                "like all other lines, it has more than two columns",
-                TWO_COLUMNS,
-            ));
-        }
-        let mut records = Records::new(text(input, encoding)?, format, dialect);
-        let Record { line, key, value, .. } =
-            records.next().and_then(Result::ok).unwrap_or_default();
-        let is_exact = records.is_exact();
-        let second = records.next().and_then(Result::ok).unwrap_or_default();
-        dialect.title = header.unwrap_or(!is_exact && tsv::is_header(&key, &value));
-        dialect.has_no_header = header == Some(false);
-        let is_title = header.is_none() && !is_exact && value.trim_ascii().is_empty();
-        if is_title && tsv::is_header(&second.key, &second.value) {
-            return Err(refused(line, "it is a title above the header", TITLE));
-        }
-        if dialect.title && tsv::is_swapped(&key, &value) {
-            return Err(refused(line, "the header has the value before the key", SWAPPED));
-        }
+    if format == Format::Tsv && !is_table(text(input, encoding)?, dialect) {
+        dialect = with_columns(input, encoding, dialect)?;
+        dialect = with_header(text(input, encoding)?, dialect, header)?;
     }
     Ok(Reading { encoding, dialect })
+}
+
+fn refused(line: u64, why: &str, advice: &'static str) -> Refusal {
+    Refusal::Line { line, why: why.to_owned(), advice }
+}
+
+/// Whether TSV begins with a header that names further columns, and so needs no detection.
+fn is_table(text: impl BufRead, dialect: Dialect) -> bool {
+    let mut records = Records::new(text, Format::Tsv, dialect);
+    records.next();
+    records.is_table()
+}
+
+/// Detects the quotation marks and the empty columns of TSV.
+fn with_columns(
+    input: &mut RereadableInput,
+    encoding: Encoding,
+    mut dialect: Dialect,
+) -> Result<Dialect, Refusal> {
+    dialect.empty_columns = empty_columns(text(input, encoding)?, dialect)?;
+    let columns = Columns::of(text(input, encoding)?, dialect)?;
+    if columns.has_quotes {
+        let mut quoted = Dialect { quoted: true, ..dialect };
+        quoted.empty_columns = empty_columns(text(input, encoding)?, quoted)?;
+        let quotes = Quotes::of(text(input, encoding)?, quoted)?;
+        if quotes.all || quotes.needed {
+            dialect = quoted;
+        }
+        if let (Some((line, why)), true) = (quotes.violation, columns.in_quotes) {
+            return Err(Refusal::Line { line, why, advice: TWO_COLUMNS });
+        }
+    }
+    if !dialect.quoted && columns.lines > 1 && columns.same.is_some_and(|tabs| tabs > 1) {
+        return Err(refused(1, "like all other lines, it has more than two columns", TWO_COLUMNS));
+    }
+    Ok(dialect)
+}
+
+/// Decides whether the first line of TSV is a header.
+fn with_header(
+    text: impl BufRead,
+    dialect: Dialect,
+    header: Option<bool>,
+) -> Result<Dialect, Refusal> {
+    if header == Some(false) {
+        return Ok(Dialect { has_no_header: true, ..dialect });
+    }
+    let mut records = Records::new(text, Format::Tsv, dialect);
+    // A malformed record is reported when the input is read again.
+    let Record { line, key, value, .. } = records.next().and_then(Result::ok).unwrap_or_default();
+    let (line, is_exact) = (line.max(1), records.is_exact());
+    let second = records.next().and_then(Result::ok).unwrap_or_default();
+    let has_no_value = !is_exact && value.trim_ascii().is_empty();
+    let second_line = [&second.key[..], b"\t", &second.value].concat();
+    if has_no_value && tsv::table::Header::parse(&second_line).is_some() {
+        return Err(refused(line, "it is a title above the header", "remove it"));
+    }
+    if has_no_value && header.is_none() && tsv::seems_header(&second.key, &second.value) {
+        return Err(refused(line, "it is a title above the header", TITLE));
+    }
+    let seems_header = !is_exact && tsv::seems_header(&key, &value);
+    let title = header.is_some() || (!is_exact && tsv::is_header(&key, &value));
+    if (title || seems_header) && tsv::is_swapped(&key, &value) {
+        return Err(refused(line, "the header has the value before the key", SWAPPED));
+    }
+    if seems_header && !title {
+        return Err(refused(line, "it looks like the names of columns", SAY_HEADER));
+    }
+    Ok(Dialect { title, ..dialect })
 }
 
 fn text(

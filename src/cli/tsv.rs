@@ -1,9 +1,11 @@
-//! The format `key<TAB>value`: its writer, and the variations of spreadsheets.
+//! The format `key<TAB>value`: its writer, and the variations of spreadsheets. [`table`] has TSV with further columns.
 //!
 //! Promises: a written record reads back unchanged. There are no escapes: the value is the text
 //! after the first tab. Records that a reader could take for text saved by a spreadsheet (a header,
 //! quoted columns, another encoding) follow the marker [`EXACT`], after which the reader takes
 //! every byte unchanged. Other readers skip the marker, which is two empty lines.
+
+pub(super) mod table;
 
 use bytes::Bytes;
 
@@ -51,7 +53,8 @@ impl Writer {
 
     fn opens_doubtfully(&self, key: &[u8], value: &[u8]) -> bool {
         let of_text = key.starts_with(b"\"") || key.starts_with("\u{feff}".as_bytes());
-        let is_header = is_header(key, value) || value.trim_ascii().is_empty();
+        let is_table = table::Header::parse(&[key, b"\t", value].concat()).is_some();
+        let is_header = is_table || seems_header(key, value) || value.trim_ascii().is_empty();
         !self.has_begun && (of_text || key.contains(&0) || value.contains(&b'\t') || is_header)
     }
 }
@@ -85,6 +88,18 @@ pub(super) fn is_header(first: &[u8], second: &[u8]) -> bool {
         key.trim_ascii().eq_ignore_ascii_case(b"key")
             && value.trim_ascii().eq_ignore_ascii_case(b"value")
     };
+    names(first, second) || names(second, first)
+}
+
+/// Whether a line has two usual names of columns, in either order.
+pub(super) fn seems_header(first: &[u8], second: &[u8]) -> bool {
+    const KEYS: [&str; 9] =
+        ["key", "keys", "name", "id", "path", "setting", "parameter", "property", "variable"];
+    const VALUES: [&str; 2] = ["value", "values"];
+    let is_among = |cell: &[u8], names: &[&str]| {
+        names.iter().any(|name| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let names = |key, value| is_among(key, &KEYS) && is_among(value, &VALUES);
     names(first, second) || names(second, first)
 }
 

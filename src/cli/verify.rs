@@ -1,10 +1,12 @@
 //! `tetrarch kv verify`: compares the keys of a cluster with an imported file, or with the journal of acknowledged keys
 //! that `kv import --acked` wrote.
 //!
-//! Promises: it reads every key at **every** endpoint, without routing to leaders, and fails on any difference.
+//! Promises: it reads every key at **every** endpoint, without routing to leaders, and fails on any difference. A key
+//! must expire if, and only if, its record in a file does. The time is not compared, since a renewal moves it.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
@@ -13,7 +15,6 @@ use serde_json::json;
 use super::deadline_clock::DeadlineClock;
 use super::import::progress;
 use super::record_ops::{Action, action};
-use super::records::Record;
 use super::source::{self, SourceArgs};
 use super::{CommandError, ConnectionArgs, journal, print, quote};
 use crate::limits;
@@ -34,7 +35,7 @@ pub(super) struct VerifyArgs {
     source: SourceArgs,
     /// The journal that `kv import --acked` wrote, in place of the file.
     #[arg(long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["file", "format", "header", "no_header", "raw"])]
+    #[arg(conflicts_with_all = ["file", "format", "header", "no_header", "raw", "drop_expiry"])]
     acked: Option<PathBuf>,
     /// Concurrent requests at each endpoint.
     #[arg(long, default_value_t = 64)]
@@ -47,21 +48,28 @@ pub(super) struct VerifyArgs {
 /// What a key must hold.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
-    /// The value with this hash.
-    Value(u64),
+    /// The value with this hash. A journal does not tell whether it expires.
+    Value { hash: u64, expires: Option<bool> },
     /// Nothing. The value with this hash has expired, but the end of its lease may take a moment.
     Expired(u64),
 }
 
 impl Expected {
-    fn is_met_by(self, found: Option<&GetResponse>) -> bool {
-        match (self, found) {
-            (Self::Value(_), None) => false,
-            (Self::Value(hash), Some(found)) => journal::hash(&found.value) == hash,
-            (Self::Expired(_), None) => true,
-            (Self::Expired(hash), Some(found)) => {
-                found.lease.is_some() && journal::hash(&found.value) == hash
+    /// Returns how a key that exists differs, if it does.
+    fn difference(self, found: &GetResponse, ttl: Option<Duration>) -> Option<&'static str> {
+        let found_hash = journal::hash(&found.value);
+        let does_expire = found.lease.is_some() || ttl.is_some();
+        match self {
+            Self::Value { hash, .. } if hash != found_hash => Some("has a different value"),
+            Self::Value { expires: Some(true), .. } if !does_expire => {
+                Some("does not expire, but its record does")
             }
+            Self::Value { expires: Some(false), .. } if does_expire => {
+                Some("expires, but its record does not")
+            }
+            Self::Value { .. } => None,
+            Self::Expired(hash) if hash == found_hash && found.lease.is_some() => None,
+            Self::Expired(_) => Some("exists, but its last record has expired or is incomplete"),
         }
     }
 }
@@ -71,6 +79,7 @@ impl Expected {
 struct LastRecord {
     hash: u64,
     expires_at_ms: Option<u64>,
+    expires: bool,
     has_earlier: bool,
 }
 
@@ -78,7 +87,7 @@ impl LastRecord {
     /// Returns `None` for a key that an import leaves alone.
     fn expected(self, now_ms: u64) -> Option<Expected> {
         match action(self.expires_at_ms, self.has_earlier, now_ms) {
-            Action::Write => Some(Expected::Value(self.hash)),
+            Action::Write => Some(Expected::Value { hash: self.hash, expires: Some(self.expires) }),
             Action::Delete => Some(Expected::Expired(self.hash)),
             Action::Skip => None,
         }
@@ -91,10 +100,12 @@ fn read_last_records(mut records: source::Source) -> (HashMap<Vec<u8>, LastRecor
     let mut malformed = 0_usize;
     for record in records.by_ref() {
         match record {
-            Ok(Record { key, value, expires_at_ms, .. }) => {
-                let has_earlier = last.contains_key(&key[..]);
-                let hash = journal::hash(&value);
-                last.insert(key.to_vec(), LastRecord { hash, expires_at_ms, has_earlier });
+            Ok(record) => {
+                let (expires_at_ms, expires) = (record.expires_at_ms, record.expires());
+                let has_earlier = last.contains_key(&record.key[..]);
+                let hash = journal::hash(&record.value);
+                let entry = LastRecord { hash, expires_at_ms, expires, has_earlier };
+                last.insert(record.key.to_vec(), entry);
             }
             Err(bad) => {
                 malformed += 1;
@@ -116,9 +127,10 @@ async fn expected(
     if let Some(path) = &args.acked {
         let acked =
             journal::load(path).map_err(|error| CommandError::file("read", path, &error))?;
+        args.source.check_records(!acked.is_empty())?;
         let keys = acked.into_iter().map(|(key, hash)| match hash {
             journal::NO_VALUE => (key, Expected::Expired(hash.value)),
-            _ => (key, Expected::Value(hash.value)),
+            _ => (key, Expected::Value { hash: hash.value, expires: None }),
         });
         return Ok((keys.collect(), 0));
     }
@@ -126,6 +138,7 @@ async fn expected(
     let input = args.source.open(args.file.clone().unwrap_or_default(), env).await?;
     let records = input.into_records()?;
     let (last, malformed) = env.tasks.blocking(move || read_last_records(records)).await;
+    args.source.check_records(!last.is_empty() || malformed > 0)?;
     let mut now_ms = 0;
     if last.values().any(|record| record.expires_at_ms.is_some()) {
         let clock = DeadlineClock::new(args.connection.client(env)?, env);
@@ -145,7 +158,7 @@ pub(super) async fn verify(args: VerifyArgs, env: &Env) -> Result<(), CommandErr
         let mut checks = std::pin::pin!(
             stream::iter(&acked)
                 .map(async |(key, expected)| {
-                    let response = client.get(ns, key, ReadMode::Usual).await;
+                    let response = client.get_with_ttl(ns, key, ReadMode::Usual).await;
                     bar.inc(1);
                     (key, *expected, response)
                 })
@@ -154,12 +167,11 @@ pub(super) async fn verify(args: VerifyArgs, env: &Env) -> Result<(), CommandErr
         let (mut right, mut missing, mut different, mut failed) = (0_u64, 0_u64, 0_u64, 0_u64);
         while let Some((key, expected, response)) = checks.next().await {
             let (count, what) = match response {
-                Ok(found) if expected.is_met_by(found.as_ref()) => (&mut right, None),
-                Ok(Some(_)) if matches!(expected, Expected::Expired(_)) => (
-                    &mut different,
-                    Some("exists, but its last record has expired or is incomplete".to_owned()),
-                ),
-                Ok(Some(_)) => (&mut different, Some("has a different value".to_owned())),
+                Ok(Some((found, ttl))) => match expected.difference(&found, ttl) {
+                    Some(what) => (&mut different, Some(what.to_owned())),
+                    None => (&mut right, None),
+                },
+                Ok(None) if matches!(expected, Expected::Expired(_)) => (&mut right, None),
                 Ok(None) => (&mut missing, Some("does not exist".to_owned())),
                 Err(error) => (&mut failed, Some(format!("could not be read: {error}"))),
             };

@@ -32,6 +32,8 @@ pub struct Row {
     pub content_type: Option<String>,
     /// The lease whose end removes the key.
     pub lease: Option<String>,
+    /// In an eventual namespace: when the value expires, in milliseconds since 1970.
+    pub expires_at_ms: Option<u64>,
     /// The concurrent values of a key in an eventual namespace, if there are several.
     pub siblings: Option<Vec<Sibling>>,
     /// The causal context of the values shown, for a write that replaces them.
@@ -69,6 +71,7 @@ pub(super) struct Fields {
     modified: Option<String>,
     content_type: Option<String>,
     lease: Option<String>,
+    expires_at_ms: Option<u64>,
     siblings: Option<Vec<Sibling>>,
     context: Option<String>,
     receipt: Option<String>,
@@ -113,6 +116,7 @@ impl TryFrom<Fields> for Row {
             modified: fields.modified,
             content_type: fields.content_type,
             lease: fields.lease,
+            expires_at_ms: fields.expires_at_ms,
             siblings: fields.siblings,
             context: fields.context,
             receipt: fields.receipt,
@@ -145,6 +149,7 @@ impl Row {
         some("modified", json!(self.modified));
         some("content_type", json!(self.content_type));
         some("lease", json!(self.lease));
+        some("expires_at_ms", json!(self.expires_at_ms));
         some("siblings", json!(self.siblings));
         some("context", json!(self.context));
         some("receipt", json!(self.receipt));

@@ -12,7 +12,7 @@ use super::directory::{NodeDirectory, names};
 use tetrarch_eventual::export::NamespaceOrigin;
 use tetrarch_eventual::{OfflineShard, storage_group_id};
 use tetrarch_model::eventual::{KeyContent, KeyView, Sibling};
-use tetrarch_model::{GroupId, NamespaceId, Row, end_of_prefix, rows, split_data_key};
+use tetrarch_model::{GroupId, LeaseId, NamespaceId, Row, end_of_prefix, rows, split_data_key};
 use tetrarch_placement::Mode;
 use tetrarch_storage::{State, StorageError};
 
@@ -31,7 +31,7 @@ pub struct KeySelection {
 }
 
 /// A key with its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredKey {
     /// Its namespace.
     pub namespace: String,
@@ -43,6 +43,10 @@ pub struct StoredKey {
     pub content_type: Option<String>,
     /// The other concurrent values of an eventual namespace.
     pub siblings: Vec<Bytes>,
+    /// In a linearizable namespace: the lease or TTL with which the key expires.
+    pub lease: Option<LeaseId>,
+    /// In an eventual namespace: when the value expires, in milliseconds since 1970.
+    pub deadline_ms: Option<u64>,
 }
 
 impl NodeDirectory {
@@ -129,11 +133,12 @@ impl NodeDirectory {
                 let unreadable = |error: tetrarch_model::CodecError| StorageError::Index {
                     reason: format!("a row of group {group} cannot be decoded: {error}"),
                 };
-                let Row { value, content_type, .. } = Row::decode(row).map_err(unreadable)?;
+                let Row { value, content_type, lease, .. } =
+                    Row::decode(row).map_err(unreadable)?;
                 let namespace = names.get(&id.0).cloned();
                 let namespace = namespace.unwrap_or_else(|| format!("(id {id})"));
                 let key = Bytes::copy_from_slice(key);
-                f(StoredKey { namespace, key, value, content_type, siblings: Vec::new() });
+                f(StoredKey { namespace, key, value, content_type, lease, ..StoredKey::default() });
                 Ok(())
             })?;
             state.drop_group(group.0)?;
@@ -160,7 +165,12 @@ fn stored_key(namespace: &str, key: &Bytes, view: &KeyView) -> StoredKey {
         KeyContent::Json(document) => (document.clone(), json(), Vec::new()),
     };
     let (namespace, key) = (namespace.to_owned(), key.clone());
-    StoredKey { namespace, key, value, content_type, siblings }
+    let deadline_ms = match &view.content {
+        KeyContent::Value(value) => value.deadline_ms,
+        KeyContent::Siblings(all) => all.first().and_then(|latest| latest.deadline_ms),
+        _ => None,
+    };
+    StoredKey { namespace, key, value, content_type, siblings, lease: None, deadline_ms }
 }
 
 /// Returns the range of data rows of a namespace, or of all, whose keys may have a prefix.

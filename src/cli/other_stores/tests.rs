@@ -7,7 +7,7 @@ use std::path::Path;
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::super::source::{InputFormat, SourceArgs};
+use super::super::source::{DROP_EXPIRY, InputFormat, SourceArgs};
 use super::*;
 
 /// What an import reads: keys and values, the reasons of malformed records, and the notes.
@@ -81,15 +81,15 @@ fn responses_of_both_http_apis_are_read() {
     let consul = r#"[{"LockIndex":0,"Key":"a/","Flags":0,"Value":null,"CreateIndex":1,"ModifyIndex":1},
         {"LockIndex":1,"Key":"a/b","Flags":0,"Value":"MQ==","Session":"adf4238a"}]"#;
     let seen = read(consul).unwrap();
-    assert_pairs(&seen, &[("a/", ""), ("a/b", "1")]);
-    assert_eq!(seen.notes, format!("line 2: the field \"Session\" is ignored: {NO_SESSION}"));
+    assert_pairs(&seen, &[("a/", "")]);
+    assert_eq!(seen.malformed, [format!("line 2: key \"a/b\": {NO_SESSION}; {DROP_EXPIRY}")]);
 
     let etcd = r#"{"header":{"revision":"3"},"kvs":[
         {"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","lease":"0"},
         {"key":"Yg==","mod_revision":"3","value":"MQ==","lease":"7587862"}],"count":"2"}"#;
     let seen = read(etcd).unwrap();
-    assert_pairs(&seen, &[("a", ""), ("b", "1")]);
-    assert_eq!(seen.notes, format!("line 3: the field \"lease\" is ignored: {NO_LEASE}"));
+    assert_pairs(&seen, &[("a", "")]);
+    assert_eq!(seen.malformed, [format!("line 3: key \"b\": {NO_LEASE}; {DROP_EXPIRY}")]);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn ndjson_with_further_members_stays_ndjson() {
     }
     assert_pairs(&read_as(first, Some(InputFormat::Ndjson)).unwrap(), &[("a", "true")]);
     for more in [
-        r#""ttl":"1s""#,
+        r#""colour":"red""#,
         r#""flags":"x""#,
         r#""mod_revision":1"#,
         r#""header":{}"#,

@@ -118,7 +118,8 @@ fn titles_and_headers_never_become_keys_in_silence() {
 fn deadline_in_seconds_is_malformed() {
     for at in [0, 1_798_092_900] {
         let text = format!(r#"{{"key":"a","value":"1","expires_at_ms":{at}}}"#);
-        assert!(import(text.as_bytes(), Format::Ndjson, None).unwrap_err().contains("not seconds"));
+        let record = Records::raw(text.as_bytes(), Format::Ndjson).next().unwrap().unwrap();
+        assert!(record.expiry_error.unwrap().contains("not seconds"));
     }
 }
 

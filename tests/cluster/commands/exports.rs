@@ -1,13 +1,14 @@
 //! `kv import` restores what `kv export` writes: through files and pipes, in every format.
 
 mod exact_copies;
+mod expiry;
 mod late_requests;
 
 use std::io::Write;
 use std::process::{Output, Stdio};
 
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
@@ -53,8 +54,6 @@ async fn import_restores_an_export() {
     let (url, api) = (cluster.url(1), cluster.api.clone());
     let mut keys = vec![b"a\x7f".to_vec(), b"a".to_vec(), b"\"q\"".to_vec(), "ü\r".into()];
     keys.extend((0..40).map(|_| std::iter::repeat_with(|| rng.u8(..)).take(6).collect::<Vec<_>>()));
-    // Neither can be part of a line of tsv.
-    keys.retain(|key| !key.contains(&b'\t') && !key.contains(&b'\n'));
     for key in &keys {
         let value = [key, &b"\x7f\x1b[1m\r"[..]].concat();
         assert_eq!(api.put_surely(&url, key, Bytes::from(value)).await.status, 201);
@@ -82,7 +81,7 @@ async fn import_restores_an_export() {
     // The output of the API can be imported as well.
     let rows = done(&url, "kv scan --json", b"").await;
     done(&url, "ns create --ordered rows", b"").await;
-    done(&url, "kv import --ns rows", &rows).await;
+    done(&url, "kv import --ns rows --drop-expiry", &rows).await;
     assert_eq!(done(&url, "kv count --ns rows", b"").await, done(&url, "kv count", b"").await);
 }
 
@@ -95,15 +94,22 @@ async fn exports_of_consul_and_etcd_are_decoded_and_verified() {
     let mut cluster = Cluster::start(&Shape::one_node()).await;
     cluster.wait_all_ready().await;
     let url = cluster.url(1);
-    for (export, ignored) in [(CONSUL, "flags"), (ETCD, "lease")] {
+    let leased = run(&url, "kv import", ETCD).await;
+    let errors = String::from_utf8_lossy(&leased.stderr);
+    assert!(
+        !leased.status.success() && errors.contains("\"/app/leader\": it has a lease"),
+        "{errors}"
+    );
+    assert_eq!(done(&url, "kv count", b"").await, b"3\n");
+    for (export, ignored) in [(CONSUL, json!({"flags": 1})), (ETCD, json!({}))] {
         assert_eq!(run(&url, "kv verify -", export).await.status.code(), Some(1));
         let cut = run(&url, "kv import", &export[..export.len() - 5]).await;
         assert!(String::from_utf8_lossy(&cut.stderr).contains("nothing was written"), "{cut:?}");
-        let counts = done(&url, "kv import --json", export).await;
+        let counts = done(&url, "kv import --json --drop-expiry", export).await;
         let counts: Value = serde_json::from_slice(&counts).unwrap();
         assert_eq!(counts["acknowledged"], 4, "{counts}");
-        assert_eq!(counts["ignored_members"], serde_json::json!({ignored: 1}));
-        done(&url, "kv verify -", export).await;
+        assert_eq!(counts["ignored_members"], ignored);
+        done(&url, "kv verify --drop-expiry -", export).await;
     }
     for (key, value) in [
         ("app/", &b""[..]),
@@ -119,8 +125,8 @@ async fn exports_of_consul_and_etcd_are_decoded_and_verified() {
     let changed = run(&url, "kv verify -", CONSUL).await;
     assert!(String::from_utf8_lossy(&changed.stdout).contains("1 different"), "{changed:?}");
 
-    let ran = run(&url, "kv import", br#"{"key":"k","value":"v","ttl":"1s"}"#).await;
-    assert!(ran.status.success() && String::from_utf8_lossy(&ran.stderr).contains("\"ttl\""));
+    let ran = run(&url, "kv import", br#"{"key":"k","value":"v","colour":1}"#).await;
+    assert!(ran.status.success() && String::from_utf8_lossy(&ran.stderr).contains("\"colour\""));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,13 +138,20 @@ async fn scripts_get_any_line_end_and_the_branch_of_a_txn() {
         let saved = |text: &str| format!("\u{feff}{}", text.replace('\n', end)).into_bytes();
         let batch = saved("{\"put\":\"a\",\"value\":\"90\"}\n \n{\"put\":\"b\",\"value\":\"2\"}\n");
         assert_eq!(done(&url, "kv batch", &batch).await, b"2 done, 0 failed\n");
-        let listed = done(&url, "kv export --format tsv --keys -", &saved("b\n  \na\n")).await;
+        let listed =
+            done(&url, "kv export --format tsv --raw --keys -", &saved("b\n  \na\n")).await;
         assert_eq!(listed, b"b\t2\na\t90\n", "{end:?}");
     }
-    for (line, least, code) in
-        [("kv txn", 500, 0), ("kv txn --exit-code", 500, 7), ("kv txn --exit-code", 9, 0)]
-    {
-        let txn = format!(r#"{{"if":[{{"key":"a","op":"ge","value":{least}}}]}}"#);
+    let read = r#"[{"get":"a"}]"#;
+    for (line, least, otherwise, code) in [
+        ("kv txn", 500, "[]", 7),
+        ("kv txn", 500, read, 0),
+        ("kv txn", 9, "[]", 0),
+        ("kv txn --exit-code", 500, read, 7),
+        ("kv txn --exit-code", 9, read, 0),
+    ] {
+        let txn =
+            format!(r#"{{"if":[{{"key":"a","op":"ge","value":{least}}}],"else":{otherwise}}}"#);
         let ran = run(&url, line, txn.as_bytes()).await;
         assert_eq!(ran.status.code(), Some(code), "{line}, {least}: {ran:?}");
     }

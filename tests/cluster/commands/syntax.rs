@@ -11,7 +11,7 @@ const LINES: &[(&str, i32, &str)] = &[
     ("kv put b/1 y", 0, ""),
     ("kv count --ns shop", 0, "2\n"),
     ("--ns default kv count", 0, "0\n"),
-    ("kv export --format tsv --prefix a/", 0, "a/1\tx\n"),
+    ("kv export --format tsv --raw --prefix a/", 0, "a/1\tx\n"),
     ("ns conflicts carts", 0, ""),
     ("ns delete --yes", 2, ""),
     ("kv ls a/", 0, "a/1\tx\n"),
