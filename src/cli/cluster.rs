@@ -392,7 +392,14 @@ async fn watch_status(client: &Client, json: bool) -> Result<(), CommandError> {
             _ = second.tick() => {}
         }
         // While no node answers, the error is shown instead.
-        let text = status_text(client, json).await.unwrap_or_else(|error| error.text);
+        let text = match status_text(client, json).await {
+            Ok(text) => text,
+            Err(error) if json => {
+                print::note(json!({"error": error.text}));
+                continue;
+            }
+            Err(error) => error.text,
+        };
         if !json {
             print::clear_screen();
         }

@@ -135,12 +135,17 @@ impl CredentialArgs {
             return Ok(Some(self.token_of_file.0.get_or_init(|| token).clone()));
         }
         // The variable may have been filled from a file with a byte-order mark.
-        let token = std::env::var("TETRARCH_TOKEN").ok().filter(|token| !token.is_empty());
+        let token = std::env::var_os("TETRARCH_TOKEN").filter(|token| !token.is_empty());
+        let token = token.map(|token| {
+            let text = SecretFile::from(token.into_encoded_bytes()).text();
+            text.ok_or_else(|| CommandError::usage("TETRARCH_TOKEN is no text: set it again"))
+        });
+        let token = token.transpose()?;
         match (token, self.secret()?) {
             (None, Some(secret)) if self.cert_file.is_none() => {
                 Ok(Some(secret.admin_token.clone()))
             }
-            (token, _) => Ok(token.and_then(|token| SecretFile::from(token.into_bytes()).text())),
+            (token, _) => Ok(token),
         }
     }
 }

@@ -20,7 +20,7 @@ Exit codes:
   4  not found
   5  the write took effect, but on fewer nodes than --ack requires, or its result was not printed
   6  the inspected directory is damaged
-  7  a condition of `kv txn --exit-code` failed
+  7  a condition of `kv txn` failed, and it has no `else` or has --exit-code
   `cluster health`: 10 for a warning, 11 for a critical problem, 12 if the health is unknown
   `lock`: the code of its command, 70 if the lock was lost, 75 if another client holds it";
 

@@ -336,7 +336,10 @@ pub(super) async fn patch(args: PatchArgs, env: &Env) -> Result<(), CommandError
     let response = response.map_err(|error| CommandError::write(&error))?;
     let value = response.value.clone().unwrap_or_default();
     if namespace.json {
-        show(&args.target, &response, "value", String::from_utf8_lossy(&value));
+        match tetrarch_client::to_text(&value) {
+            (Some(text), _) => show(&args.target, &response, "value", text),
+            (None, base64) => show(&args.target, &response, "value64", base64),
+        }
     } else {
         print::bytes(&value);
         print::line("");

@@ -112,8 +112,9 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
                 let code = imported.err().map_or(CommandError::FAILED, |error| error.code);
                 return Err(CommandError { code, text });
             }
-            show(&imported?, cluster.json);
-            Ok(())
+            let imported = imported?;
+            show(&imported, cluster.json);
+            check_applied(&imported)
         }
         CopyCommand::Bridge(args) => bridge::run(args, env).await,
     }
@@ -239,6 +240,17 @@ async fn chunks(
     Ok(ReaderStream::with_capacity(file, READ_BYTES))
 }
 
+/// Fails if writes wait, since the node holds those only for a while.
+fn check_applied(imported: &ImportView) -> Result<(), CommandError> {
+    match imported.waiting {
+        0 => Ok(()),
+        waiting => Err(CommandError::failed(format!(
+            "{waiting} writes were not applied, since this node lacks earlier ones: run the command again, \
+             or import a complete export"
+        ))),
+    }
+}
+
 fn show(imported: &ImportView, as_json: bool) {
     if as_json {
         return print::json(&json!(imported));
@@ -252,4 +264,18 @@ fn show(imported: &ImportView, as_json: bool) {
         imported.applied, imported.known
     ));
     print::line(format!("vector {}", imported.vector));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_whose_writes_wait_fails() {
+        let exit_code = |waiting: u64| {
+            let view = json!({"applied": 1, "known": 0, "waiting": waiting, "by_rows": false, "vector": ""});
+            check_applied(&serde_json::from_value(view).unwrap()).err().map(|error| error.code)
+        };
+        assert_eq!([exit_code(0), exit_code(2)], [None, Some(CommandError::FAILED)]);
+    }
 }

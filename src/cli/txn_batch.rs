@@ -18,7 +18,7 @@ use tetrarch_client::{BatchOp, Idempotency, Txn};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{Amount, Outcome};
 
-/// The exit code of `kv txn --exit-code` when a condition does not hold. It is not 1, which promises
+/// The exit code of `kv txn` when a condition does not hold. It is not 1, which promises
 /// that nothing was changed.
 const UNMET: u8 = 7;
 
@@ -46,7 +46,7 @@ pub(super) struct TxnArgs {
     #[arg(long)]
     single_group: bool,
     /// Exits with 7 when a condition does not hold, after the operations of `else`. Without this
-    /// flag the exit code is 0 for both branches.
+    /// flag only a transaction without `else` does that.
     #[arg(long)]
     exit_code: bool,
 }
@@ -93,7 +93,8 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
             print::json(&json!(result));
         }
     }
-    if args.exit_code && !response.succeeded {
+    // Each operation of `else` has a result.
+    if !response.succeeded && (args.exit_code || response.results.is_empty()) {
         return Err(CommandError { code: UNMET, text: which.to_owned() });
     }
     Ok(())

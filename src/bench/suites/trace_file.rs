@@ -20,6 +20,8 @@ use std::io::{self, BufRead, Write};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 pub use self::topology::Topology;
 use self::topology::TopologyProbe;
@@ -304,7 +306,7 @@ pub fn read(
             continue;
         }
         let is_cut = !has_line_end(&text) && text.len() < BENCH_TRACE_LINE_BYTES_MAX;
-        match serde_json::from_slice::<TraceLine>(&text) {
+        match parse_line(&text) {
             Ok(TraceLine::Head(first)) if head.is_none() => {
                 if first.trace != TRACE_VERSION {
                     return Err(TraceError::Version(first.trace));
@@ -332,6 +334,25 @@ pub fn read(
     }
     let head = head.ok_or_else(|| TraceError::Empty("the trace is empty".to_owned()))?;
     Ok(TraceSummary { head, missed: missing, end, topology })
+}
+
+/// The fields that tell the kinds of lines apart.
+#[derive(Deserialize)]
+#[serde(expecting = "a JSON object")]
+struct LineKind {
+    trace: Option<IgnoredAny>,
+    end: Option<IgnoredAny>,
+    missed: Option<IgnoredAny>,
+}
+
+/// Parses a line as the kind that its fields show, so that an error names what is wrong in it.
+fn parse_line(text: &[u8]) -> serde_json::Result<TraceLine> {
+    match serde_json::from_slice(text)? {
+        LineKind { trace: Some(_), .. } => serde_json::from_slice(text).map(TraceLine::Head),
+        LineKind { end: Some(_), .. } => serde_json::from_slice(text).map(TraceLine::End),
+        LineKind { missed: Some(_), .. } => serde_json::from_slice(text).map(TraceLine::Missed),
+        LineKind { .. } => serde_json::from_slice(text).map(TraceLine::Record),
+    }
 }
 
 #[cfg(test)]
@@ -415,6 +436,8 @@ mod tests {
             (format!("{PUT}\n"), "line 1"),
             (format!("{HEAD}\nnonsense\n{PUT}\n"), "line 2"),
             (format!("{HEAD}\n{HEAD}\n"), "second head"),
+            (format!("{HEAD}\n{}\n", PUT.replace("201", "\"201\"")), "\"201\", expected u16"),
+            (format!("{HEAD}\n{{\"end\":\"time\",\"records\":-1,\"missed\":0}}\n"), "expected u64"),
             (format!("{}\n", HEAD.replace("\"trace\":1", "\"trace\":2")), "version 2"),
             (format!("{HEAD}\n{}\n", "x".repeat(BENCH_TRACE_LINE_BYTES_MAX)), "line 2"),
         ] {

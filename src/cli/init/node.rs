@@ -63,9 +63,9 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Reads an existing directory; also returns the highest node id in it.
     pub(super) fn read(dir: PathBuf) -> Result<(Self, u64), CommandError> {
-        let entries =
-            std::fs::read_dir(&dir).map_err(|error| CommandError::file("read", &dir, &error))?;
-        let names = entries.flatten().map(|entry| entry.file_name());
+        let entries = std::fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let entries = entries.map_err(|error| CommandError::file("read", &dir, &error))?;
+        let names = entries.iter().map(std::fs::DirEntry::file_name);
         let ids: BTreeSet<u32> = names
             .filter_map(|name| name.to_str()?.strip_prefix("node-")?.parse().ok())
             .collect_btree();

@@ -9,6 +9,7 @@ mod foreign_files;
 mod full_output;
 mod local_dev;
 mod own_files;
+mod reported_errors;
 mod syntax;
 pub(crate) mod throttle;
 mod watch_command;
