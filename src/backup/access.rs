@@ -8,8 +8,11 @@ pub(super) mod plan;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use super::ceilings;
 use super::error::{BackupError, failed};
 use super::retry::retry_read;
 use tetrarch_client::{Client, ClientError};
@@ -27,6 +30,9 @@ pub struct SavedAccess {
     pub users: Vec<AuthUser>,
     /// The roles, without the built-in ones.
     pub roles: Vec<AuthRole>,
+    /// The bytes of each ceiling, by its pattern. Only a backup has them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ceilings: BTreeMap<String, u64>,
 }
 
 impl SavedAccess {
@@ -40,18 +46,20 @@ impl SavedAccess {
         Self::request(client).await.map_err(failed(NOT_READ))
     }
 
-    /// Does what [`Self::read`] does, and waits for a node that restarts.
-    pub(super) async fn read_with_retries(
+    /// Does what [`Self::read`] does, with the ceilings, and waits for a node that restarts.
+    pub(super) async fn read_for_backup(
         client: &Client,
         env: &Env,
     ) -> Result<Option<Self>, BackupError> {
-        retry_read(NOT_READ, env, || Self::request(client)).await
+        let access = retry_read(NOT_READ, env, || Self::request(client)).await?;
+        let ceilings = retry_read(ceilings::NOT_READ, env, || ceilings::read(client)).await?;
+        Ok(access.map(|access| Self { ceilings, ..access }))
     }
 
     async fn request(client: &Client) -> Result<Option<Self>, ClientError> {
         match client.auth().await {
             Ok(AuthView { required, users, roles, .. }) => {
-                Ok(Some(Self { required, users, roles }))
+                Ok(Some(Self { required, users, roles, ceilings: BTreeMap::new() }))
             }
             Err(error) if error.code() == Some("not_found") => Ok(None),
             Err(error) => Err(error),

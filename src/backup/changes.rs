@@ -36,18 +36,32 @@ pub(super) struct ChangesToMoment {
 }
 
 impl BackupReader<'_> {
-    /// Reads the changes of all groups from the given indexes to one moment.
+    /// Reads the changes of all groups from the given indexes to one moment. Also returns the rows of the homes that
+    /// have no index yet, which it reads before.
     ///
     /// # Errors
     ///
     /// `Gone` with the groups whose changes the cluster no longer has.
     pub(super) async fn moment(
         &mut self,
-        from: &BTreeMap<u64, u64>,
-    ) -> Result<ChangesToMoment, BackupError> {
-        let (cut, listing) = self.cut().await?;
-        self.skip_unrecorded(&listing.namespaces);
-        self.changes_to(cut, listing, from).await
+        mut from: BTreeMap<u64, u64>,
+    ) -> Result<(ChangesToMoment, Vec<GroupRows>), BackupError> {
+        let mut copied = Vec::new();
+        for _ in 0..=MOMENT_TRIES {
+            let (cut, listing) = self.cut().await?;
+            let mut new_homes: Vec<u64> = listing.homes.iter().map(|home| home.group).collect();
+            new_homes.retain(|group| !from.contains_key(group) && !self.is_given_up(*group));
+            if new_homes.is_empty() || !self.allows_copies {
+                self.skip_unrecorded(&listing.namespaces);
+                return Ok((self.changes_to(cut, listing, &from).await?, copied));
+            }
+            for group in new_homes {
+                let Some(rows) = self.rows_of(group).await? else { continue };
+                from.insert(group, rows.applied);
+                copied.push(rows);
+            }
+        }
+        Err(BackupError::Changing)
     }
 
     async fn changes_to(

@@ -50,7 +50,7 @@ pub(super) struct Stored {
     pub points: Vec<u64>,
     /// The names of its namespaces by their ids, without those that only points have.
     pub namespaces: BTreeMap<u64, String>,
-    /// Those of them with a home. A point adds none.
+    /// Those of them with a home.
     pub homes: BTreeMap<u64, String>,
     /// The number of keys and leases in linearizable namespaces.
     pub rows: u64,
@@ -175,15 +175,18 @@ impl<'a> Candidates<'a> {
         others.filter(|state| state.point_ms.is_some()).max_by_key(State::start_ms)
     }
 
-    /// Returns the newest backup with a namespace whose changes no point has. The lead has that namespace.
+    /// Returns the newest backup with a namespace whose changes no point has. The lead has that namespace;
+    /// `copied_ms` is the time of its copy, if that is in a point.
     pub(super) fn source(
         &self,
         namespace: u64,
         lead: &'a Stored,
+        copied_ms: Option<u64>,
     ) -> Result<&'a Stored, ChoiceError> {
         let having = self.usable().filter(|one| one.namespaces.contains_key(&namespace));
-        let source = having.max_by_key(|one| order(one)).unwrap_or(lead);
-        self.check_no_damage_after(source.complete_ms, lead)?;
+        let newer = having.filter(|one| Some(one.start_ms()) >= copied_ms);
+        let source = newer.max_by_key(|one| order(one)).unwrap_or(lead);
+        self.check_no_damage_after(source.complete_ms.max(copied_ms.unwrap_or(0)), lead)?;
         Ok(source)
     }
 

@@ -165,7 +165,7 @@ async fn read_all(
         groups,
         eventual,
         late_leases,
-        access: SavedAccess::read_with_retries(reader.client(), env).await?,
+        access: SavedAccess::read_for_backup(reader.client(), env).await?,
         lineage: reader.nodes.mark(env).await?,
         gaps: std::mem::take(&mut reader.gaps),
         began_ms: Some(began_ms),
@@ -173,6 +173,8 @@ async fn read_all(
         changes,
         homes,
         earlier_home_copies: BTreeMap::new(),
+        copied_ms: BTreeMap::new(),
+        earlier_exports: Vec::new(),
         placement: HomePlacement::AsSaved,
     })
 }

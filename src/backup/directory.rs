@@ -32,7 +32,7 @@ fn is_partial(name: &str) -> bool {
 }
 
 /// Returns the wanted files in and below a folder of a location: their names from the top of the location, and
-/// whether a symbolic link leads to them.
+/// whether a symbolic link leads to them. Fails if it may have more.
 pub(super) fn files(
     directory: &Path,
     folder: &str,
@@ -46,9 +46,10 @@ pub(super) fn files(
     while let Some(folder) = folders.pop() {
         let path = directory.join(&folder);
         let entries = match std::fs::read_dir(&path) {
-            // The target of the link may only not be mounted: the chunks of its points must not look unused.
-            Err(error) if folder.starts_with(POINTS) && path.is_symlink() => return Err(error),
-            Err(error) if is_gone(&error) => continue,
+            Err(error) if is_gone(&error) => {
+                check_never_made(directory, &folder)?;
+                continue;
+            }
             entries => entries?,
         };
         let mut is_linked = false;
@@ -74,6 +75,20 @@ pub(super) fn files(
         }
     }
     Ok(found)
+}
+
+/// Checks that a folder which is not found is not merely out of reach: the location itself, or the target of a link on
+/// the way, may not be mounted.
+fn check_never_made(directory: &Path, folder: &str) -> io::Result<()> {
+    for part in Path::new(folder).ancestors() {
+        let path = directory.join(part);
+        let must_exist = part.file_name().is_none() || path.is_symlink();
+        if must_exist && !path.try_exists()? {
+            let text = format!("{} leads nowhere: is its file system mounted?", path.display());
+            return Err(io::Error::new(io::ErrorKind::NotFound, text));
+        }
+    }
+    Ok(())
 }
 
 /// Runs a call of the file system on the threads that the store of a directory uses too.

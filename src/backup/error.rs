@@ -8,7 +8,9 @@ use tetrarch_model::codec::CodecError;
 use tetrarch_storage::checkpoint::RowStreamError;
 
 use super::limits::LOCK_EXPIRES;
-use super::store_errors::{is_certificate_refused, is_full, is_kept_by_bulk_delete};
+use super::store_errors::{
+    is_certificate_refused, is_full, is_incomplete_listing, is_kept_by_bulk_delete,
+};
 use choice::ChoiceError;
 use homes::HomeError;
 
@@ -29,7 +31,7 @@ pub enum BackupError {
     Address(String),
     /// The environment has no credentials for an object store.
     #[error(
-        "there are no credentials for {location}: {advice}, or see `Object stores` in docs/reference/backups.md"
+        "there are no credentials for {location}: {advice}, or see `Object stores` in docs/guides/backups.md"
     )]
     Credentials {
         /// The location.
@@ -366,6 +368,9 @@ fn object_advice(location: &str, error: &object_store::Error) -> &'static str {
     match error {
         _ if is_full(error) => FULL_ADVICE,
         _ if is_certificate_refused(error) => CERTIFICATE_ADVICE,
+        _ if is_incomplete_listing(error) => {
+            "check the endpoint and any proxy before it; a store with S3's protocol must support ListObjectsV2"
+        }
         _ if names(&["InvalidObjectState", "BlobArchived"]) => {
             "it is in an archive class; bring it back with the tools of the store, or use a newer backup"
         }

@@ -5,11 +5,13 @@
 //! ```
 //!
 //! Promises: clients see all keys or none. Keys keep their revisions, and leases their ids. New revisions are above
-//! those that the source reaches meanwhile. The source is only read. A copy that fails is deleted.
+//! those that the source reaches meanwhile. The source is only read. A copy that fails is deleted. It fails if
+//! a client writes to the source meanwhile (`versions`).
 
 pub(super) mod back;
 pub(super) mod check;
 mod read;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -31,6 +33,7 @@ use crate::restore::etcd::{Load, long_revisions_warning};
 use crate::restore::leases::Lifetime;
 use crate::retry::RetryBudget;
 use read::Contents;
+use versions::Versions;
 
 /// Why a copy has failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +46,12 @@ pub enum EtcdCopyError {
         "etcd has compacted the revision that was being copied; stop its clients, and try again"
     )]
     Compacted,
+    /// A client has written to the source after the revision that was copied.
+    #[error(
+        "a client has written to etcd during the copy, so the copy is deleted; stop all of etcd's clients, and try \
+         again. `etcdctl watch --prefix '' --rev {}` shows the writes", .0 + 1
+    )]
+    Written(u64),
     /// A key has left a lease that was revoked before it could be read.
     #[error(
         "the key {0:?} has moved to another lease during the copy; stop etcd's clients, and try again"
@@ -101,25 +110,16 @@ pub struct EtcdCopied {
     pub source_revision: u64,
     /// The revision at which the namespace begins.
     pub revision: u64,
-    /// The number of revisions that the source has made meanwhile, and that the copy lacks; `None` if it did not say.
-    pub later_revisions: Option<u64>,
+    /// The number of revisions that the source has made meanwhile, all of them for leases that have ended.
+    pub later_revisions: u64,
 }
 
 impl EtcdCopied {
     /// Returns what the operator must know about this copy.
     pub fn warnings(&self, namespace: &NamespaceCreate) -> Vec<String> {
-        let later = self.later_revisions.filter(|later| *later > 0).map(|later| {
-            format!(
-                "etcd has written {later} more revisions meanwhile, which the copy lacks; unless only leases have \
-                 expired, stop its clients, delete the namespace, and copy again"
-            )
-        });
         let is_longer = matches!(namespace.layout.as_deref(), Some("etcd" | "home-etcd"))
             && (self.source_revision..self.revision).contains(&SHORT_REVISION_MAX);
-        later
-            .into_iter()
-            .chain(is_longer.then(|| long_revisions_warning(&namespace.name)))
-            .collect()
+        Vec::from_iter(is_longer.then(|| long_revisions_warning(&namespace.name)))
     }
 }
 
@@ -178,9 +178,7 @@ pub async fn copy_etcd(
     }
     let opened = client.finish_restore(copy.run.run, RestoreFinish { namespaces: 1 }).await;
     opened.map_err(EtcdCopyError::NotOpened)?;
-    let later_revisions =
-        read::state(source).await.ok().map(|(now, _)| now.saturating_sub(source_revision));
-    Ok(EtcdCopied { later_revisions, ..copy.copied })
+    Ok(copy.copied)
 }
 
 impl EtcdCopy<'_> {
@@ -210,12 +208,13 @@ impl EtcdCopy<'_> {
         let leases = Load { leases, keys: Vec::new() };
         // This creates also those that have no key.
         self.write(&leases.keys_request(self.name)).await?;
-        let written = self.copy_keys(&leases.leases).await?;
+        let (written, versions) = self.copy_keys(&leases.leases).await?;
         (self.progress)(self.copied.bytes, "comparing");
         let found = self.contents().await?;
         if found != written {
             return Err(EtcdCopyError::Differs { written: written.keys, found: found.keys });
         }
+        self.check_not_written(&versions).await?;
         (self.copied.keys, self.copied.leases) = (written.keys, leases.leases.len() as u64);
         self.write(&leases.leases_request(self.name)).await?;
         let done = RestoreProgress {
@@ -230,12 +229,30 @@ impl EtcdCopy<'_> {
             .await?)
     }
 
+    /// Fails if the source has other keys by now than these, except for leases that have ended.
+    async fn check_not_written(&mut self, copied: &Versions<i64>) -> Result<(), EtcdCopyError> {
+        let (revision, _) = read::state(self.source).await?;
+        self.copied.later_revisions = revision.saturating_sub(self.copied.source_revision);
+        if self.copied.later_revisions == 0 {
+            return Ok(());
+        }
+        let (mut now, mut pages) = (Versions::new(), pin!(read::key_pages(self.source, revision)));
+        while let Some(keys) = pages.try_next().await? {
+            add_versions(&mut now, &keys);
+        }
+        let alive = read::leases(self.source).await?;
+        if copied.differ_from(&now, |lease| alive.contains_key(lease)) {
+            return Err(EtcdCopyError::Written(self.copied.source_revision));
+        }
+        Ok(())
+    }
+
     /// Copies the keys, except those that have ended with their leases since the revision.
     async fn copy_keys(
         &mut self,
         leases: &BTreeMap<i64, Lifetime>,
-    ) -> Result<Contents, EtcdCopyError> {
-        let mut contents = Contents::default();
+    ) -> Result<(Contents, Versions<i64>), EtcdCopyError> {
+        let (mut contents, mut versions) = (Contents::default(), Versions::new());
         let mut pages = pin!(read::pages(self.source, self.copied.source_revision));
         while let Some(mut keys) = pages.try_next().await? {
             let is_copied = |key: &KeyValue| key.lease == 0 || leases.contains_key(&key.lease);
@@ -248,6 +265,7 @@ impl EtcdCopy<'_> {
                 }
             }
             keys.retain(is_copied);
+            add_versions(&mut versions, &keys);
             for it in &keys {
                 contents.add(&it.key, &it.value, it.revision);
             }
@@ -262,7 +280,7 @@ impl EtcdCopy<'_> {
                 &format!("{} of {} keys", contents.keys, self.copied.keys),
             );
         }
-        Ok(contents)
+        Ok((contents, versions))
     }
 
     async fn write(&mut self, keys: &RestoreKeys) -> Result<(), EtcdCopyError> {
@@ -300,5 +318,11 @@ impl EtcdCopy<'_> {
                 return Ok(contents);
             }
         }
+    }
+}
+
+fn add_versions(versions: &mut Versions<i64>, keys: &[KeyValue]) {
+    for KeyValue { key, revision, lease, .. } in keys {
+        versions.add(key, *revision, Some(*lease).filter(|lease| *lease != 0));
     }
 }

@@ -5,9 +5,11 @@
 //!
 //! Promises: a request ends when it makes no progress, and within [`REQUEST_MAX`] if it may rely on the lock. A
 //! response is complete, or an error that the store's retries handle. A write into a full store is not retried.
+//! A listing is complete, or an error (`listings`).
 //! Relies on: requests that can all be repeated, since the name of an object determines its content. A store may
 //! reject the retry of a write that it has made: see `uploads::put_once`.
 
+mod listings;
 mod progress;
 mod redirects;
 #[cfg(test)]
@@ -120,6 +122,7 @@ impl HttpService for Requests {
                 format!("{}: {}", response.status(), String::from_utf8_lossy(response.body()));
             return Err(fatal(io::Error::new(io::ErrorKind::StorageFull, text)));
         }
+        listings::check(&request, &response).map_err(fatal)?;
         if let Some(time) = store_time(response.headers()) {
             response.extensions_mut().insert(time);
         }
@@ -166,9 +169,8 @@ impl Requests {
     async fn send_and_follow(&self, mut request: Request) -> Result<Response, HttpError> {
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send(request.clone()).await?;
-            // S3 reports an upload that paused as a fault of the client, which the library would not repeat.
-            if is_bad_request(&response, &["<code>requesttimeout</code>"]) {
-                return Err(transient("the store has waited too long for the request"));
+            if let Some(reason) = temporary_failure(&request, &response) {
+                return Err(transient(reason));
             }
             match redirects::follow(request, &response).map_err(fatal)? {
                 Some(next) => request = next,
@@ -249,6 +251,21 @@ fn is_transfer(request: &Request) -> bool {
         // Google's names are percent-encoded as a whole.
         Method::GET => is_chunk || path.ends_with(".json") || path.ends_with("%2Ejson"),
         _ => false,
+    }
+}
+
+/// Returns why a request should be repeated, if the library would take its response for final.
+fn temporary_failure(request: &Request, response: &Response) -> Option<&'static str> {
+    let has = |text: &str| String::from_utf8_lossy(response.body()).contains(text);
+    let is_bulk_delete = request.method() == Method::POST && response.status().is_success();
+    if is_bad_request(response, &["<code>requesttimeout</code>"]) {
+        Some("the store has waited too long for the request")
+    } else if response.status() == StatusCode::CONFLICT && has("<Code>OperationAborted</Code>") {
+        Some("the store has aborted the request for a concurrent one")
+    } else if is_bulk_delete && has("<Code>InternalError</Code>") {
+        Some("the store has had an internal error")
+    } else {
+        None
     }
 }
 

@@ -16,8 +16,10 @@ mod apply;
 mod branches;
 mod bucket_lock;
 mod buckets;
+mod ceilings;
 mod changes;
 mod choice;
+mod copies;
 mod create;
 mod directory;
 mod error;
@@ -54,6 +56,7 @@ mod waits;
 
 pub use access::SavedAccess;
 pub use access::plan::{AccessError, AccessPlan, LeftOut};
+pub use ceilings::restore_ceilings;
 pub use choice::Wanted;
 pub use create::{CutPolicy, Source, create};
 pub use error::choice::{Branch, ChoiceError, ClusterSummary};

@@ -3,6 +3,7 @@
 mod highest_revision;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,7 @@ use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
+use super::copies::Copies;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::homes::{HomeCopy, HomePlacement, SavedHome};
@@ -20,8 +22,11 @@ pub(crate) use highest_revision::HighestRevision;
 /// The format of manifests and chunks that this release writes.
 pub(super) const FORMAT: u32 = 1;
 
-/// The format of a manifest or a point that lacks a home, and the newest one that this release reads.
+/// The format of a manifest or a point that lacks a home.
 pub(super) const FORMAT_WITH_MISSING_HOMES: u32 = 2;
+
+/// The format of a point with [`Copies`], and the newest one that this release reads.
+pub(super) const FORMAT_WITH_COPIES: u32 = 3;
 
 /// What a backup has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +82,12 @@ pub struct Manifest {
     /// The last copy of each home before the present restore point.
     #[serde(skip)]
     pub(crate) earlier_home_copies: BTreeMap<u64, HomeCopy>,
+    /// When each namespace was read whose copy is from a restore point, by its id, in milliseconds since 1970.
+    #[serde(skip)]
+    pub(crate) copied_ms: BTreeMap<u64, RangeInclusive<u64>>,
+    /// The exports that only earlier restore points need, since their namespaces were deleted.
+    #[serde(skip)]
+    pub(crate) earlier_exports: Vec<EventualExport>,
     /// Where a restore puts the namespaces.
     #[serde(skip)]
     pub(crate) placement: HomePlacement,
@@ -129,14 +140,24 @@ pub(super) struct Point {
     /// As [`Manifest::homes`]; `None` if the client is of a release up to 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub homes: Option<Vec<SavedHome>>,
+    /// The data of the homes and eventual namespaces that the backup and its earlier points lack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<Copies>,
 }
 
 impl Point {
+    /// Returns all chunks.
+    pub(super) fn chunks(&self) -> impl Iterator<Item = &Chunk> {
+        let changes = self.changes.iter().flat_map(|changes| &changes.chunks);
+        changes.chain(self.copies.iter().flat_map(Copies::chunks))
+    }
+
     /// Returns whether the point only says that the state of a backup is still true.
     pub(super) fn is_idle(&self, backup: &Manifest) -> bool {
         self.backup == backup.id
             && self.follows_ms.is_some_and(|follows| Some(follows) == backup.moment_ms)
             && self.changes.is_empty()
+            && self.copies.is_none()
             && self.access.is_none()
             && self.homes.as_ref().is_none_or(|homes| *homes == backup.homes)
             && settings(&self.namespaces) == settings(&backup.namespaces)
@@ -205,7 +226,12 @@ impl Manifest {
     pub fn chunks(&self) -> impl Iterator<Item = &Chunk> {
         let rows = self.groups.iter().flat_map(|group| group.keys.iter().chain(&group.leases));
         let changes = self.changes.iter().flat_map(|changes| &changes.chunks);
-        rows.chain(changes).chain(self.eventual.iter().flat_map(|export| &export.parts))
+        rows.chain(changes).chain(self.export_parts())
+    }
+
+    /// Returns the chunks of the exports, also of those that only earlier restore points need.
+    pub(crate) fn export_parts(&self) -> impl Iterator<Item = &Chunk> {
+        self.eventual.iter().chain(&self.earlier_exports).flat_map(|export| &export.parts)
     }
 
     /// Returns whether the changes of the backup include those of leases.
@@ -239,16 +265,24 @@ impl Manifest {
             return Ok(());
         }
         let follows = point.follows_ms.is_none_or(|follows| Some(follows) == self.moment_ms);
-        let continues = |new: &GroupChanges| indexes.get(&new.group) == Some(&new.after);
+        let copied = point.copies.as_ref().map(Copies::indexes).unwrap_or_default();
+        let continues = |new: &GroupChanges| {
+            copied.get(&new.group).or_else(|| indexes.get(&new.group)) == Some(&new.after)
+        };
         if point.backup != self.id || !follows || !point.changes.iter().all(continues) {
             return Err("it does not continue the restore point before it");
         }
+        indexes.extend(copied);
         indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
         self.earlier_home_copies = self.home_copies();
         if let Some(homes) = point.homes {
             self.homes = homes;
         }
+        self.set_aside_exports(&point.namespaces);
         self.namespaces = point.namespaces;
+        if let Some(copies) = point.copies {
+            self.add_copies(copies);
+        }
         self.access = point.access.or(self.access.take());
         self.changes_of_points += point.changes.len();
         self.changes.extend(point.changes);

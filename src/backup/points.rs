@@ -9,29 +9,30 @@
 //! is missing or damaged, the restore fails. Relies on: the histories of the nodes. If the cluster no longer has
 //! a change that is needed, or the backup was removed or has lost a part (`parts`), the next restore point is a new
 //! backup. An archive continues only a backup of its own history. While nothing changes it keeps one idle point
-//! (`restore_points`) up to date. A point may lack homes (`homes`). A home that the backup itself lacks, because it is
-//! new or was missing, leads to a new backup as soon as it can be read.
+//! (`restore_points`) up to date. A point may lack homes (`homes`). A namespace that the backup lacks, because it is new
+//! or was missing, joins the next point (`copies`).
 
 mod parts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::access::SavedAccess;
 use super::choice::{Candidates, Wanted, present_end_ms};
+use super::copies::{Copies, eventual_only_in};
 use super::create::{BackupReader, CutPolicy, Listing, Source, create};
 use super::error::{BackupError, failed};
 use super::homes::{SavedHome, check_none_missing, format_with, missing_names};
 use super::id::{is_of_future, time_of};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
-use super::manifest::{Manifest, Point, is_recorded, settings};
+use super::manifest::{FORMAT_WITH_COPIES, Manifest, Point, is_recorded, settings};
 use super::members::Members;
 use super::position::Position;
 use super::repository::{Repository, damaged};
 use parts::Parts;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{CollectBTree, Env, causes};
+use tetrarch_runtime::{Env, causes};
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
 /// What an archive has stored last.
@@ -289,6 +290,7 @@ impl Archive {
             changes: Vec::new(),
             late_leases: Vec::new(),
             access: None,
+            copies: None,
             lineage: self.lineage.clone(),
             members: self.members.clone().filter(|_| self.lineage.is_none()),
         }
@@ -322,22 +324,28 @@ impl Archive {
         // The endpoint may not know yet that the upgrade is finalized.
         reader.has_lease_log = self.has_lease_log;
         reader.note_earlier_homes(&self.homes);
-        let moment = reader.moment(&self.indexes).await?;
+        let began_ms = env.clock.wall_ms();
+        let (moment, mut groups) = reader.moment(self.indexes.clone()).await?;
         let Listing { namespaces, homes } = reader.mark_missing(moment.listing);
+        groups.retain(|rows| reader.is_needed(rows.group, &homes));
+        let eventual = eventual_only_in(&namespaces, &self.namespaces);
         // After a point from a clock that was ahead, all further points would be dated in the future.
         let is_of_future = self.last_ms() > present_end_ms(moment.wall_ms);
         // Without a lineage, only a node that has run since the last point shows that the disks did not go back.
         let uptime_ms = reader.nodes.view.nodes.iter().filter_map(|node| node.uptime_ms).max();
         let may_be_rolled_back = self.lineage.is_none()
             && uptime_ms.is_none_or(|ms| moment.wall_ms.saturating_sub(ms) > self.last_ms());
-        if is_of_future || may_be_rolled_back || !continues(&self.namespaces, &namespaces) {
+        let can_join = eventual.is_empty() || reader.allows_copies;
+        if is_of_future || may_be_rolled_back || !can_join || !self.leads_to(&namespaces) {
             return Err(BackupError::Gone(Vec::new()));
         }
-        let access = SavedAccess::read(reader.client())
+        let copies = reader.copies(groups, &eventual, began_ms).await?;
+        let access = SavedAccess::read_for_backup(reader.client(), env)
             .await?
             .filter(|new| self.access.as_ref() != Some(new));
         (self.lineage, self.members) = (marked(reader.nodes.mark(env).await?)?, Some(members));
         if moment.changes.is_empty()
+            && copies.is_none()
             && access.is_none()
             && homes == self.homes
             && settings(&namespaces) == settings(&self.namespaces)
@@ -349,18 +357,43 @@ impl Archive {
         reader.finish_uploads().await?;
         self.namespaces = namespaces;
         self.homes = homes;
-        let point =
-            Point { changes: moment.changes, late_leases, access, ..self.point(moment.wall_ms) };
+        let changes = moment.changes;
+        let mut point =
+            Point { changes, late_leases, access, copies, ..self.point(moment.wall_ms) };
+        if point.copies.is_some() {
+            point.format = FORMAT_WITH_COPIES;
+        }
         repository.put_point(&point).await?;
-        let chunks = point.changes.iter().flat_map(|changes| &changes.chunks);
-        let bytes = chunks.clone().map(|chunk| chunk.bytes).sum();
-        self.parts.add_chunks(chunks);
+        let bytes = point.chunks().map(|chunk| chunk.bytes).sum();
+        self.parts.add_chunks(point.chunks());
         self.parts.add_points([point.moment_ms]);
         self.moment_ms = point.moment_ms;
         self.idle.clear();
+        self.indexes.extend(point.copies.iter().flat_map(Copies::indexes));
         self.indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
         self.access = point.access.or(self.access);
         Ok((self, Archived::Changes(bytes)))
+    }
+
+    /// Returns whether a point can lead from the namespaces of the last one to these.
+    ///
+    /// Points have no writes of a namespace without history. One that is new has no keys until the next full backup,
+    /// just as an older one keeps those of the last.
+    fn leads_to(&self, namespaces: &[NamespaceDetails]) -> bool {
+        namespaces.iter().all(|new| {
+            if let Some(old) = self.namespaces.iter().find(|old| old.id == new.id) {
+                return old.mode == new.mode && is_recorded(old) == is_recorded(new);
+            }
+            // A mode switch gives the keys of a name to a new namespace, which only an export or a history has.
+            if let Some(old) = self.namespaces.iter().find(|old| old.name == new.name) {
+                return new.mode == "eventual" || (old.mode == new.mode && is_recorded(new));
+            }
+            // A home that is back may have had its history turned off.
+            let is_back = |home: &SavedHome| {
+                home.namespace == new.id && self.indexes.contains_key(&home.group)
+            };
+            is_recorded(new) || !self.homes.iter().any(is_back)
+        })
     }
 }
 
@@ -371,17 +404,4 @@ fn marked(lineage: Option<Lineage>) -> Result<Option<Lineage>, BackupError> {
     } else {
         Err(BackupError::Unmarked)
     }
-}
-
-/// Returns whether the changes of these namespaces lead from the old ones to the new ones. Points have no writes
-/// of eventual namespaces and of those without history: these have what the backup has.
-fn continues(old: &[NamespaceDetails], new: &[NamespaceDetails]) -> bool {
-    let eventual = |all: &[NamespaceDetails]| -> BTreeSet<u64> {
-        all.iter().filter(|one| one.mode == "eventual").map(|one| one.id).collect_btree()
-    };
-    let is_alike = |new: &NamespaceDetails| {
-        let old = old.iter().find(|old| old.id == new.id);
-        old.map_or(is_recorded(new), |old| is_recorded(old) == is_recorded(new))
-    };
-    eventual(old) == eventual(new) && new.iter().all(is_alike)
 }

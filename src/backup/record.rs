@@ -9,7 +9,7 @@ use super::error::BackupError;
 use super::location::Location;
 use super::repository::Repository;
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
-use tetrarch_runtime::{Env, boxed, causes, public_location};
+use tetrarch_runtime::{Env, boxed, public_location};
 use tetrarch_wire::BackupReport;
 
 /// Why the cluster does not know of a good backup.
@@ -21,6 +21,12 @@ pub enum NotRecorded {
          its backups with `tetrarch backup list`"
     )]
     OldRelease,
+    /// The other backups of the location could not be read.
+    #[error(
+        "the backup is complete, but the cluster goes on showing an older one as its last, since the location \
+         cannot be checked for backups of a copy of the cluster"
+    )]
+    Unexamined(#[source] BackupError),
     /// The request failed.
     #[error("the backup is complete, but the cluster may go on showing an older one as its last")]
     Failed(#[source] ClientError),
@@ -51,11 +57,9 @@ impl Recorder {
         env: &Env,
     ) -> Result<(), NotRecorded> {
         let (cluster, has_lineage) = (of.0.unwrap_or_default(), of.1);
-        if has_lineage && let Err(error) = self.examine(cluster, location, env).await {
-            tracing::warn!(
-                error = causes(&error),
-                "cannot look for backups of a copy of the cluster"
-            );
+        // A report says whether the location has another history, and would end the warning of one.
+        if has_lineage {
+            self.examine(cluster, location, env).await.map_err(NotRecorded::Unexamined)?;
         }
         report(client, cluster, location, every, has_lineage.then_some(self.is_forked)).await
     }

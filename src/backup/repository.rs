@@ -30,7 +30,7 @@ use super::full_bucket::FullBucket;
 use super::limits::{CHUNK_READ_BYTES_MAX, COMPRESSION_LEVEL, OBJECT_BYTES_MAX};
 use super::listing::is_absent;
 use super::location::{Change, Location};
-use super::manifest::{Chunk, FORMAT_WITH_MISSING_HOMES, Manifest};
+use super::manifest::{Chunk, FORMAT_WITH_COPIES, Manifest};
 use super::names::{BACKUPS, CHUNKS};
 use super::store_errors::{is_kept_by_bulk_delete, is_refusal, may_take_effect};
 use super::uploads::put_once;
@@ -343,8 +343,8 @@ impl Repository {
         }
         let wrong = |error: serde_json::Error| damaged(name, &error.to_string());
         let Version { format } = serde_json::from_slice(&text).map_err(wrong)?;
-        if format > FORMAT_WITH_MISSING_HOMES {
-            return Err(BackupError::Format { found: format, known: FORMAT_WITH_MISSING_HOMES });
+        if format > FORMAT_WITH_COPIES {
+            return Err(BackupError::Format { found: format, known: FORMAT_WITH_COPIES });
         }
         serde_json::from_slice(&text).map_err(wrong)
     }

@@ -93,7 +93,7 @@ pub async fn verify(
         }
     }
     counts.changes = verify_changes(repository, &manifest.changes).await?;
-    for chunk in manifest.eventual.iter().flat_map(|export| &export.parts) {
+    for chunk in manifest.export_parts() {
         repository.chunk(chunk).await?;
         counts.bytes += chunk.bytes;
         progress(counts.bytes, "exports");

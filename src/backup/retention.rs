@@ -3,11 +3,16 @@
 //! Promises: unless the order names it, a backup goes only if each history that continues it keeps one that has all
 //! groups as late, and that was read back. For each gap of the newest backup, the last one without it stays.
 //! No order removes the last backup of a location that can be restored. The last copy of a home stays (`homes`).
+//! With an interval, no backup goes that is within the time which the schedule covers (`span`).
 
 mod homes;
+mod span;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use super::error::{BackupError, PruneError};
 use super::gaps::Gap;
@@ -15,6 +20,7 @@ use super::id::is_of_future;
 use super::limits::CLOCK_ERROR_S;
 use super::position::Ancestry;
 use super::repository::Repository;
+use super::sources::complete_ms;
 use super::survey::{Condition, Stored};
 use tetrarch_runtime::CollectBTree;
 
@@ -25,6 +31,8 @@ pub enum Removal {
     Superseded {
         /// The number of the newest backups of a cluster that stay.
         keep: usize,
+        /// The interval of the schedule. If given, all backups of the last `keep` intervals stay too.
+        every: Option<Duration>,
         /// The only cluster whose backups are removed; `None` for each cluster.
         cluster: Option<String>,
     },
@@ -40,6 +48,8 @@ pub enum Removal {
 pub enum KeptFor {
     /// It is one of the newest of its cluster that can be restored.
     Newest,
+    /// It, or one of its restore points, is within the time that the schedule covers.
+    Recent,
     /// An archive continues it.
     Archive,
     /// Its date has not come yet.
@@ -70,6 +80,7 @@ impl fmt::Display for KeptFor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Newest => "it is one of the newest of its cluster",
+            Self::Recent => "it is within the time that the schedule covers",
             Self::Archive => "`backup archive` is adding to it",
             Self::FutureDate => "its date is in the future",
             Self::LaterWrites => "it has later writes than the backup with the newest date",
@@ -86,6 +97,13 @@ impl fmt::Display for KeptFor {
             Self::Restore => "an unfinished restore reads it",
         })
     }
+}
+
+/// What stays of each history, as in [`Removal::Superseded`].
+#[derive(Clone, Copy)]
+struct Policy {
+    keep: usize,
+    every: Option<Duration>,
 }
 
 /// A backup, and why it stays; `None` if it goes.
@@ -112,8 +130,9 @@ impl Repository {
                 Removal::Superseded { .. } if cluster.is_none() => {
                     decisions.extend(all(Some(KeptFor::UnknownCluster)));
                 }
-                Removal::Superseded { keep, .. } => {
-                    decisions.extend(self.supersede_in_branches(&own, *keep, now_ms).await?);
+                Removal::Superseded { keep, every, .. } => {
+                    let policy = Policy { keep: *keep, every: *every };
+                    decisions.extend(self.supersede_in_branches(&own, policy, now_ms).await?);
                 }
                 Removal::Cluster(id) => {
                     let is_named = cluster.as_ref() == Some(id);
@@ -143,18 +162,18 @@ impl Repository {
     async fn supersede_in_branches<'a>(
         &self,
         backups: &[&'a Stored],
-        keep: usize,
+        policy: Policy,
         now_ms: u64,
     ) -> Result<Vec<Decision<'a>>, BackupError> {
         let present = backups.iter().rev().filter(|one| !is_of_future(&one.id, now_ms));
         let branches = Ancestry::all(&Vec::from_iter(present.map(|one| &one.position)));
         if branches.len() < 2 {
-            return self.supersede(backups, keep, now_ms).await;
+            return self.supersede(backups, policy, now_ms).await;
         }
         let mut verdicts = Vec::new();
         for branch in branches {
             let own = backups.iter().copied().filter(|one| branch.contains(&one.position));
-            verdicts.extend(self.supersede(&Vec::from_iter(own), keep, now_ms).await?);
+            verdicts.extend(self.supersede(&Vec::from_iter(own), policy, now_ms).await?);
         }
         let decide = |backup: &&'a Stored| {
             let own = verdicts.iter().filter(|(one, _)| one.id == backup.id).map(|it| it.1);
@@ -176,12 +195,13 @@ impl Repository {
     async fn supersede<'a>(
         &self,
         backups: &[&'a Stored],
-        keep: usize,
+        policy: Policy,
         now_ms: u64,
     ) -> Result<Vec<Decision<'a>>, BackupError> {
         let mut unreadable = BTreeSet::new();
         loop {
-            let mut decisions = by_date(backups, keep, &unreadable, now_ms);
+            let mut decisions = by_date(backups, policy.keep, &unreadable, now_ms);
+            keep_recent(&mut decisions, policy, &unreadable, now_ms);
             let sources = homes::keep_last_copies(&mut decisions, &unreadable, now_ms);
             match self.first_unreadable(&decisions, &sources).await? {
                 Some(backup) => unreadable.insert(backup.id.as_str()),
@@ -277,4 +297,29 @@ fn by_date<'a>(
         decisions.push((backup, kept));
     }
     decisions
+}
+
+/// Keeps the backups of one history that are within the time which its schedule covers. The newest is given first.
+fn keep_recent(
+    decisions: &mut [Decision<'_>],
+    Policy { keep, every }: Policy,
+    unreadable: &BTreeSet<&str>,
+    now_ms: u64,
+) {
+    let Some(every) = every else { return };
+    let mut dates_s = Vec::new();
+    for (backup, _) in &*decisions {
+        let is_whole = backup.condition == Condition::Whole && !unreadable.contains(&*backup.id);
+        if is_whole && !is_of_future(&backup.id, now_ms) {
+            dates_s.push(complete_ms(&backup.id) / 1_000);
+        }
+    }
+    let expired_until_s = span::expired_until_s(&dates_s, keep, every);
+    for (backup, kept) in decisions {
+        // A damaged manifest gives nothing back, and would stop every clean-up for as long as it stays.
+        let is_readable = backup.condition != Condition::Damaged;
+        if is_readable && expired_until_s.is_none_or(|until_s| backup.end_ms() / 1_000 > until_s) {
+            kept.get_or_insert(KeptFor::Recent);
+        }
+    }
 }

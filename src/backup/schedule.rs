@@ -50,7 +50,7 @@ pub struct Schedule {
     pub place: Location,
     /// The time from one backup to the next.
     pub every: Duration,
-    /// The number of backups that are kept; `None` for all.
+    /// The number of intervals for which backups are kept; `None` for ever.
     pub keep: Option<usize>,
 }
 
@@ -344,8 +344,8 @@ impl Schedule {
         self.apply_retention(cluster, host, status, env).await
     }
 
-    /// Returns whether to make a backup early, for a home that the newest one lacks. That happens once an interval:
-    /// more backups that lack it would only displace older ones.
+    /// Returns whether to make a backup early, for a home that the newest one lacks. That happens once an interval,
+    /// since a home that comes and goes would fill the location.
     async fn is_home_back(
         &self,
         newest: &Newest,
@@ -365,7 +365,7 @@ impl Schedule {
         Ok(is_back)
     }
 
-    /// Removes the backups beyond the number to keep, and reports a failure.
+    /// Removes the backups from before the time that the schedule covers, and reports a failure.
     async fn apply_retention(
         &self,
         cluster: &str,
@@ -381,7 +381,8 @@ impl Schedule {
             return Ok(());
         };
         let is_first = !status.last_check.lock().has_pruned;
-        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
+        let (every, cluster) = (Some(self.every), Some(cluster.to_owned()));
+        let removal = Removal::Superseded { keep, every, cluster };
         let pruned = self.prune(&removal, is_first, now_ms, host, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
         let mut last = status.last_check.lock();

@@ -162,14 +162,19 @@ impl Choice {
         let moment_ms = moment_ms.filter(|_| is_in_points(namespace));
         let is_eventual = namespace.mode == "eventual";
         let is_home = is_home(namespace);
+        let copied_ms =
+            self.manifests.get(manifest).and_then(|own| own.copied_ms.get(&namespace.id));
         // A backup reads the rows of the groups before its moment, and eventual namespaces after it.
-        let (from_ms, until_ms) = match moment_ms {
-            Some(moment_ms) if is_home => {
+        let (from_ms, until_ms) = match (moment_ms, copied_ms) {
+            (Some(moment_ms), _) if is_home => {
                 (Some(moment_ms.saturating_sub(CUT_HOME_AGE_MAX_MS)), moment_ms)
             }
-            Some(moment_ms) => (Some(moment_ms), moment_ms),
-            None if is_eventual => (backup.moment_ms.or(backup.began_ms), backup.complete_ms),
-            None => (backup.began_ms, backup.end_ms()),
+            (Some(moment_ms), _) => (Some(moment_ms), moment_ms),
+            (None, Some(copied_ms)) => (Some(*copied_ms.start()), *copied_ms.end()),
+            (None, None) if is_eventual => {
+                (backup.moment_ms.or(backup.began_ms), backup.complete_ms)
+            }
+            (None, None) => (backup.began_ms, backup.end_ms()),
         };
         self.namespaces.push(NamespaceSource {
             name: namespace.name.clone(),
@@ -246,9 +251,10 @@ impl Repository {
         }
         for namespace in &namespaces {
             let Some(target) = target(selection, &namespace.name) else { continue };
+            let copied_ms = choice.lead().copied_ms.get(&namespace.id).map(|read| *read.start());
             let backup = match is_in_points(namespace) {
                 true => lead.backup,
-                false => candidates.source(namespace.id, lead.backup)?,
+                false => candidates.source(namespace.id, lead.backup, copied_ms)?,
             };
             let manifest = match backup.id == lead.backup.id {
                 true => 0,

@@ -1,4 +1,5 @@
-//! Tells the errors of the object store that holds backups apart: a refusal, a lack of space, a refused certificate.
+//! Tells the errors of the object store that holds backups apart: a refusal, a lack of space, a refused certificate, an
+//! incomplete listing.
 //!
 //! Relies on: two texts of `object_store`, whose types for them are private. The tests fail if they change.
 
@@ -9,6 +10,11 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[error("the certificate is refused, because {0}")]
 pub(super) struct CertificateRefused(pub String);
+
+/// An object store may have more objects than it has listed, for this reason.
+#[derive(Debug, thiserror::Error)]
+#[error("the listing may be incomplete: {0}")]
+pub(super) struct IncompleteListing(pub String);
 
 /// Returns whether the store has refused a request for good, as it does for an object that it retains.
 pub(super) fn is_refusal(error: &object_store::Error) -> bool {
@@ -37,6 +43,10 @@ pub(super) fn may_take_effect(error: &object_store::Error) -> bool {
 
 pub(super) fn is_certificate_refused(error: &object_store::Error) -> bool {
     chain(error).any(|cause| cause.is::<CertificateRefused>())
+}
+
+pub(super) fn is_incomplete_listing(error: &object_store::Error) -> bool {
+    chain(error).any(|cause| cause.is::<IncompleteListing>())
 }
 
 /// Returns an error and its causes.

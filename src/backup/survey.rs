@@ -171,7 +171,7 @@ impl Repository {
             let continues = match point {
                 Ok(point) => {
                     backup.position = backup.position.of_point(&point);
-                    backup.add_chunks(point.changes.iter().flat_map(|changes| &changes.chunks));
+                    backup.add_chunks(point.chunks());
                     manifest.advance(point, &mut backup.last).is_ok()
                 }
                 Err(BackupError::Damaged { .. }) => {

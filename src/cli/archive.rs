@@ -39,8 +39,8 @@ pub(super) struct ArchiveArgs {
     place: OsString,
 }
 
-/// Parses the interval between full backups. It needs a unit, since a prune keeps only the newest ones.
-fn backup_interval(text: &str) -> Result<Duration, String> {
+/// Parses the interval between full backups. It needs a unit, since it decides what a prune deletes.
+pub(super) fn backup_interval(text: &str) -> Result<Duration, String> {
     super::duration(tetrarch_units::require_unit(text).map_err(|error| error.to_string())?)
 }
 

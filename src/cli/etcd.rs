@@ -27,8 +27,8 @@ use tetrarch_wire::{NamespaceCreate, NamespaceDetails};
 pub(super) enum EtcdCommand {
     /// Copies the keys and leases of an etcd cluster into a namespace, or back, and verifies the copy.
     ///
-    /// The target must have no keys. Stop the clients first: later writes are not copied. Neither are users and
-    /// history.
+    /// The target must have no keys. Stop the clients first: the copy fails if one writes meanwhile. Users and
+    /// history are not copied.
     Copy(Box<CopyArgs>),
 }
 
@@ -218,13 +218,6 @@ impl Migration<'_> {
         let copied =
             with_progress(async |progress| export.copy(clock, progress, super::stopped()).await);
         let copied = copied.await.map_err(failed)?;
-        self.warn(copied.source_changed.then(|| {
-            format!(
-                "{} has changed meanwhile, which the copy lacks; unless only leases have expired, stop its clients, \
-                 and copy again into a new etcd",
-                namespace.name
-            )
-        }));
         self.warn([format!(
             "etcd has assigned new, lower revisions. Before clients connect, run `etcdctl snapshot save FILE`, and \
              restore each member with `etcdutl snapshot restore FILE --bump-revision {} --mark-compacted`. Otherwise \

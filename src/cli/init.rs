@@ -49,7 +49,7 @@ pub(super) struct InitArgs {
     /// The time between two scheduled backups.
     #[arg(long, value_name = "DURATION", default_value = "24h", requires = "backup_to")]
     backup_every: String,
-    /// The number of backups to keep.
+    /// For how many intervals to keep backups.
     #[arg(long, value_name = "N", default_value_t = 14, requires = "backup_to")]
     backup_keep: u32,
     /// A file with NAME=VALUE lines for the nodes' environment: the credentials of the bucket.

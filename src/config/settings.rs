@@ -134,7 +134,7 @@ declare_settings! {
     /// The time from one backup to the next, such as 30m [default].
     backup_every: Duration = backup_interval, "DURATION", default "24h";
 
-    /// The number of the newest backups to keep [default: all].
+    /// For how many intervals of backup-every to keep backups [default: all].
     backup_keep: Option<usize> = count(1..=1_000_000), "N", example 7;
 
     /// A file with an existing token for scheduled backups, of a user with the role backup or admin

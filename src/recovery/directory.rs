@@ -129,7 +129,8 @@ impl NodeDirectory {
             }
         }
         let of_groups = checkpoints.chunk_by(|one, other| one.group == other.group);
-        let readable = of_groups.filter_map(|files| readable(&*disk, &log, files)).collect_btree();
+        let found = of_groups.map(|files| readable(&*disk, &log, files));
+        let readable = found.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect_btree();
         let (root, env) = (root.to_owned(), env.clone());
         Ok(Self { root, identity, log, checkpoints, readable, damage, env, lock })
     }

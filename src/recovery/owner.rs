@@ -37,7 +37,10 @@ impl DirectoryOwner {
     pub fn read(root: &Path) -> Result<Option<Self>, RecoveryError> {
         let disk = OfflineDisk::new(root, BTreeSet::new(), None);
         let Some(identity) = Identity::read(&disk)? else {
-            if disk.exists(Path::new("log")).unwrap_or(false) {
+            let has_log = disk.exists(Path::new("log"));
+            if has_log
+                .map_err(|source| RecoveryError::Directory { path: root.to_owned(), source })?
+            {
                 let reason = "it has a log, but its file `identity` is missing".to_owned();
                 return Err(RecoveryError::Unusable { path: root.to_owned(), reason });
             }

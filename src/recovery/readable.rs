@@ -54,9 +54,10 @@ pub(super) fn readable(
     disk: &dyn Disk,
     log: &OfflineLog,
     files: &[ExaminedCheckpoint],
-) -> Option<(u64, Readable)> {
+) -> Result<Option<(u64, Readable)>, StorageError> {
     let damaged: Vec<_> = files.iter().filter(|file| file.damage.is_some()).collect();
-    let (newest, group) = (files.first()?, damaged.first()?.group);
+    let Some(newest) = files.first().filter(|_| !damaged.is_empty()) else { return Ok(None) };
+    let group = newest.group;
     let hidden = damaged.iter().map(|file| file.path.clone()).collect();
     let is_logged = |whole: Option<u64>| {
         log.state(group).purged.map(|purged| purged.index) <= whole
@@ -66,7 +67,7 @@ pub(super) fn readable(
         let whole = files.iter().find(|file| file.damage.is_none()).map(|file| file.index);
         let is_needed = !is_logged(whole) && whole != Some(newest.index);
         let found = is_needed.then(|| salvage_all(disk, log, &[newest])).flatten();
-        return Some((group, Readable { hidden, ..found.unwrap_or_default() }));
+        return Ok(Some((group, Readable { hidden, ..found.unwrap_or_default() })));
     }
     let rows: Vec<_> = files.iter().filter(|file| file.kind == FileKind::Rows).collect();
     let is_usable = |file: &&ExaminedCheckpoint| file.damage.is_none() && !file.needs_vectors;
@@ -78,17 +79,18 @@ pub(super) fn readable(
         && let Some(manifest) = manifest_for_salvaged(disk, newest, &found.salvaged)
     {
         found.replaced.push((newest.path.clone(), manifest));
-        return Some((group, Readable { hidden, ..found }));
+        return Ok(Some((group, Readable { hidden, ..found })));
     }
     // The files before the first damaged one are an earlier checkpoint.
     if let Some(manifest) = manifest_of(disk, &whole) {
         let replaced = vec![(newest.path.clone(), manifest)];
-        return Some((group, Readable { hidden, replaced, ..Readable::default() }));
+        return Ok(Some((group, Readable { hidden, replaced, ..Readable::default() })));
     }
     // Without the manifest, a base that was a whole checkpoint would count as one again.
-    let dir = newest.path.parent()?;
-    let hidden = disk.list(dir).unwrap_or_default().iter().map(|name| dir.join(name)).collect();
-    Some((group, Readable { hidden, ..Readable::default() }))
+    let Some(dir) = newest.path.parent() else { return Ok(None) };
+    let names = disk.list(dir).map_err(|source| StorageError::io("list", dir, source))?;
+    let hidden = names.iter().map(|name| dir.join(name)).collect();
+    Ok(Some((group, Readable { hidden, ..Readable::default() })))
 }
 
 /// Returns the readable parts of the damaged ones of a checkpoint's files with rows; `None` if one of them has

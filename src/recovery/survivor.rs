@@ -234,7 +234,14 @@ pub(super) fn eventual_loss(
 ) -> Result<EventualLoss, RecoveryError> {
     let (mut known, mut complete, mut is_readable) = (Vector::default(), BTreeSet::new(), false);
     for (survivor, damage) in survivors.iter().zip(damage) {
-        let awaits = not_received(&survivor.directory.log).unwrap_or_default();
+        // Without that record, an empty shard is not known to have the namespace.
+        let has_received = match not_received(&survivor.directory.log) {
+            Ok(awaited) => !awaited.contains(&entry.id),
+            Err(error) => {
+                damage.push(Damage { group: None, reason: causes(&error) });
+                false
+            }
+        };
         let vector =
             survivor.directory.shard(&survivor.state, old, name, entry).and_then(|shard| {
                 let namespace = name.to_owned();
@@ -242,7 +249,7 @@ pub(super) fn eventual_loss(
             });
         match vector {
             Ok(vector) => {
-                is_readable |= !awaits.contains(&entry.id) || !vector.0.is_empty();
+                is_readable |= has_received || !vector.0.is_empty();
                 known.join(&vector);
                 if survivor.is_intact {
                     complete.insert(survivor.node);

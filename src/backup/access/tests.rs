@@ -22,7 +22,7 @@ fn user(name: &str, roles: &[&str]) -> AuthUser {
 }
 
 fn access(roles: Vec<AuthRole>, users: Vec<AuthUser>) -> SavedAccess {
-    SavedAccess { required: true, users, roles }
+    SavedAccess { required: true, users, roles, ..SavedAccess::default() }
 }
 
 fn saved() -> SavedAccess {

@@ -133,7 +133,7 @@ fn a_damaged_newest_backup_is_not_replaced() {
     // The points are newer than the damaged backup, but the eventual namespaces are not.
     let (all, wanted) = ([archive(10, &[30]), damaged(plain(20))], newest());
     let candidates = Candidates::new(&all, &wanted).unwrap();
-    assert!(is_damaged(candidates.source(1, candidates.lead().unwrap().backup).unwrap_err()));
+    assert!(is_damaged(candidates.source(1, candidates.lead().unwrap().backup, None).unwrap_err()));
 }
 
 /// What a cluster had when a backup or a point was stored.
@@ -202,7 +202,7 @@ fn choose(
     let lead = candidates.lead()?;
     let mut ids = vec![lead.backup.id.clone()];
     for namespace in namespaces {
-        ids.push(candidates.source(*namespace, lead.backup)?.id.clone());
+        ids.push(candidates.source(*namespace, lead.backup, None)?.id.clone());
     }
     Ok((ids, lead.end_ms()))
 }

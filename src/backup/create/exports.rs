@@ -58,7 +58,7 @@ impl Merge {
 
 impl BackupReader<'_> {
     /// Stores the exports of an eventual namespace; none if it was deleted meanwhile.
-    pub(super) async fn eventual(
+    pub(crate) async fn eventual(
         &mut self,
         namespace: &NamespaceDetails,
     ) -> Result<Vec<EventualExport>, BackupError> {

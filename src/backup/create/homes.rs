@@ -162,7 +162,7 @@ impl BackupReader<'_> {
     }
 
     /// Returns whether a backup with these homes needs what was read of a group.
-    pub(super) fn is_needed(&self, group: u64, homes: &[SavedHome]) -> bool {
+    pub(crate) fn is_needed(&self, group: u64, homes: &[SavedHome]) -> bool {
         !self.is_home(group) || homes.iter().any(|home| home.group == group && !home.is_missing)
     }
 }

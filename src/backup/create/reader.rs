@@ -9,8 +9,9 @@ use tetrarch_client::Client;
 use tetrarch_model::codec::CodecError;
 use tetrarch_model::rows::{DATA, LEASE, split_data_key, split_lease_key};
 use tetrarch_model::{LeaseId, LeaseRow, Row};
+use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, Env};
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::{NamespaceDetails, TimeView};
 
 use super::Source;
 use super::homes::HomeGroups;
@@ -63,10 +64,12 @@ pub(crate) struct BackupReader<'a> {
     pub(crate) has_transactions: bool,
     /// Whether the cluster recorded the changes of leases when the backup began.
     pub(crate) has_lease_log: bool,
+    /// Whether all nodes can read a restore point with the first copy of a namespace.
+    pub(crate) allows_copies: bool,
     /// The number of stored keys, by group and namespace.
     pub(super) key_counts: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// What the backup is known to lack.
-    pub(super) gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<Gap>,
     pub(super) homes: HomeGroups,
 }
 
@@ -83,7 +86,9 @@ impl<'a> BackupReader<'a> {
                 .await?;
         Ok(Self {
             nodes,
-            has_lease_log: time.is_some_and(|time| time.has_lease_log()),
+            has_lease_log: time.as_ref().is_some_and(TimeView::has_lease_log),
+            allows_copies: time
+                .is_some_and(|time| time.format >= Feature::PointCopies.min_format()),
             repository,
             uploads: Uploads::default(),
             limiter: RateLimiter::new(source, env),

@@ -15,6 +15,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, future, stream};
 
 use super::check::{EtcdChecked, shown};
 use super::read::{self, Contents, call};
+use super::versions::Versions;
 use crate::limits::{
     CLOCK_ERROR_S, ETCD_CALLS_PARALLEL_MAX, ETCD_QUOTA_WARN_BYTES, ETCD_RENEW_EVERY, ETCD_TXN_BYTES,
 };
@@ -66,6 +67,9 @@ pub enum EtcdExportError {
     /// A key has left a lease that was revoked before it could be read.
     #[error("the key {0:?} has moved to another lease during the copy: stop the clients")]
     Moved(String),
+    /// A client has written to the namespace after the snapshot.
+    #[error("a client has written to the namespace during the copy: stop all its clients")]
+    Written,
     /// The target does not have what was written.
     #[error(
         "etcd does not have exactly the keys and leases that were written: keep its clients away"
@@ -110,8 +114,6 @@ pub struct EtcdExported {
     pub revision: u64,
     /// The amount that takes etcd above all revisions of the namespace, for `etcdutl snapshot restore`.
     pub bump_revision: u64,
-    /// Whether the keys of the namespace differ from the snapshot by now.
-    pub source_changed: bool,
 }
 
 /// The two sides of a copy to an etcd.
@@ -141,8 +143,8 @@ fn put_of(row: Row, lease: i64) -> PutRequest {
     }
 }
 
-fn add_row(contents: &mut Contents, row: &Row) {
-    contents.add(&row.key, row.value.as_deref().unwrap_or_default(), row.revision.unwrap_or(0));
+fn add_row(versions: &mut Versions<String>, row: &Row) {
+    versions.add(&row.key, row.revision.unwrap_or(0), row.lease.clone());
 }
 
 /// Returns whether etcd has refused a request for its size or the number of its operations.
@@ -278,7 +280,7 @@ impl EtcdExport<'_> {
         progress: &dyn Fn(u64, &str),
     ) -> Result<EtcdExported, EtcdExportError> {
         self.call_all(leases.values().cloned()).await?;
-        let [mut snapshot, mut written, mut now] = <[Contents; 3]>::default();
+        let (mut snapshot, mut written) = (Versions::new(), Contents::default());
         let (mut batch, mut bytes, mut highest) =
             (Vec::new(), 0, self.namespace.revision_floor.unwrap_or(0));
         while let Some(row) = rows.try_next().await? {
@@ -299,18 +301,27 @@ impl EtcdExport<'_> {
         self.write(&batch).await?;
         progress(written.bytes, "comparing");
         let revision = self.verify(&written, leases).await?;
-        let mut rows = pin!(self.rows());
-        while let Some(row) = rows.try_next().await? {
-            add_row(&mut now, &row);
-        }
+        self.check_not_written(&snapshot).await?;
         Ok(EtcdExported {
             keys: written.keys,
             bytes: written.bytes,
             leases: leases.len() as u64,
             revision,
             bump_revision: self.revision_above(highest, clock.wall_ms()),
-            source_changed: now != snapshot,
         })
+    }
+
+    /// Fails if the namespace has other keys by now than its snapshot, except for leases that have ended.
+    async fn check_not_written(&self, snapshot: &Versions<String>) -> Result<(), EtcdExportError> {
+        let (mut now, mut rows) = (Versions::new(), pin!(self.rows()));
+        while let Some(row) = rows.try_next().await? {
+            add_row(&mut now, &row);
+        }
+        let alive = self.leases().await?;
+        if snapshot.differ_from(&now, |lease| alive.contains_key(lease)) {
+            return Err(EtcdExportError::Written);
+        }
+        Ok(())
     }
 
     /// Returns the id of a key's lease, or 0; `None` if the key has ended with its lease since the snapshot.

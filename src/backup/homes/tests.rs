@@ -93,12 +93,23 @@ impl Fixture {
     async fn point(&self, of_day: u64, day: u64, all: &[Has]) {
         let before = self.repository.at(&id(of_day), u64::MAX).await.unwrap();
         let (namespaces, homes) = listing(all);
-        let mut changes = Vec::new();
+        let (mut changes, mut groups) = (Vec::new(), Vec::new());
         for home in homes.iter().filter(|home| !home.is_missing) {
-            let after = before.indexes()[&home.group];
+            let after = before.indexes().get(&home.group).copied().unwrap_or(day);
+            if !before.indexes().contains_key(&home.group) {
+                let content = format!("{} on day {day}", home.name);
+                let chunk = chunk_of(content.as_bytes());
+                self.repository.put_chunk(&chunk, content.into()).await.unwrap();
+                groups.push(json!({
+                    "group": home.group, "applied": day, "rows": 0, "digest": 0, "keys": [chunk], "leases": [],
+                }));
+            }
             changes.push(json!({ "group": home.group, "after": after, "last": day, "chunks": [] }));
         }
+        let copies =
+            json!({ "began_ms": 0, "ended_ms": 0, "groups": groups, "eventual": [], "gaps": [] });
         let point = json!({
+            "copies": (!groups.is_empty()).then_some(copies),
             "format": format_with(&homes), "backup": id(of_day), "moment_ms": day * DAY_MS,
             "follows_ms": before.moment_ms, "namespaces": namespaces, "homes": homes, "changes": changes,
             "late_leases": [],
@@ -114,7 +125,7 @@ impl Fixture {
 
     /// Prunes on a day, and returns the days of the backups that stay.
     async fn prune(&self, keep: usize, day: u64) -> Vec<u64> {
-        let removal = Removal::Superseded { keep, cluster: None };
+        let removal = Removal::Superseded { keep, every: None, cluster: None };
         let plan = self.repository.plan_prune(&removal, day * DAY_MS).await.unwrap();
         self.repository.carry_out(&plan).await.unwrap();
         let ids = self.repository.ids().await.unwrap();
@@ -206,7 +217,7 @@ async fn each_home_is_restored_from_its_newest_copy_whatever_is_pruned() {
         let fixture = Fixture::new();
         let lives: Vec<_> = NAMES.iter().map(|_| random.u64(..6)..random.u64(6..24)).collect();
         let mut copied: [Option<u64>; 3] = [None; 3];
-        let mut archive: Option<(u64, Vec<Has>)> = None;
+        let mut archive: Option<u64> = None;
         for day in 1..14 {
             let mut all = Vec::new();
             for (life, copied) in lives.iter().zip(&mut copied) {
@@ -215,22 +226,23 @@ async fn each_home_is_restored_from_its_newest_copy_whatever_is_pruned() {
                 *copied = if has == Keys { Some(day) } else { *copied };
                 all.push(has);
             }
-            let fits =
-                |base: &[Has]| all.iter().zip(base).all(|(now, old)| *now != Keys || *old == Keys);
-            match archive.as_ref().filter(|(_, base)| fits(base) && random.bool()) {
-                Some((of_day, _)) => fixture.point(*of_day, day, &all).await,
+            match archive.filter(|_| random.bool()) {
+                Some(of_day) => fixture.point(of_day, day, &all).await,
                 None => {
                     fixture.backup(day, &all).await;
                     if random.bool() {
-                        archive = Some((day, all.clone()));
+                        archive = Some(day);
                     }
                 }
             }
             if random.bool() {
                 let staying = fixture.prune(random.usize(1..3), day).await;
-                archive = archive.filter(|(of_day, _)| staying.contains(of_day));
+                archive = archive.filter(|of_day| staying.contains(of_day));
             }
             let choice = fixture.choose(Wanted::default(), &[]).await.unwrap();
+            for chunk in choice.manifests().iter().flat_map(Manifest::chunks) {
+                fixture.repository.chunk(chunk).await.unwrap();
+            }
             for ((name, has), copied) in NAMES.into_iter().zip(all).zip(copied) {
                 let case = format!("seed {seed}, day {day}, home {name}");
                 assert_eq!(day_of(&choice, name), copied.filter(|_| has != Nothing), "{case}");

@@ -162,7 +162,8 @@ fn apply(objects: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
             let prefix = query.find(|(key, _)| key == "prefix").unwrap_or_default().1;
             let listed = objects.iter().filter(|(name, _)| name.starts_with(&*prefix));
             let rows: String = listed.map(row).collect();
-            answer(200, &[], &format!("<ListBucketResult>{rows}</ListBucketResult>"))
+            let end = "<IsTruncated>false</IsTruncated>";
+            answer(200, &[], &format!("<ListBucketResult>{rows}{end}</ListBucketResult>"))
         }
         _ => match objects.get(name) {
             Some(content) => {

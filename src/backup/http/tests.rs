@@ -172,3 +172,20 @@ async fn throttled(times: usize) {
     store.open().put(&"a".into(), "abc".into()).await.unwrap();
     assert_eq!(store.requests().len(), times + 1);
 }
+
+#[tokio::test]
+async fn aborted_write_and_failed_key_of_a_bulk_delete_are_repeated() {
+    let failed_key = "<DeleteResult><Error><Key>a</Key><Code>InternalError</Code>\
+                      <Message>try again</Message></Error></DeleteResult>";
+    let mut acts = [
+        Act::Answer(answer(409, &[], "<Error><Code>OperationAborted</Code></Error>")),
+        Act::Serve,
+        Act::Answer(answer(200, &[], failed_key)),
+    ]
+    .into_iter();
+    let store = TestStore::start(move |_| acts.next().unwrap_or(Act::Serve)).await;
+    let bucket = store.open();
+    bucket.put(&"a".into(), "abc".into()).await.unwrap();
+    bucket.delete(&"a".into()).await.unwrap();
+    assert_eq!((store.names().len(), store.requests().len()), (0, 4));
+}

@@ -33,7 +33,7 @@ fn own_chunk(day: u64) -> Chunk {
 }
 
 fn keep(keep: usize) -> Removal {
-    Removal::Superseded { keep, cluster: None }
+    Removal::Superseded { keep, every: None, cluster: None }
 }
 
 impl Fixture {
@@ -149,8 +149,11 @@ async fn each_cluster_keeps_its_newest_backups() {
     let fixture = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "b")]).await;
     fixture.add(6, None, 1).await;
     fixture.add(7, None, 2).await;
-    let older_of =
-        |cluster: &str| Removal::Superseded { keep: 1, cluster: Some(cluster.to_owned()) };
+    let older_of = |cluster: &str| Removal::Superseded {
+        keep: 1,
+        every: None,
+        cluster: Some(cluster.to_owned()),
+    };
     let pruned = fixture.prune(&older_of("b")).await.unwrap();
     assert_eq!(
         (pruned, fixture.days().await),
@@ -251,8 +254,18 @@ async fn nothing_goes_while_a_link_to_points_has_no_target() {
     drop(elsewhere);
     fixture.prune(&keep(1)).await.unwrap_err();
     fixture.repository.chunk(&chunk).await.unwrap();
+    let wanted = crate::Wanted { now_ms: NOW_MS, ..crate::Wanted::default() };
+    let chosen = fixture.repository.choose(&wanted, &crate::Selection::new(), &[]).await;
+    assert!(chosen.is_err(), "a restore takes the backup without its points");
     let directory = Location::Directory(fixture.root.path().to_owned());
     Repository::open_to_change(&directory, Change::Add, &Env::tokio()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_location_that_has_vanished_is_not_listed_as_empty() {
+    let Fixture { root, repository } = Fixture::with(&[(1, "a")]).await;
+    drop(root);
+    repository.is_empty().await.unwrap_err();
 }
 
 #[tokio::test]

@@ -33,8 +33,7 @@ pub(super) struct Blocks<'a> {
 }
 
 impl<'a> Blocks<'a> {
-    /// Returns `None` if the cluster refuses an empty block: it has an older release, or its upgrade is not
-    /// finalized. Batches then meet any other cause again.
+    /// Returns `None` if the cluster has an older release, or its upgrade is not finalized. An empty block tells.
     pub(super) async fn if_supported(
         requests: Requests<'a>,
         destinations: &Destinations,
@@ -44,7 +43,7 @@ impl<'a> Blocks<'a> {
         };
         let probe = || requests.client.restore_block(alias, Bytes::new());
         if let Err(error) = RetryBudget::for_write().retry(ClientError::is_retryable, probe).await {
-            return if error.is_retryable() { Err(cannot_write(alias, error)) } else { Ok(None) };
+            return if is_unsupported(&error) { Ok(None) } else { Err(cannot_write(alias, error)) };
         }
         Ok(Some(Self {
             requests,
@@ -155,6 +154,12 @@ impl Requests<'_> {
     }
 }
 
+/// Returns whether a node does not know the request for a block, or refuses it until the upgrade is finalized.
+fn is_unsupported(error: &ClientError) -> bool {
+    let ClientError::Refused { problem, .. } = error else { return false };
+    matches!((problem.status, problem.code.as_str()), (404, "not_found") | (409, "refused"))
+}
+
 fn row_of(saved: &SavedKey) -> BlockRow<'_> {
     BlockRow {
         key: &saved.key,
@@ -180,4 +185,30 @@ pub(super) fn joined<'s, 'm>(mut steps: &'s [Step<'m>]) -> Vec<&'s [Step<'m>]> {
 /// Returns how many of the first items fit into a limit together, but at least one.
 fn fitting(sizes: impl Iterator<Item = u64>, limit: u64) -> usize {
     sizes.scan(limit, |left, size| left.checked_sub(size).map(|rest| *left = rest)).count().max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unknown_route_or_an_unfinalized_upgrade_means_no_blocks() {
+        let refusal = |status, code: &str| {
+            let problem = serde_json::json!({
+                "type": "", "title": "", "status": status, "detail": "", "code": code,
+                "outcome": Outcome::NotApplied, "request_id": "",
+            });
+            let problem = serde_json::from_value(problem).unwrap();
+            ClientError::Refused { problem, place: tetrarch_client::LogPosition::default() }
+        };
+        assert!(
+            is_unsupported(&refusal(404, "not_found")) && is_unsupported(&refusal(409, "refused"))
+        );
+        for (status, code) in
+            [(403, "forbidden"), (404, "namespace_not_found"), (409, "restore_superseded")]
+        {
+            assert!(!is_unsupported(&refusal(status, code)), "{code}");
+        }
+        assert!(!is_unsupported(&ClientError::Strange { endpoint: String::new(), status: 404 }));
+    }
 }

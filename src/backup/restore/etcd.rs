@@ -37,7 +37,15 @@ pub(super) async fn revision_warning(target: &Target<'_>, client: &Client) -> Op
         return None;
     }
     let name = &target.progress.name;
-    let floor = client.namespace_with_details(name).await.ok()?.revision_floor;
+    let floor = match client.namespace_with_details(name).await {
+        Ok(namespace) => namespace.revision_floor,
+        Err(error) => {
+            return Some(format!(
+                "cannot check that the revisions of {name} have at most 14 digits, as Lua clients need ({error}): \
+                 see revision_floor in `tetrarch ns get --json {name}`"
+            ));
+        }
+    };
     floor.is_none_or(|floor| floor > SHORT_REVISION_MAX).then(|| long_revisions_warning(name))
 }
 

@@ -34,11 +34,14 @@ struct Lacked {
 }
 
 impl Lacked {
-    /// Returns the id of its namespace in a backup that has it.
-    fn id_in(&self, backup: &Stored) -> Option<u64> {
-        let is_same =
-            |id: u64, name: &str| name == self.name && self.id.is_none_or(|own| own == id);
-        backup.homes.iter().find(|(id, name)| is_same(**id, name)).map(|(id, _)| *id)
+    /// Returns whether this is the home with this id and name.
+    fn is(&self, id: u64, name: &str) -> bool {
+        name == self.name && self.id.is_none_or(|own| own == id)
+    }
+
+    /// Returns whether a backup has it, without its restore points.
+    fn is_in(&self, backup: &Stored) -> bool {
+        backup.homes.iter().any(|(id, name)| self.is(*id, name))
     }
 }
 
@@ -102,7 +105,7 @@ impl Choice {
     /// Notes a missing home without a source. `all` are the backups of the location.
     fn leave_out(&mut self, home: &Lacked, all: &[Stored]) {
         let cluster = &self.lead().cluster;
-        let others = all.iter().filter(|one| one.cluster == *cluster && home.id_in(one).is_some());
+        let others = all.iter().filter(|one| one.cluster == *cluster && home.is_in(one));
         let other = others.max_by_key(|one| one.start_ms()).map(|one| one.id.clone());
         let name = home.name.clone();
         self.warnings.push(format!("the home {name} could not be read, and no source has it"));
@@ -166,7 +169,10 @@ impl Repository {
                 break;
             }
             let backup = state.backup;
-            let Some(namespace) = home.id_in(backup) else { continue };
+            // A home may have joined a backup with any of its points.
+            if state.point_ms.is_none() && !home.is_in(backup) {
+                continue;
+            }
             let copies = match read.entry(&backup.id) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(place) => {
@@ -174,7 +180,10 @@ impl Repository {
                     place.insert(manifest.home_copies())
                 }
             };
-            let Some(copy) = copies.get(&namespace) else { continue };
+            let own = copies.iter().filter(|(id, copy)| home.is(**id, &copy.name));
+            let Some((&namespace, copy)) = own.max_by_key(|(_, copy)| copy.moment_ms) else {
+                continue;
+            };
             let found = Found { backup, namespace, moment_ms: copy.moment_ms };
             if newest.is_none_or(|newest| newest.time_ms() < found.time_ms()) {
                 newest = Some(found);

@@ -23,8 +23,11 @@ pub(super) async fn run(
         readable.filter_map(|backup| backup.cluster.as_ref()).collect_btree();
     let mut forks = BTreeMap::new();
     for cluster in &clusters {
-        // A manifest that cannot be read is reported below.
-        let branches = repository.branches(cluster, env.clock.wall_ms()).await.unwrap_or_default();
+        let branches = match repository.branches(cluster, env.clock.wall_ms()).await {
+            // The command fails for that manifest, after it has listed the others.
+            Err(_) if damaged > 0 => continue,
+            branches => branches.map_err(failed)?,
+        };
         forks.extend((branches.len() > 1).then_some((cluster, branches)));
     }
     if json {
@@ -43,9 +46,13 @@ pub(super) async fn run(
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(["BACKUP", "NAMESPACES", "CONTENTS", "SIZE", "RESTORE POINTS", "CLUSTER"]);
     for (id, backup) in &backups {
-        let Ok(backup) = backup else {
-            table.add_row([id.as_str(), "damaged"]);
-            continue;
+        let backup = match backup {
+            Ok(backup) => backup,
+            Err(error) => {
+                table.add_row([id.as_str(), "damaged"]);
+                warnings.push(format!("the backup {id} cannot be read: {}", causes(error)));
+                continue;
+            }
         };
         let size = HumanBytes(backup.bytes()).to_string();
         let namespaces = match backup.missing_homes().len() {

@@ -1,11 +1,13 @@
 //! `tetrarch backup prune`: removes old backups.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
 use super::{LockWaitArgs, StoredArgs, existing, failed};
+use crate::archive::backup_interval;
 use crate::{CommandError, confirm, print};
 use tetrarch_backup::{Change, KeptFor, PrunePlan, Pruned, Removal, Repository};
 use tetrarch_runtime::Env;
@@ -18,6 +20,10 @@ pub(crate) struct PruneArgs {
     /// How many of each cluster's latest backups to keep.
     #[arg(long, group = "removal", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
+    /// With --keep: also keeps every backup of the last KEEP intervals of this length, as a schedule does.
+    #[arg(long, value_name = "TIME", value_parser = backup_interval,
+        conflicts_with_all = ["remove", "remove_cluster"])]
+    every: Option<Duration>,
     /// With --keep: removes only backups of this cluster.
     #[arg(long, value_name = "ID", conflicts_with_all = ["remove", "remove_cluster"])]
     cluster: Option<String>,
@@ -38,11 +44,14 @@ pub(crate) struct PruneArgs {
 }
 
 pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> {
-    let PruneArgs { stored, keep, cluster, remove, remove_cluster, dry_run, no_lock, lock } = args;
+    let PruneArgs { stored, keep, every, cluster, remove, remove_cluster, dry_run, no_lock, lock } =
+        args;
     let removal = match (keep, remove_cluster) {
-        (Some(keep), _) => {
-            Removal::Superseded { keep: usize::try_from(keep).unwrap_or(usize::MAX), cluster }
-        }
+        (Some(keep), _) => Removal::Superseded {
+            keep: usize::try_from(keep).unwrap_or(usize::MAX),
+            every,
+            cluster,
+        },
         (None, Some(cluster)) => Removal::Cluster(cluster),
         (None, None) => Removal::Backups(remove),
     };
@@ -121,7 +130,9 @@ fn print_text(plan: &PrunePlan, Pruned { backups, chunks }: Pruned, dry_run: boo
         match backup.reason {
             None if dry_run => print::line(format!("remove {id} of cluster {cluster}")),
             Some(why) if dry_run => print::line(format!("keep   {id} of cluster {cluster}: {why}")),
-            None | Some(KeptFor::Newest | KeptFor::Archive | KeptFor::NotSelected) => {}
+            None
+            | Some(KeptFor::Newest | KeptFor::Recent | KeptFor::Archive | KeptFor::NotSelected) => {
+            }
             Some(why) => print::note(format!("backup {id} stays: {why}")),
         }
         clusters.extend((backup.reason == Some(KeptFor::Newest)).then_some(cluster));

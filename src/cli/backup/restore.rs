@@ -14,8 +14,10 @@ use super::{Progress, existing, failed, warn_about};
 use crate::connection::ConnectionArgs;
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
-use tetrarch_backup::{Selection, Wanted, check_capacity, restore, restore_warning, unfinished};
-use tetrarch_runtime::Env;
+use tetrarch_backup::{
+    Selection, Wanted, check_capacity, restore, restore_ceilings, restore_warning, unfinished,
+};
+use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -109,7 +111,16 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     for warning in &restored.warnings {
         print::note(format!("warning: {warning}"));
     }
+    // The users are created also if this fails.
+    let ceilings = restore_ceilings(choice.lead(), &selection, &client).await;
+    match &ceilings {
+        Ok(warnings) => warnings.iter().for_each(|text| print::note(format!("warning: {text}"))),
+        Err(error) => print::note(format!("error: {}", causes(error))),
+    }
     users.finish(&client).await?;
+    if ceilings.is_err() {
+        return Err(CommandError::failed("everything but the ceilings is restored"));
+    }
     if cluster.json {
         print::json(&users.added_to(report::json(&choice, &restored)));
     } else {

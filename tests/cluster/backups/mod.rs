@@ -5,6 +5,7 @@ mod contents;
 mod faults;
 mod model;
 mod moments;
+mod new_namespaces;
 mod reach;
 mod restores;
 mod rollback;

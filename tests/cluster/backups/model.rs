@@ -256,7 +256,7 @@ impl Model {
         let (env, fault) = self.conditions(true);
         let (repository, store) = self.place.open(fault, &env).await;
         let now_ms = env.clock.wall_ms();
-        let removal = Removal::Superseded { keep, cluster: only.map(str::to_owned) };
+        let removal = Removal::Superseded { keep, every: None, cluster: only.map(str::to_owned) };
         let prune =
             async { repository.carry_out(&repository.plan_prune(&removal, now_ms).await?).await };
         let ended = store.run(prune).await;
@@ -299,7 +299,7 @@ impl Model {
             create(&repository, member.source(CutPolicy::No), &env).await.unwrap();
             self.expected.note(&repository, &member.id, &member.keys).await;
         }
-        let removal = Removal::Superseded { keep: 1, cluster: None };
+        let removal = Removal::Superseded { keep: 1, every: None, cluster: None };
         let plan = repository.plan_prune(&removal, env.clock.wall_ms()).await.unwrap();
         repository.carry_out(&plan).await.unwrap();
         self.expected.pruned(&repository, None, 1).await;

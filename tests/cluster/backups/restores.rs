@@ -88,7 +88,7 @@ async fn restore(dir: &str, at: &str, progress: &dyn Fn(&str)) -> Result<Restore
 }
 
 /// Makes one step of `backup archive`; returns whether that was a full backup.
-async fn archive_step(dir: &str, at: &str) -> bool {
+pub(super) async fn archive_step(dir: &str, at: &str) -> bool {
     let repository = Repository::open(&Location::parse(OsStr::new(dir)).unwrap()).unwrap();
     let (client, cut_policy) = (client(at), CutPolicy::Required);
     let source =

@@ -123,6 +123,48 @@ async fn old_backups_are_pruned_while_others_postpone_the_schedule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_manual_backups_pushes_out_no_scheduled_one() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir: &'static str = root.path().display().to_string().leak();
+    let flags = vec!["--backup-to", dir, "--backup-every", "4s", "--backup-keep", "4"];
+    let cluster = Cluster::start(&Shape { groups: Some(1), flags, ..Shape::one_node() }).await;
+    wait_pruned(&cluster).await;
+    let first = backups(dir).await.remove(0);
+    for _ in 0..4 {
+        let created = tetrarch(&["backup", "create", "--endpoint", &cluster.url(1), dir]).await;
+        assert!(created.success, "{created:?}");
+    }
+    let prunes = || cluster.node(1).count_in_log("checked for old backups");
+    let before = prunes();
+    wait_until("the node has cleaned up again", async || {
+        if prunes() > before { Ok(()) } else { Err(cluster.node(1).tail()) }
+    })
+    .await;
+    let kept = backups(dir).await;
+    // On a slow machine its time may be over.
+    let seconds = |id: &str| {
+        [11, 13, 15].iter().fold(0, |sum, at| sum * 60 + id[*at..*at + 2].parse::<i64>().unwrap())
+    };
+    let age_s = (seconds(kept.last().unwrap()) - seconds(&first)).rem_euclid(86_400);
+    assert!(kept.contains(&first) || age_s >= 16, "{first} is gone: {kept:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prune_with_an_interval_keeps_all_backups_within_its_time() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = root.path().display().to_string();
+    let cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    let mut made = Vec::new();
+    for _ in 0..3 {
+        let created = tetrarch(&["backup", "create", "--endpoint", &cluster.url(1), &dir]).await;
+        made.push(created.stdout.trim().to_owned());
+    }
+    let pruned = tetrarch(&["backup", "prune", "--keep", "1", "--every", "1h", &dir]).await;
+    assert!(pruned.success, "{pruned:?}");
+    assert_eq!(backups(&dir).await, made);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_scheduled_backup_is_logged() {
     // No cluster is created with such a location.
     let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;

@@ -2,8 +2,13 @@
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tetrarch::client::{Client, ClientOptions};
 use tetrarch::tls::{ClientFiles, ClientTls};
+use tetrarch::wire::NamespaceCreate;
+use tetrarch_backup::{EtcdCopyError, copy_etcd};
 use tetrarch_model::floor::SHORT_REVISION_MAX;
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 
 use super::*;
 use crate::recovery::salvage::recover;
@@ -127,6 +132,37 @@ async fn copies_lead_out_of_all_partitions_and_only_into_a_fit_target() {
     run(&["ns", "create", "small", "--layout=etcd", "--quota=9", "--endpoint", &at]).await;
     let refused = tetrarch(&["etcd", "copy", "--from", &url, "--endpoint", &at, "small"]).await;
     assert!(!refused.success && refused.stderr.contains("the quota is 9"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_fails_for_a_write_meanwhile_but_not_for_an_ended_lease() {
+    let cluster = start(Shape::one_node(), &["--layout", "etcd"]).await;
+    let (etcd, at) = (Etcd::at(&cluster, 1, "one").await, cluster.url(1));
+    let options = ClientOptions { endpoints: vec![at], timeout: RESPONSE_MAX, pinned: true };
+    let client = Client::new(options, &Env::system()).unwrap();
+    etcd.call(LeaseGrantRequest { id: 5, ttl: 600 }).await;
+    etcd.call(PutRequest { lease: 5, ..put("leased", "") }).await;
+    etcd.put("plain", "first").await;
+    for (name, is_written) in [("expired", false), ("written", true)] {
+        let change = async || match is_written {
+            true => drop(etcd.call(put("plain", "second")).await),
+            false => drop(etcd.call(LeaseRevokeRequest { id: 5 }).await),
+        };
+        let progress = |_: u64, what: &str| {
+            if what == "comparing" {
+                block_in_place(|| Handle::current().block_on(change()));
+            }
+        };
+        let layout = Some("etcd".to_owned());
+        let namespace = NamespaceCreate { name: name.to_owned(), layout, ..Default::default() };
+        match copy_etcd(&etcd.0, &client, &namespace, &progress, std::future::pending()).await {
+            Ok(copied) => assert!(!is_written && copied.later_revisions > 0, "{copied:?}"),
+            Err(error) => {
+                assert!(is_written && matches!(error, EtcdCopyError::Written(_)), "{error}")
+            }
+        }
+        assert_eq!(client.namespace(name).await.is_err(), is_written);
+    }
 }
 
 /// Release 0.3.0 may have restored or recovered the same data before, with 16 digits.

@@ -244,6 +244,7 @@ async fn continuous_backup_takes_up_new_homes_and_those_that_are_back() {
     assert_eq!(restored["warnings"], json!([]));
     assert_eq!([fixture.value("o").await, fixture.value("c").await], ["second", "first"]);
     assert_eq!(fixture.home("o").await.unwrap().home, "eu");
+    assert_eq!(fixture.backups().await.len(), 1, "a home has caused a full backup");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,14 +9,20 @@ use super::cluster::Cluster;
 use super::{plan, run, run_with};
 use crate::simulation::plan::Plan;
 use crate::simulation::swarm::features::copy_oracle::{
-    CHECKED, CHECKED_HOMES, HOME_LAYOUTS, LAYOUTS, Variant, check_copies,
+    CHECKED, CHECKED_HOMES, HOME_LAYOUTS, JOINED, LAYOUTS, Variant, check_copies,
 };
 use crate::simulation::swarm::user::User;
 
 const YEAR_MS: i64 = 365 * 24 * 3_600_000;
 
-const PLAIN: Variant =
-    Variant { layout: "spread", points: 1, erases: false, switches: false, imports: true };
+const PLAIN: Variant = Variant {
+    layout: "spread",
+    points: 1,
+    joins: false,
+    erases: false,
+    switches: false,
+    imports: true,
+};
 
 async fn check_all(user: &User, variants: impl IntoIterator<Item = Variant>) {
     for variant in variants {
@@ -43,6 +49,16 @@ fn copies_of_homes_equal_the_model() {
         check_all(&user, HOME_LAYOUTS.map(|layout| Variant { layout, ..PLAIN })).await;
         check_all(&user, [Variant { layout: "home", points: 2, erases: true, ..PLAIN }]).await;
         assert_eq!(cluster.world.activity.lock().counters[CHECKED_HOMES], 3);
+    });
+}
+
+#[test]
+fn namespaces_that_join_a_restore_point_equal_the_model() {
+    run_with(Plan { zones: vec![0], ..plan() }, async |cluster: &Cluster| {
+        let user = User::new(&cluster.world);
+        let layouts = ["home", "home-etcd", "spread"];
+        check_all(&user, layouts.map(|layout| Variant { layout, joins: true, ..PLAIN })).await;
+        assert_eq!(cluster.world.activity.lock().counters[JOINED], 3);
     });
 }
 

@@ -251,7 +251,8 @@ mod tests {
     #[tokio::test]
     async fn a_user_who_was_created_during_the_restore_keeps_the_roles() {
         let ann = |role: &str| AuthUser { user: "ann".to_owned(), roles: vec![role.to_owned()] };
-        let saved = SavedAccess { required: true, users: vec![ann("admin")], roles: Vec::new() };
+        let saved =
+            SavedAccess { required: true, users: vec![ann("admin")], ..SavedAccess::default() };
         let (before, after) = (cluster_with(Vec::new()), cluster_with(vec![ann("reader")]));
         let open_target = OpenTargetArgs::default();
         let args = AccessArgs { users: true, users_only: false, open_target };

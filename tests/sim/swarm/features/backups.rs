@@ -1,6 +1,7 @@
 //! A backup has what was acknowledged before it, or names the gap. An interrupted restore can be
 //! continued. Each step restores the namespace of a random feature under a new name. Before or after its backup,
-//! another one may meet a full bucket, and must leave no unused chunk.
+//! another one may meet a full bucket, and must leave no unused chunk. A restored eventual namespace is new to the
+//! backup, so it may then join a restore point, and is restored once more from there.
 
 mod bucket;
 
@@ -12,9 +13,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde_json::json;
 use tetrarch_backup::{
-    BackupError, Change, CutPolicy, HomeError, Location, Manifest, Part, Repository, Source,
+    Archived, BackupError, Change, CutPolicy, HomeError, Location, Manifest, Part, Repository,
+    Source, Wanted,
 };
 
+use super::copy_oracle::{JOINED, archive};
 use super::{CHUNKS_OF_FAILED_BACKUPS, Feature, Step, access};
 use crate::simulation::call::Call;
 use crate::simulation::node_run::chain;
@@ -89,6 +92,28 @@ impl Backups {
         Ok(())
     }
 
+    /// Adds a restore point, and restores a namespace from it that no full backup has. Returns the new name, unless a
+    /// fault has prevented that point, or has left a gap in it.
+    async fn restore_from_point(&self, user: &User, name: &str) -> Verdict<Option<String>> {
+        let Ok((_, Archived::Changes(_))) = archive::step(user, &self.repository, None).await
+        else {
+            return Ok(None);
+        };
+        let wanted = Wanted { now_ms: user.env().clock.wall_ms(), ..Wanted::default() };
+        let target = user.fresh("restored");
+        let selection = [(name.to_owned(), target.clone())].into();
+        let choice = match self.repository.choose(&wanted, &selection, &[]).await {
+            Err(_) if !user.has_right_clocks() => return Ok(None),
+            chosen => chosen.map_err(|error| chain(&error))?,
+        };
+        if choice.lead().gaps.iter().any(|gap| gap.namespace.as_deref() == Some(name)) {
+            return Ok(None);
+        }
+        restore(user, &self.repository, &choice.parts()).await?;
+        user.count(JOINED);
+        Ok(Some(target))
+    }
+
     /// Returns the chunks that no backup has, and the number of those that a backup lacks.
     async fn unused_and_missing_chunks(&self) -> (BTreeSet<String>, usize) {
         let mut used = BTreeSet::new();
@@ -150,16 +175,26 @@ impl Feature for Backups {
         let selection = [(name.to_owned(), target.clone())].into();
         restore(user, &self.repository, &[Part { manifest: &manifest, selection }]).await?;
         let is_eventual = manifest.eventual.iter().any(|export| export.namespace == name);
-        user.until_ok(async || {
-            let items = user.items_at(user.node(), &target).await?;
-            // Like any eventual write, a restored one is at first on one disk.
-            let may_be_lost = is_eventual && given_up(&user.world) != lost_before;
-            let from = if gap.is_some() || may_be_lost { Duration::ZERO } else { began };
-            let verdict = dataset.check(&user.world, &items, from..=ended);
-            verdict.map_err(|wrong| format!("{target}, of {began:?} to {ended:?}: {wrong}"))
-        })
-        .await?;
-        user.send(user.node(), &Call::delete(&format!("/v1/namespaces/{target}"))).await;
+        let check_and_delete = async |target: &str| {
+            user.until_ok(async || {
+                let items = user.items_at(user.node(), target).await?;
+                // Like any eventual write, a restored one is at first on one disk.
+                let may_be_lost = is_eventual && given_up(&user.world) != lost_before;
+                let from = if gap.is_some() || may_be_lost { Duration::ZERO } else { began };
+                let verdict = dataset.check(&user.world, &items, from..=ended);
+                verdict.map_err(|wrong| format!("{target}, of {began:?} to {ended:?}: {wrong}"))
+            })
+            .await?;
+            user.send(user.node(), &Call::delete(&format!("/v1/namespaces/{target}"))).await;
+            Verdict::Ok(())
+        };
+        if is_eventual
+            && user.rng().bool()
+            && let Some(again) = self.restore_from_point(user, &target).await?
+        {
+            check_and_delete(&again).await?;
+        }
+        check_and_delete(&target).await?;
         Ok(Step::Done)
     }
 }

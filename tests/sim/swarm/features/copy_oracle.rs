@@ -5,7 +5,7 @@
 //! may turn the history off and on, while the copies are made. The client is sequential, so the namespace goes through
 //! one series of states. A copy must equal one of those that it overlaps.
 
-mod archive;
+pub(super) mod archive;
 mod model;
 mod read;
 mod rollback;
@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tetrarch_backup::Repository;
 
 use self::archive::Archiver;
 use self::model::Tolerance;
@@ -34,6 +35,9 @@ pub const HOME_LAYOUTS: [&str; 2] = ["home", "home-etcd"];
 
 /// The counter of the backups and restore points of homes that were compared with the model.
 pub const CHECKED_HOMES: &str = "checked_homes";
+
+/// The counter of the namespaces that have joined an earlier full backup with a restore point.
+pub const JOINED: &str = "joined_namespaces";
 
 /// The counters of the copies that were compared with the model.
 pub const CHECKED: [&str; 6] = [BACKUPS, RESTORE_POINTS, EXPORTS, ROLLBACKS, SWITCHES, IMPORTS];
@@ -67,6 +71,8 @@ pub struct Variant {
     pub layout: &'static str,
     /// The number of restore points after the full backup.
     pub points: u8,
+    /// Whether the full backup is made before the namespace exists.
+    pub joins: bool,
     /// Whether the history is turned off and on meanwhile.
     pub erases: bool,
     /// Whether the step ends with two mode switches, and not with a rollback.
@@ -82,6 +88,7 @@ impl Variant {
         let mut variant = Self {
             layout: *pick(&mut rng, layouts),
             points: rng.u8(..3),
+            joins: rng.bool(),
             erases: rng.bool(),
             switches: rng.u8(..3) == 0,
             imports: rng.bool(),
@@ -90,6 +97,8 @@ impl Variant {
             variant.layout = HOME_LAYOUTS[usize::from(variant.is_for_etcd())];
             variant.switches = false;
         }
+        // A namespace in the shared groups that joins without a history has no keys until the next full backup.
+        variant.joins &= variant.has_home() || !variant.erases;
         variant
     }
 
@@ -110,15 +119,24 @@ pub async fn set_up(_: &User) -> Verdict<Rc<dyn Feature>> {
 
 /// Makes and checks the copies of one new namespace.
 pub async fn check_copies(user: &User, variant: Variant) -> Result<(), Stop> {
+    let repository = archive::new_location();
+    if variant.joins {
+        archive::step(user, &repository, None).await?;
+    }
     let writer = Writer::create(user, variant).await?;
-    let checked = Box::pin(copy_and_check(user, &writer, variant)).await;
+    let checked = Box::pin(copy_and_check(user, &writer, repository, variant)).await;
     delete_namespace(user, &writer.namespace).await;
     checked
 }
 
-async fn copy_and_check(user: &User, writer: &Writer<'_>, variant: Variant) -> Result<(), Stop> {
+async fn copy_and_check(
+    user: &User,
+    writer: &Writer<'_>,
+    repository: Repository,
+    variant: Variant,
+) -> Result<(), Stop> {
     writer.write_all_keys().await?;
-    let archiver = Archiver::new(user, writer);
+    let archiver = Archiver::new(user, writer, repository);
     let are_copied = Cell::new(false);
     let copies = async {
         let copied = tokio::join!(archiver.archive(variant.points), read::export(user, writer));

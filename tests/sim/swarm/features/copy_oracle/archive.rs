@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::model::{Copy, Promise, Tolerance};
 use super::writer::Writer;
-use super::{BACKUPS, RESTORE_POINTS, Stop, delete_namespace, read};
+use super::{BACKUPS, JOINED, RESTORE_POINTS, Stop, delete_namespace, read};
 use crate::simulation::node_run::chain;
 use crate::simulation::swarm::features::backups::restore;
 use crate::simulation::swarm::user::User;
@@ -27,16 +27,45 @@ pub(super) struct Archiver<'a> {
     repository: Repository,
 }
 
+/// Returns an empty backup location.
+pub(super) fn new_location() -> Repository {
+    let place = Location::parse("s3://memory".as_ref()).unwrap();
+    Repository::with_store(&place, Arc::new(InMemory::new()))
+}
+
+/// Makes one step of `backup archive`.
+pub async fn step(
+    user: &User,
+    repository: &Repository,
+    last: Option<Archive>,
+) -> Result<(Archive, Archived), String> {
+    let (env, trace) = (user.env(), &user.world.trace);
+    let source = Source {
+        client: user.client(user.rng().bool()),
+        bytes_per_second: None,
+        cut_policy: CutPolicy::Required,
+        progress: &|_, _| {},
+        warn: &|warning| trace.log(&format!("the archive warns: {warning}")),
+    };
+    Box::pin(Archive::step(last, repository, source, &env)).await.map_err(|error| chain(&error))
+}
+
 impl<'a> Archiver<'a> {
-    pub(super) fn new(user: &'a User, writer: &'a Writer<'a>) -> Self {
-        let place = Location::parse("s3://memory".as_ref()).unwrap();
-        Self { user, writer, repository: Repository::with_store(&place, Arc::new(InMemory::new())) }
+    pub(super) const fn new(
+        user: &'a User,
+        writer: &'a Writer<'a>,
+        repository: Repository,
+    ) -> Self {
+        Self { user, writer, repository }
     }
 
-    /// Makes a full backup, and some further steps.
+    /// Makes the first copy of the namespace, as a full backup or a restore point, and some further steps.
     pub(super) async fn archive(&self, points: u8) -> Result<Periods, Stop> {
         let user = self.user;
-        let (mut archive, backup, _) = self.step(None).await?;
+        let (mut archive, backup, first) = self.step(None).await?;
+        if matches!(first, Archived::Changes(_)) {
+            user.count(JOINED);
+        }
         let mut periods = Periods { backup, point: None };
         for _ in 0..points {
             // The id of a backup is its second.
@@ -59,17 +88,8 @@ impl<'a> Archiver<'a> {
         &self,
         last: Option<Archive>,
     ) -> Result<(Archive, RangeInclusive<Duration>, Archived), Stop> {
-        let (user, env, began) = (self.user, self.user.env(), self.user.now());
-        let trace = &user.world.trace;
-        let source = Source {
-            client: user.client(user.rng().bool()),
-            bytes_per_second: None,
-            cut_policy: CutPolicy::Required,
-            progress: &|_, _| {},
-            warn: &|warning| trace.log(&format!("the archive warns: {warning}")),
-        };
-        let step = Box::pin(Archive::step(last, &self.repository, source, &env));
-        let (archive, archived) = step.await.map_err(|error| chain(&error))?;
+        let (user, began) = (self.user, self.user.now());
+        let (archive, archived) = step(user, &self.repository, last).await?;
         if archive.missing_homes().contains(&self.writer.namespace.as_str()) {
             return Err(Stop::Interrupted("the archive lacks the home".to_owned()));
         }
