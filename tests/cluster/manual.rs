@@ -44,10 +44,17 @@ pub(super) enum Start<'a> {
     At(&'a str),
 }
 
+/// The line of a page after which its examples need another start. `PAGE#2` names them, and `PAGE` those before.
+const NEW_START: &str = "<!-- The examples below begin anew. -->";
+
 fn read(name: &str) -> Vec<Example> {
     let own = || PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs");
     let dir = std::env::var_os("TETRARCH_MANUAL_DOCS").map_or_else(own, PathBuf::from);
-    page::examples(&std::fs::read_to_string(dir.join(name)).unwrap())
+    let text = std::fs::read_to_string(dir.join(name.trim_end_matches("#2"))).unwrap();
+    let new_start = text.lines().position(|line| line == NEW_START).unwrap_or(usize::MAX);
+    let mut examples = page::examples(&text);
+    examples.retain(|example| (example.line > new_start) == name.ends_with("#2"));
+    examples
 }
 
 /// Runs one example, and compares its exit code and its output with the page.
@@ -145,7 +152,7 @@ pages! {
     recovery_runs_as_printed: "guides/recovery.md", StoppedDev;
     #[ignore = "long: starts nine nodes"]
     regions_run_as_printed: "guides/regions.md", Nothing;
-    copies_guide_works: "guides/copies.md", StoppedDev;
+    copies_guide_works: "guides/backups.md#2", StoppedDev;
     #[ignore = "long: starts three nodes"]
     etcd_runs_as_printed: "guides/etcd.md", Nothing;
     #[ignore = "long: starts three nodes"]
