@@ -23,7 +23,7 @@ pub(super) struct SwitchArgs {
     #[command(flatten)]
     name: NameArgs,
     /// Starts a switch to this mode, linearizable or eventual; without it, shows the state of the
-    /// newest switch.
+    /// newest switch. Settings that are not given are those that the namespace last had in that mode.
     #[arg(long, value_name = "MODE")]
     to: Option<String>,
     /// To eventual: the CRDT of the values: lww, mv, counter, set or map.
@@ -35,6 +35,9 @@ pub(super) struct SwitchArgs {
     /// To linearizable: one order for all keys, in one group.
     #[arg(long, requires = "to")]
     ordered: bool,
+    /// To linearizable: keys in all groups, although the namespace was ordered before.
+    #[arg(long, requires = "to", conflicts_with = "ordered")]
+    spread: bool,
     /// Keeps the latest of several concurrent values; without it such keys prevent the switch.
     #[arg(long, requires = "to")]
     latest: bool,
@@ -52,24 +55,22 @@ pub(super) struct SwitchArgs {
 pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError> {
     let client = args.cluster.connection.client(env)?;
     let (name, as_json) = (args.name.get(), args.cluster.json);
+    let (ordered, spread) = (args.ordered.then_some("ordered"), args.spread.then_some("spread"));
     let request = args.to.clone().map(|to| SwitchRequest {
         to,
         data_type: args.data_type.clone(),
         topology: args.topology.clone(),
-        layout: args.ordered.then(|| "ordered".to_owned()),
+        layout: ordered.or(spread).map(str::to_owned),
         siblings: args.latest.then(|| "latest".to_owned()),
         ..SwitchRequest::default()
     });
-    if request.is_some() {
-        warn_of_quota(&client, name).await;
-    }
     if let (true, Some(request)) = (args.check, &request) {
         return check(&client, name, request, as_json).await;
     }
     let view = match &request {
         Some(request) => {
             confirm::ask(&format!(
-                "this switches {name} to {}: writes fail meanwhile, and its history, ETags, locks and list of \
+                "this switches {name} to {}: writes fail meanwhile, and its past versions, ETags, locks and list of \
                  conflicts are lost",
                 request.to
             ))?;
@@ -87,17 +88,6 @@ pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError>
         Err(CommandError::failed("the switch was stopped before it was done"))
     } else {
         Ok(())
-    }
-}
-
-/// Warns that a switch removes the quota. If the namespace cannot be read, the next request reports that.
-async fn warn_of_quota(client: &Client, name: &str) {
-    if let Ok(namespace) = client.namespace(name).await
-        && let Some(quota) = namespace.quota
-    {
-        print::note(format!(
-            "warning: the switch removes the quota; set it again with `tetrarch ns set {name} --quota {quota}`"
-        ));
     }
 }
 

@@ -44,7 +44,7 @@ impl Floors {
             );
             ErrorKind::Invalid { reason }
         })?;
-        Ok(Self { common, short })
+        Ok(Self { common: common.max(catalog.next_floor(wall_ms)), short })
     }
 
     /// Returns the command that starts a run with these floors.

@@ -14,10 +14,11 @@ use super::floors::Floor;
 use super::generations::Generations;
 use super::history_times::HistoryTimes;
 use super::homes::Home;
-use super::mode_switch::ModeSwitch;
+use super::mode_switch::{ModeSettings, ModeSwitch};
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
 use super::restore::Restores;
+use super::successor_floors::HighestNumber;
 use super::topology::Topology;
 use crate::limits::{HISTORY_MS_DEFAULT, VALUE_BYTES_MAX};
 use tetrarch_model::eventual::DataType;
@@ -54,7 +55,7 @@ pub struct Catalog {
     /// Who may do what. Empty while `placement` is `None`.
     #[serde(skip)]
     pub access: AccessState,
-    /// The floors of restored namespaces. Empty before format 3.
+    /// The floors of restored, recovered and recreated namespaces. Empty before format 3.
     #[serde(skip)]
     pub floors: BTreeMap<NamespaceId, Floor>,
     /// Unfinished restores, and what replicas need of finished ones. Empty before format 3.
@@ -90,6 +91,12 @@ pub struct Catalog {
     /// The homes by their slots, also those that are deleted and still have their group. Empty before format 6.
     #[serde(skip)]
     pub homes: BTreeMap<Slot, Home>,
+    /// What bounds the fencing tokens that were given out so far. Zero before format 7.
+    #[serde(skip)]
+    pub highest_number: HighestNumber,
+    /// The settings that each namespace had before its last mode switch, by name. Empty before format 7.
+    #[serde(skip)]
+    pub settings_before_switch: BTreeMap<String, ModeSettings>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -261,6 +268,8 @@ impl Catalog {
             generations: Generations::default(),
             ceilings: BTreeMap::new(),
             homes: BTreeMap::new(),
+            highest_number: HighestNumber::default(),
+            settings_before_switch: BTreeMap::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }

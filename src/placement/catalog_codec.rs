@@ -19,9 +19,11 @@ use super::floors::Floor;
 use super::generations::Generations;
 use super::history_times::{ErasedIndexes, HistoryTimes};
 use super::homes::Home;
+use super::mode_switch::ModeSettings;
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
 use super::restore::{FinishedRuns, Restores};
+use super::successor_floors::HighestNumber;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{NamespaceId, NodeId, Slot};
 
@@ -71,6 +73,13 @@ struct Format6 {
     generations: Generations,
     ceilings: BTreeMap<String, u64>,
     homes: BTreeMap<Slot, Home>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Format7 {
+    format_6: Format6,
+    highest_number: HighestNumber,
+    settings_before_switch: BTreeMap<String, ModeSettings>,
 }
 
 impl Format2 {
@@ -160,6 +169,21 @@ impl Format6 {
     }
 }
 
+impl Format7 {
+    fn of(mut catalog: Catalog) -> Self {
+        Self {
+            highest_number: catalog.highest_number,
+            settings_before_switch: std::mem::take(&mut catalog.settings_before_switch),
+            format_6: Format6::of(catalog),
+        }
+    }
+
+    fn into_catalog(self) -> Catalog {
+        let Self { format_6, highest_number, settings_before_switch } = self;
+        Catalog { highest_number, settings_before_switch, ..format_6.into_catalog() }
+    }
+}
+
 fn open<T: DeserializeOwned>(version: u8, bytes: &Bytes) -> Result<T, CodecError> {
     let (fields, tail) = codec::decode_as(version, WHAT, bytes)?;
     codec::no_tail(WHAT, &tail)?;
@@ -175,7 +199,8 @@ impl Catalog {
             3 => codec::encode_as(self.finalized_format, &Format3::of(self.clone())),
             4 => codec::encode_as(self.finalized_format, &Format4::of(self.clone())),
             5 => codec::encode_as(self.finalized_format, &Format5::of(self.clone())),
-            _ => codec::encode_as(self.finalized_format, &Format6::of(self.clone())),
+            6 => codec::encode_as(self.finalized_format, &Format6::of(self.clone())),
+            _ => codec::encode_as(self.finalized_format, &Format7::of(self.clone())),
         }
     }
 
@@ -188,7 +213,8 @@ impl Catalog {
             3 => open::<Format3>(version, bytes)?.into_catalog(),
             4 => open::<Format4>(version, bytes)?.into_catalog(),
             5 => open::<Format5>(version, bytes)?.into_catalog(),
-            CATALOG_FORMAT => open::<Format6>(version, bytes)?.into_catalog(),
+            6 => open::<Format6>(version, bytes)?.into_catalog(),
+            CATALOG_FORMAT => open::<Format7>(version, bytes)?.into_catalog(),
             found => return Err(CodecError::Newer { what: WHAT, found, known: CATALOG_FORMAT }),
         };
         Ok(Self { finalized_format: version.max(VERSION_WITH_PLACEMENT), ..catalog })

@@ -47,7 +47,20 @@ pub(super) fn refuse<T>(
 }
 
 impl Catalog {
-    /// Applies a command.
+    /// Applies the command of a request. `at_ms` is the cluster time of that request: the namespaces that the command
+    /// adds take their time of creation and their floor from it.
+    pub fn apply_at(&mut self, command: &CatalogCommand, at_ms: u64) -> CatalogReply {
+        let (epoch_before, first_new) = (self.epoch, self.next_namespace);
+        let floors_before = self.floors.clone();
+        let reply = self.apply(command);
+        if self.epoch != epoch_before {
+            self.date_new_namespaces(first_new, at_ms);
+            self.give_successors_floors(first_new, &floors_before, at_ms);
+        }
+        reply
+    }
+
+    /// Applies a command. Those that add a namespace need [`Self::apply_at`].
     pub fn apply(&mut self, command: &CatalogCommand) -> CatalogReply {
         let change = match command {
             CatalogCommand::Found { cluster, nodes, groups, replicas } => {

@@ -17,7 +17,7 @@ use super::topology::Topology;
 ///
 /// The format says what every node must understand, in the catalog and elsewhere. Release 0.1.0 knows
 /// format 1, and each later release one more: release 0.4.0 knows format 4.
-pub const CATALOG_FORMAT: u64 = 6;
+pub const CATALOG_FORMAT: u64 = 7;
 
 /// Something that an older release does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +134,16 @@ pub enum Feature {
     DeletionVectors,
     /// Namespaces with a group of their own in one zone.
     Homes,
+    /// Floors of namespaces that succeed an earlier one under their name.
+    SuccessorFloors,
+    /// Mode switches that keep the quota, and remember the settings of the other mode.
+    KeptSettings,
+    /// Restore points with the first copy of a new home or eventual namespace.
+    PointCopies,
+    /// Scans with whole transactions: first pages that check for them, pages and cursors with late finishes.
+    WholeScans,
+    /// Idempotency records in the state syncs and exports of eventual namespaces, and retries at any of their nodes.
+    SyncedRequests,
 }
 
 impl Feature {
@@ -196,6 +206,11 @@ impl Feature {
             | Self::SharedQuotas
             | Self::DeletionVectors
             | Self::Homes => 6,
+            Self::SuccessorFloors
+            | Self::KeptSettings
+            | Self::PointCopies
+            | Self::WholeScans
+            | Self::SyncedRequests => 7,
         }
     }
 }

@@ -3,7 +3,8 @@
 //! Promises: a namespace gets its floor in the change that assigns its id, so no node knows the one
 //! without the other. A mode switch passes the floor on to the new id. The floor goes with the namespace.
 //! In a recovered cluster every namespace has a floor, also one that is created later.
-//! The name of a deleted namespace of etcd's API keeps its floor for a restore, until it is created anew.
+//! The name of a deleted namespace of etcd's API keeps its floor until it is created anew.
+//! `successor_floors` has the floors of such new namespaces.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ const NEW_NAMESPACES: NamespaceId = NamespaceId(u64::MAX);
 /// The first of the ids under which the catalog has the floors of deleted names. No namespace gets one of them.
 const DELETED_NAMES: NamespaceId = NamespaceId(1 << 63);
 
-fn id_of_deleted(name: &str) -> NamespaceId {
+pub(super) fn id_of_deleted(name: &str) -> NamespaceId {
     NamespaceId(DELETED_NAMES.0 | xxh3_64(name.as_bytes()) >> 2)
 }
 
@@ -33,7 +34,7 @@ fn id_of_deleted(name: &str) -> NamespaceId {
 pub struct Floor {
     /// Its revisions, fencing tokens and the numbers in its ETags are above this number.
     pub number: u64,
-    /// The epoch at which its restore began. It refuses sessions that began earlier.
+    /// The epoch at which its restore began, or 0. It refuses sessions that began earlier.
     pub epoch: u64,
 }
 

@@ -55,11 +55,16 @@ fn hash_of(name: &str) -> u64 {
 impl Catalog {
     /// Returns the base that is added to a log index to get the id of a version in this namespace.
     pub fn version_id_base(&self, namespace: NamespaceId) -> u64 {
-        if self.generations.later.contains(&namespace) && !planted::active(Bug::VersionIdsRepeat) {
+        if self.is_successor(namespace) && !planted::active(Bug::VersionIdsRepeat) {
             let range = (self.cluster.0 % RANGES + namespace.0 % RANGES) % RANGES;
             return (range + 1) * RANGE_IDS;
         }
         if self.allows(Feature::VersionDetails) { self.floor_of(namespace) } else { 0 }
+    }
+
+    /// Returns whether a namespace may have had a predecessor under its name.
+    pub(super) fn is_successor(&self, namespace: NamespaceId) -> bool {
+        self.generations.later.contains(&namespace)
     }
 
     /// Notes that a new namespace succeeds an earlier one.

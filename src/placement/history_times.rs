@@ -219,7 +219,7 @@ impl Catalog {
     }
 
     /// Notes that the namespaces from an id on were created at a time, before which they have no history.
-    pub fn date_new_namespaces(&mut self, first: NamespaceId, at_ms: u64) {
+    pub(super) fn date_new_namespaces(&mut self, first: NamespaceId, at_ms: u64) {
         if self.allows(Feature::VersionDetails) {
             for entry in self.namespaces.values().filter(|it| it.id >= first && has_history(it)) {
                 self.history_times.starts.entry(entry.id).or_insert(EventTime::At(at_ms));

@@ -45,6 +45,7 @@ pub mod resharding;
 pub mod restore;
 pub mod slots;
 mod succession;
+mod successor_floors;
 mod tolerance;
 pub mod topology;
 pub mod waits;
@@ -67,7 +68,9 @@ pub use feature::{CATALOG_FORMAT, Feature, min_format_of, not_finalized};
 pub use floors::Floor;
 pub use history_times::HistoryTimes;
 pub use homes::{Home, HomeChange};
-pub use mode_switch::{ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings};
+pub use mode_switch::{
+    ModeSettings, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings,
+};
 pub use namespaces::{NO_EVENTUAL_QUOTA, check_namespace_name};
 pub use placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 pub use planner::{Action, ClusterFacts, GroupFacts, NodeFacts, plan};

@@ -16,6 +16,8 @@
 //! * A step is accepted once, only for its own job, and only in the phase before it: a driver that
 //!   is late or was replaced changes nothing.
 //! * Until a job is done it can be stopped, and the namespace is what it was.
+//! * The namespace keeps its limits and its quota. The catalog remembers the settings that only the old mode has, for
+//!   the switch back.
 //! * No id is assigned twice, so an abandoned copy cannot appear in a later one.
 //!
 //! Relies on `namespaces` to check the settings, and on the driver to ensure the condition of each
@@ -23,14 +25,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, Mode, NamespaceEntry};
+use super::catalog::{Catalog, Layout, Mode, NamespaceEntry};
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
+use super::feature::Feature;
 use super::namespaces::{NamespaceSettings, unknown};
 use super::topology::Topology;
-use crate::limits::{NAMESPACES_MAX, SWITCH_REASON_BYTES_MAX};
+use crate::limits::{HISTORY_MS_DEFAULT, NAMESPACES_MAX, SWITCH_REASON_BYTES_MAX};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::DataType;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// A mode switch of a namespace, identified by the epoch at which it began.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +92,7 @@ pub struct ModeSwitchTarget {
     /// The new mode; it must differ from the present one.
     pub mode: Mode,
     /// How its keys are assigned to slots, if it becomes linearizable.
-    pub layout: super::catalog::Layout,
+    pub layout: Layout,
     /// How long its changes can be watched, in milliseconds, if it becomes linearizable.
     pub history_ms: u64,
     /// Its data type, if it becomes eventual.
@@ -99,6 +103,38 @@ pub struct ModeSwitchTarget {
     pub siblings: Siblings,
     /// The wall clock of the requesting node, in milliseconds since 1970.
     pub began_ms: u64,
+}
+
+/// The settings of a namespace that only one mode has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModeSettings {
+    /// The mode.
+    pub mode: Mode,
+    /// See [`NamespaceEntry::layout`].
+    pub layout: Layout,
+    /// See [`NamespaceEntry::history_ms`].
+    pub history_ms: u64,
+    /// See [`NamespaceEntry::data_type`].
+    pub data_type: Option<DataType>,
+    /// See [`NamespaceEntry::topology`].
+    pub topology: Topology,
+}
+
+impl ModeSettings {
+    /// Returns the default settings of a mode. There is no default type.
+    pub const fn default_of(mode: Mode) -> Self {
+        let history_ms = match mode {
+            Mode::Linearizable => HISTORY_MS_DEFAULT,
+            Mode::Eventual => 0,
+        };
+        Self { mode, layout: Layout::Spread, history_ms, data_type: None, topology: Topology::Mesh }
+    }
+
+    /// Returns the settings of a namespace.
+    pub fn of(entry: &NamespaceEntry) -> Self {
+        let NamespaceEntry { mode, layout, history_ms, data_type, .. } = *entry;
+        Self { mode, layout, history_ms, data_type, topology: entry.topology.clone() }
+    }
 }
 
 /// The next step of a mode switch.
@@ -170,6 +206,13 @@ impl Catalog {
     /// Returns all namespaces whose rows must be kept: those with a name, and the hidden ones.
     pub fn entries(&self) -> impl Iterator<Item = &NamespaceEntry> {
         self.namespaces.values().chain(self.namespaces.values().filter_map(NamespaceEntry::hidden))
+    }
+
+    /// Returns the settings that a switch gives a namespace unless it names others: those that it last had in that
+    /// mode, or else the defaults.
+    pub fn settings_for_switch(&self, name: &str, to: Mode) -> ModeSettings {
+        let earlier = self.settings_before_switch.get(name).filter(|earlier| earlier.mode == to);
+        earlier.cloned().unwrap_or_else(|| ModeSettings::default_of(to))
     }
 
     pub(super) fn switch_namespace(
@@ -352,10 +395,23 @@ impl Catalog {
         };
         if to.phase == ModeSwitchPhase::Done {
             self.begin_history(&next);
+            self.keep_settings(name, &mut next);
         }
         next.switch = Some(to);
         self.namespaces.insert(name.to_owned(), next);
         Ok(Change::Made)
+    }
+
+    /// Passes the settings of a namespace on to the one that takes its name. That gets the quota only now, since the
+    /// modes count a key differently, and the copy must not be refused.
+    fn keep_settings(&mut self, name: &str, successor: &mut NamespaceEntry) {
+        if let Some(old) = self.namespaces.get(name)
+            && self.allows(Feature::KeptSettings)
+            && !planted::active(Bug::SwitchDropsSettings)
+        {
+            successor.quota = old.quota;
+            self.settings_before_switch.insert(name.to_owned(), ModeSettings::of(old));
+        }
     }
 
     /// Returns how many namespace ids are in use, or belong to a deleted namespace that is not

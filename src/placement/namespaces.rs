@@ -226,6 +226,7 @@ impl Catalog {
         self.restores.remove(name, entry.id);
         self.keep_floor_of_name(name, &entry);
         self.note_deleted(name);
+        self.settings_before_switch.remove(name);
         self.deleted_namespaces.insert(entry.id, self.epoch + 1);
         if let Some(hidden) = entry.hidden() {
             self.deleted_namespaces.insert(hidden.id, self.epoch + 1);
@@ -339,6 +340,10 @@ impl Catalog {
                 "namespace {id} was deleted at epoch {epoch}, but the catalog is at {}",
                 self.epoch
             ));
+        }
+        let mut switched = self.settings_before_switch.keys();
+        if let Some(name) = switched.find(|name| !self.namespaces.contains_key(*name)) {
+            return Err(format!("there are earlier settings of {name}, which does not exist"));
         }
         let max = self.namespaces_max();
         if self.entries().count() > max || ids.len() > NAMESPACE_IDS_MAX {

@@ -13,19 +13,19 @@ use super::namespaces::Topology;
 pub struct SwitchRequest {
     /// The new mode: `linearizable` or `eventual`.
     pub to: String,
-    /// To eventual: the type, `lww`, `mv`, `counter`, `set` or `map`.
+    /// To eventual: the type, `lww`, `mv`, `counter`, `set` or `map`. By default the one that it last had.
     #[serde(default, rename = "type")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub data_type: Option<String>,
-    /// To eventual: how its nodes are linked.
+    /// To eventual: how its nodes are linked. By default as before, or else as a mesh.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
-    /// To linearizable: `spread` (the default) or `ordered`.
+    /// To linearizable: `spread` or `ordered`. By default the layout that it last had, or else `spread`.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub layout: Option<String>,
-    /// To linearizable: how long changes are kept for watches.
+    /// To linearizable: how long changes are kept for watches. By default as long as before, or else 5 minutes.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub history: Option<String>,

@@ -117,7 +117,7 @@ impl EntryPosition<'_> {
     }
 
     /// Applies an encoded [`CatalogCommand`], and stores the catalog if it has changed. `at_ms` is the time of the
-    /// request, which becomes the creation time of the namespaces that the command adds.
+    /// request.
     fn change_catalog(
         &self,
         catalog: &mut Option<Arc<Catalog>>,
@@ -126,11 +126,11 @@ impl EntryPosition<'_> {
     ) -> Result<Outcome, StorageError> {
         let command = CatalogCommand::decode(bytes).map_err(|error| self.stop(&error))?;
         let mut next = catalog.as_deref().cloned().unwrap_or_default();
-        let first_new_namespace = next.next_namespace;
-        let reply = Reply::Catalog(next.apply(&command).encode());
-        if let Some(at_ms) = at_ms {
-            next.date_new_namespaces(first_new_namespace, at_ms);
-        }
+        let reply = match at_ms {
+            Some(at_ms) => next.apply_at(&command, at_ms),
+            None => next.apply(&command),
+        };
+        let reply = Reply::Catalog(reply.encode());
         let mut effects = Vec::new();
         if catalog.as_ref().map(|current| current.epoch) != Some(next.epoch) {
             let key = Bytes::from_static(model::CATALOG_KEY);

@@ -15,7 +15,10 @@ use crate::limits::SWITCH_NAMED_MAX;
 use tetrarch_model::eventual::Actor;
 use tetrarch_model::eventual::Lifetime;
 use tetrarch_placement::links::{connects_all, holders};
-use tetrarch_placement::{Catalog, Mode, ModeSwitchTarget, NamespaceEntry};
+use tetrarch_placement::{
+    Catalog, Feature, Mode, ModeSettings, ModeSwitchTarget, NamespaceEntry, RejectionCode,
+    not_finalized,
+};
 use tetrarch_runtime::boxed;
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorKind, ServiceError};
@@ -64,6 +67,7 @@ impl Jobs {
             // The catalog command itself returns the error for this case.
             return Ok(precheck);
         }
+        check_settings_are_kept(&routes.catalog, entry)?;
         if to.mode == Mode::Eventual && !connects_all(&to.topology, &holders(&routes.catalog.nodes))
         {
             let reason = "the links of this topology do not bring the copied keys to all nodes at once: \
@@ -91,6 +95,23 @@ impl Jobs {
         }
         Ok(precheck)
     }
+}
+
+/// Refuses a switch that would lose a setting, because the catalog cannot remember it yet.
+fn check_settings_are_kept(catalog: &Catalog, from: &NamespaceEntry) -> Result<(), ServiceError> {
+    let defaults =
+        ModeSettings { data_type: from.data_type, ..ModeSettings::default_of(from.mode) };
+    let has_own_settings = from.quota.is_some() || ModeSettings::of(from) != defaults;
+    // The catalog command has a better reason for these layouts.
+    let can_switch = !from.layout.is_etcd() && !from.layout.is_home();
+    if has_own_settings && can_switch && !catalog.allows(Feature::KeptSettings) {
+        let reason = format!(
+            "the switch must keep the quota, history, layout and topology of the namespace; {}",
+            not_finalized(Feature::KeptSettings.min_format())
+        );
+        return Err(ErrorKind::Refused { code: RejectionCode::NotFinalized, reason }.into());
+    }
+    Ok(())
 }
 
 /// Checks whether a key can be converted to the new mode.

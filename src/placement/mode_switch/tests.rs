@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{CatalogCommand, CatalogReply, Layout};
+use crate::{CatalogCommand, CatalogReply};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 
 const NAME: &str = "default";
@@ -214,5 +214,45 @@ proptest! {
                 prop_assert!(ids.insert(hidden.unwrap()), "an id was given twice");
             }
         }
+    }
+}
+
+fn complete_switch(catalog: &mut Catalog, name: &str, to: ModeSwitchTarget) {
+    let job =
+        apply(catalog, &CatalogCommand::SwitchNamespace { name: name.to_owned(), to }).unwrap();
+    for step in [ModeSwitchStep::Copy, ModeSwitchStep::Seal { keys: 0 }, ModeSwitchStep::Finish] {
+        apply(catalog, &CatalogCommand::StepSwitch { name: name.to_owned(), job, step }).unwrap();
+    }
+}
+
+#[test]
+fn switch_keeps_quota_and_settings_from_format_7_on() {
+    for (format, is_kept) in [(6, false), (7, true)] {
+        let mut catalog = founded();
+        apply(&mut catalog, &CatalogCommand::Finalize { format }).unwrap();
+        let create = CatalogCommand::CreateNamespace {
+            name: "orders".to_owned(),
+            mode: Mode::Linearizable,
+            layout: Layout::Ordered,
+            limits: crate::NamespaceLimits::default(),
+            quota: Some(1_000),
+            history_ms: 77,
+            data_type: None,
+            topology: Topology::Mesh,
+        };
+        apply(&mut catalog, &create).unwrap();
+        let linearizable = ModeSettings::of(&catalog.namespaces["orders"]);
+        complete_switch(&mut catalog, "orders", to_eventual());
+        let eventual = ModeSettings::of(&catalog.namespaces["orders"]);
+        assert_eq!(
+            catalog.settings_for_switch("orders", Mode::Linearizable) == linearizable,
+            is_kept
+        );
+        complete_switch(&mut catalog, "orders", to_linearizable());
+        assert_eq!(catalog.settings_for_switch("orders", Mode::Eventual) == eventual, is_kept);
+        assert_eq!(catalog.namespaces["orders"].quota, is_kept.then_some(1_000));
+        apply(&mut catalog, &CatalogCommand::DeleteNamespace { name: "orders".to_owned() })
+            .unwrap();
+        assert!(catalog.settings_before_switch.is_empty());
     }
 }

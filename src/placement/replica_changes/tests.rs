@@ -60,7 +60,7 @@ fn catalog_keeps_format_1_until_finalized() {
     assert_eq!((catalog.encode().first(), catalog.format()), (Some(&1), 1));
     let finalize = CatalogCommand::Finalize { format: CATALOG_FORMAT };
     let epoch = catalog.apply(&finalize).epoch();
-    assert_eq!((catalog.encode().first(), catalog.format()), (Some(&6), CATALOG_FORMAT));
+    assert_eq!((catalog.encode().first(), catalog.format()), (Some(&7), CATALOG_FORMAT));
     assert_eq!(catalog.apply(&finalize).epoch(), epoch, "the second time changes nothing");
 }
 
@@ -74,7 +74,7 @@ fn catalog_keeps_format_2_until_finalized() {
     drop(catalog.apply(&CatalogCommand::Finalize { format: CATALOG_FORMAT }));
     drop(catalog.apply(&CatalogCommand::Finalize { format: 2 }));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
-    assert_eq!((catalog.encode().first(), catalog.allows(Feature::Departures)), (Some(&6), true));
+    assert_eq!((catalog.encode().first(), catalog.allows(Feature::Departures)), (Some(&7), true));
 }
 
 #[test]

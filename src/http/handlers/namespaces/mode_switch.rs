@@ -18,7 +18,6 @@ use crate::request::idempotency;
 use crate::request::key_selection::text_or_64;
 use crate::request::parse::time::history_of;
 use tetrarch_jobs as jobs;
-use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
 use tetrarch_placement::{Layout, Mode, ModeSwitchPhase, ModeSwitchTarget, Right, Siblings};
 use tetrarch_service::ceil_ms;
 use tetrarch_wire as wire;
@@ -37,7 +36,7 @@ pub(crate) async fn begin(
     let name = name_without_query(&mut parts).await?;
     let (requested, body) =
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
-    let to = parse_switch(state, requested)?;
+    let to = parse_switch(state, request_ctx, &name, requested).await?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let found = state.jobs.switch_namespace(&name, to, context).await?;
     Ok(json(StatusCode::ACCEPTED, &view(name, found)))
@@ -57,7 +56,7 @@ pub(crate) async fn check(
     let name = name_without_query(&mut parts).await?;
     let (requested, _) =
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
-    let to = parse_switch(state, requested)?;
+    let to = parse_switch(state, request_ctx, &name, requested).await?;
     let found = state.jobs.precheck_switch(&name, &to, &request_ctx.context()).await?;
     let jobs::Precheck { keys, obstacles, named, is_complete } = found;
     let named = named.into_iter().map(|jobs::BlockedKey { key, why }| {
@@ -106,22 +105,26 @@ pub(crate) async fn cancel(
     Ok(json(StatusCode::OK, &view(name, found)))
 }
 
-fn parse_switch(
+/// Returns the target of a switch. A setting that the request leaves out is as the namespace last had it in that mode.
+async fn parse_switch(
     state: &ApiState,
+    request_ctx: &RequestContext,
+    name: &str,
     requested: wire::SwitchRequest,
 ) -> Result<ModeSwitchTarget, HttpError> {
     let wire::SwitchRequest { to, data_type, topology, layout, history, siblings } = requested;
-    let (mode, usual) = match to.as_str() {
-        "linearizable" => (Mode::Linearizable, HISTORY_MS_DEFAULT),
-        "eventual" => (Mode::Eventual, 0),
+    let mode = match to.as_str() {
+        "linearizable" => Mode::Linearizable,
+        "eventual" => Mode::Eventual,
         other => {
             let detail = format!("to {other:?} is not linearizable or eventual");
             return Err(HttpError::invalid(detail));
         }
     };
     let layout = match layout.as_deref() {
-        None | Some("spread") => Layout::Spread,
-        Some("ordered") => Layout::Ordered,
+        None => None,
+        Some("spread") => Some(Layout::Spread),
+        Some("ordered") => Some(Layout::Ordered),
         Some(other) => {
             return Err(HttpError::invalid(format!("layout {other:?} is not spread or ordered")));
         }
@@ -134,12 +137,16 @@ fn parse_switch(
         }
     };
     let history = history.map(|text| history_of(&text)).transpose()?;
+    let data_type = data_type.as_deref().map(topology::type_of).transpose()?;
+    let topology = topology.map(topology::from_wire).transpose()?;
+    let routes = state.service.newest_routes(&request_ctx.context()).await?;
+    let earlier = routes.catalog.settings_for_switch(name, mode);
     Ok(ModeSwitchTarget {
         mode,
-        layout,
-        history_ms: history.map_or(usual, ceil_ms),
-        data_type: data_type.as_deref().map(topology::type_of).transpose()?,
-        topology: topology.map(topology::from_wire).transpose()?.unwrap_or_default(),
+        layout: layout.unwrap_or(earlier.layout),
+        history_ms: history.map_or(earlier.history_ms, ceil_ms),
+        data_type: data_type.or(earlier.data_type),
+        topology: topology.unwrap_or(earlier.topology),
         siblings,
         began_ms: state.service.env().cluster_time().ms,
     })
