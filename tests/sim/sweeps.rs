@@ -151,7 +151,7 @@ fn swarm_runs() {
         let usual = counters::NAMES.iter().copied().filter(|name| *name != counters::NEAR_READS);
         check_counted(&total, &usual.collect::<Vec<_>>());
         check_counted(&total, &copy_oracle::CHECKED);
-        check_counted(&total, &[copy_oracle::CHECKED_HOMES]);
+        check_counted(&total, &[copy_oracle::CHECKED_HOMES, copy_oracle::JOINED]);
         check_counted(&total, &homes::COUNTED);
         check_counted(&total, &[REFUSED_FOR_OVERLOAD, CHUNKS_OF_FAILED_BACKUPS]);
         assert!(
