@@ -211,9 +211,8 @@ pub type ServeNode = fn(Config) -> Pin<Box<dyn Future<Output = Result<(), Box<dy
 
 /// Runs the command that the arguments name.
 pub fn run(serve: ServeNode, check: CheckNode) -> ExitCode {
-    if let Some(group) = lock::terminal::requested_group() {
-        let given = lock::terminal::give_to(group);
-        return given.map_or_else(|error| report(&error, false), |()| ExitCode::SUCCESS);
+    if let Some(result) = lock::run_as_helper() {
+        return result.map_or_else(|error| report(&error, false), |()| ExitCode::SUCCESS);
     }
     let matches = match syntax::parse(std::env::args_os()) {
         Ok(matches) => matches,
@@ -229,8 +228,11 @@ pub fn run(serve: ServeNode, check: CheckNode) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return print::usage_error(&error),
     };
-    // The command that a lock runs keeps the user's umask. Certificates and reports are for others too.
-    if !matches!(cli.command, Command::Lock(_) | Command::Cert(_) | Command::Bench(_)) {
+    // The command that a lock or a watch runs keeps the user's umask. Certificates and reports are for others too.
+    if !matches!(
+        cli.command,
+        Command::Lock(_) | Command::Kv(KvCommand::Watch(_)) | Command::Cert(_) | Command::Bench(_)
+    ) {
         tetrarch_runtime::private_files::create_for_owner_only();
     }
     let config = match &cli.command {

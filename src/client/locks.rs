@@ -30,7 +30,7 @@ use reqwest::Method;
 use super::call::{Call, Idempotency};
 use super::encoding::{Query, duration_text, encode, space_path};
 use super::failure_log::FailureLog;
-use super::{Client, ClientError, LeaseKeeper, Transaction, Txn};
+use super::{Client, ClientError, LeaseKeeper, LeaseState, Transaction, Txn};
 use crate::limits;
 use tetrarch_wire::{
     KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockReleased, LockView, Outcome,
@@ -303,6 +303,11 @@ impl LockGuard {
     /// The time since the lock was last certainly held; zero while it is held.
     pub fn over_for(&self) -> Duration {
         self.keeper.over_for()
+    }
+
+    /// A receiver of the state of its lease, which changes with each renewal.
+    pub fn states(&self) -> tokio::sync::watch::Receiver<LeaseState> {
+        self.keeper.states()
     }
 
     /// How long the lock stays held without a renewal.

@@ -86,6 +86,11 @@ pub struct SystemClock {
     start: Instant,
 }
 
+impl SystemClock {
+    /// The clock whose instants mean the same in all processes of the machine.
+    pub const SHARED: Self = Self { start: Instant(0) };
+}
+
 impl Default for SystemClock {
     fn default() -> Self {
         Self { start: monotonic() }

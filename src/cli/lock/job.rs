@@ -21,6 +21,7 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::processes::{Membership, Process, Processes, Scope};
 use super::terminal::Terminal;
+use super::watchdog::Watchdog;
 use crate::limits;
 
 /// Exit codes of a shell that mean a signal ended a process.
@@ -56,17 +57,22 @@ pub(super) struct Job {
 
 impl Job {
     /// Starts a command. `before` lists the processes that are older.
-    pub(super) fn start(mut command: Command, before: &Processes) -> io::Result<Self> {
+    pub(super) fn start(
+        mut command: Command,
+        before: &Processes,
+        watchdog: &Watchdog,
+    ) -> io::Result<Self> {
         let child_signals = unix::signal(SignalKind::child())?;
         let is_subreaper = become_subreaper();
         let mut start_in = |group| pid(&command.process_group(group).spawn()?);
-        let group = new_group().ok();
+        let group = new_group().ok().inspect(|group| watchdog.note_command(*group, None));
         let started = group.and_then(|group| Some((start_in(group.as_raw_pid()).ok()?, group)));
         let (command, group) = match started {
             Some(started) => started,
             // Where the command cannot join a group, it leads its own.
             None => start_in(0).map(|command| (command, command))?,
         };
+        watchdog.note_command(group, Some(command));
         Ok(Self {
             command,
             group,

@@ -4,6 +4,7 @@
 //!   signals of this process --+
 //!   the lease runs out -------+--> SIGTERM to all processes of the command, then SIGKILL
 //!   the command ends ---------+--> when none of its processes runs: release the lock
+//!   this process is killed or stopped --> the watchdog ends the command before the lease does
 //! ```
 //!
 //! Promises: the command never starts without the lock. The lock is never released before all
@@ -13,14 +14,17 @@
 //! code is that of the command; 128 plus the signal's number when a signal ended it; 70 when the
 //! lock was lost; 75 when it could not be acquired; otherwise as for every other command.
 //!
-//! Relies on: [`job`] for the processes, [`supervise`] for ending them.
+//! Relies on: [`job`] for the processes, [`supervise`] and [`watchdog`] for ending them.
 
 mod job;
+mod leftovers;
 mod processes;
 pub(super) mod signals;
 mod supervise;
 pub(super) mod terminal;
+mod watchdog;
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -31,6 +35,7 @@ use serde_json::json;
 use self::job::Job;
 use self::processes::Processes;
 use self::signals::Signals;
+use self::watchdog::Watchdog;
 use super::key::NamespaceArgs;
 use super::{CommandError, print};
 use tetrarch_client::{Client, LockGuard, LockOptions};
@@ -40,6 +45,9 @@ use tetrarch_runtime::Env;
 const LOST: u8 = 70;
 /// Another client holds the lock (`EX_TEMPFAIL`).
 const BUSY: u8 = 75;
+
+/// The environment variable with the lease of the lock.
+const LEASE_VARIABLE: &str = "TETRARCH_LOCK_LEASE";
 
 #[derive(Debug, Args)]
 pub(super) struct LockArgs {
@@ -80,19 +88,29 @@ pub(super) async fn run(args: LockArgs, env: &Env) -> Result<(), CommandError> {
     let no_signals =
         |error: std::io::Error| CommandError::failed(format!("cannot listen for signals: {error}"));
     let mut signals = Signals::listen().map_err(no_signals)?;
+    let watchdog = Watchdog::start(args.grace).map_err(|error| {
+        CommandError::failed(format!(
+            "cannot start the process that ends the command if this one is killed: {error}. Check the limit of \
+             processes, and that /proc is mounted"
+        ))
+    })?;
     let guard = match acquire(&client, &args, &mut signals).await? {
         Ok(guard) => guard,
         // The exit code is the same as if the signal had ended this process.
         Err(signal) => return Err(silent(128 + signal.as_raw())),
     };
     signals.listen_for_stops().map_err(no_signals)?;
-    let (ended, is_interrupted) = match start(&args, &guard).await {
+    let (ended, is_interrupted) = match start(&args, &guard, &watchdog, env).await {
         Ok(mut job) => {
-            let ended = supervise::run(&mut job, &guard, &mut signals, args.grace).await;
+            let ended = tokio::select! {
+                never = watchdog.follow(&guard, env) => match never {},
+                ended = supervise::run(&mut job, &guard, &mut signals, args.grace) => ended,
+            };
             (ended, job.was_interrupted_alone())
         }
         Err(error) => (Err(error), false),
     };
+    drop(watchdog);
     let was_held = guard.is_held();
     let released = tokio::select! {
         released = guard.release() => released.map_err(|error| error.to_string()),
@@ -147,8 +165,22 @@ fn this_process() -> String {
 
 /// Returns a command that runs this program. Linux finds it even after an upgrade has replaced its file.
 fn this_program() -> Command {
-    let path = if cfg!(target_os = "linux") { None } else { std::env::current_exe().ok() };
-    Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()))
+    let in_proc = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
+    let path = in_proc.or_else(|| std::env::current_exe().ok());
+    Command::new(path.or_else(|| std::env::args_os().next().map(PathBuf::from)).unwrap_or_default())
+}
+
+/// Runs this program as one of the further processes of `lock`, if it was started as one. These are no commands of
+/// clap, which would suggest and complete them even if they were hidden.
+pub(super) fn run_as_helper() -> Option<Result<(), CommandError>> {
+    let mut words = std::env::args_os().skip(1);
+    match words.next()?.to_str()? {
+        terminal::HELPER => Some(terminal::give_to(words.next()?.to_str()?.parse().ok()?)),
+        watchdog::HELPER => Some(watchdog::run().map_err(|error| {
+            CommandError::failed(format!("the watchdog of `tetrarch lock` has failed: {error}"))
+        })),
+        _ => None,
+    }
 }
 
 /// Whether the program exists, checked first so that a typing error makes no client wait for the
@@ -161,14 +193,19 @@ fn program_exists(program: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
-async fn start(args: &LockArgs, guard: &LockGuard) -> Result<Job, CommandError> {
+async fn start(
+    args: &LockArgs,
+    guard: &LockGuard,
+    watchdog: &Watchdog,
+    env: &Env,
+) -> Result<Job, CommandError> {
     let (program, rest) = args.command.split_first().unwrap_or((&args.name, &[]));
     let mut command = Command::new(program);
     command
         .args(rest)
         .env("TETRARCH_LOCK_NAME", &args.name)
         .env("TETRARCH_LOCK_TOKEN", guard.token().to_string())
-        .env("TETRARCH_LOCK_LEASE", guard.lease());
+        .env(LEASE_VARIABLE, guard.lease());
     let failed = |why| CommandError::failed(format!("\"{program}\" cannot be started: {why}"));
     let before = Processes::read().await.map_err(|error| {
         failed(format!(
@@ -180,7 +217,8 @@ async fn start(args: &LockArgs, guard: &LockGuard) -> Result<Job, CommandError> 
         print::error(&text);
         return Err(CommandError { code: LOST, text });
     }
-    Job::start(command, &before).map_err(|error| failed(error.to_string()))
+    watchdog.note_lock(guard, env);
+    Job::start(command, &before, watchdog).map_err(|error| failed(error.to_string()))
 }
 
 /// An exit with the code of another program, which has already printed its error.

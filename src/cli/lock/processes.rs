@@ -18,7 +18,7 @@ use crate::limits::COMMAND_PS_MAX;
 
 const PS_COLUMNS: [&str; 8] = ["-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="];
 /// The session of a process that has ended since `ps` listed it.
-const NO_SESSION: i32 = -1;
+pub(super) const NO_SESSION: i32 = -1;
 
 /// A process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) struct Process {
     /// The parent's process id; 0 for none.
     parent: i32,
     pub(super) group: Pid,
-    session: i32,
+    pub(super) session: i32,
     state: char,
     threads: u64,
 }
@@ -226,6 +226,15 @@ impl Processes {
             found.extend(children.remove(&pid).unwrap_or_default());
             at += 1;
         }
+        found
+    }
+
+    /// The running processes among those that are chosen and their descendants.
+    pub(super) fn running_from(&self, is_chosen: impl FnMut(&Process) -> bool) -> Vec<Process> {
+        let mut found = self.with_descendants(self.0.iter().copied().filter(is_chosen).collect());
+        found.retain(|process| !process.is_over());
+        found.sort_unstable_by_key(|process| process.pid.as_raw_pid());
+        found.dedup();
         found
     }
 

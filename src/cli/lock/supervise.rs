@@ -2,9 +2,9 @@
 //! it.
 //!
 //! Promises: it returns only when no process of the command runs. No process outlives the lock when
-//! the end of the lock is foreseeable: SIGTERM comes while a part of the lease is left, SIGKILL at
-//! its end. When the lock is lost without notice (another client ended its lease, or the machine
-//! was suspended), the command has the grace period, counted from the end of the lease.
+//! the end of the lock is foreseeable: SIGTERM comes while a part of the lease is left, SIGKILL just
+//! before its end. When another client ends the lock, the command has the grace period, but only until the lease would have
+//! expired: then the [watchdog](super::watchdog) kills it.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::job::{Change, Job};
 use super::signals::{SignalAction, Signals};
+use super::watchdog::kill_margin;
 use super::{CommandError, LOST, silent};
 use crate::{limits, print};
 use tetrarch_client::LockGuard;
@@ -31,13 +32,17 @@ pub(super) async fn run(
     signals: &mut Signals,
     grace: Duration,
 ) -> Result<(), CommandError> {
-    let notice = grace.min(guard.ttl() / LAST_PART);
+    let notice = grace.saturating_add(kill_margin(guard)).min(guard.ttl() / LAST_PART);
     loop {
         tokio::select! {
             // The lock comes first: after a suspension all of these are ready at once.
             biased;
             () = guard.runs_out(notice) => return lose(job, guard, signals, grace).await,
             change = job.changed() => match change {
+                // After a stop of this process, SIGCHLD can arrive before the timer of the lock fires.
+                Change::Ended if guard.runs_out(notice).now_or_never().is_some() => {
+                    return lose(job, guard, signals, grace).await;
+                }
                 Change::Ended => {
                     end_the_rest(job, guard, signals, grace).await;
                     break;
@@ -120,8 +125,11 @@ async fn lose(
         let text =
             lost.unwrap_or_else(|| "the lease of the lock has expired or was revoked".to_owned());
         print::error(&format!("{text}; stopping the command"));
-        let remaining = grace.saturating_sub(guard.over_for());
-        end(job, guard, signals, Signal::TERM, sleep(remaining)).await;
+        if guard.over_for().is_zero() {
+            end(job, guard, signals, Signal::TERM, sleep(grace)).await;
+        } else {
+            kill(job, guard).await;
+        }
         text
     };
     Err(CommandError { code: LOST, text })

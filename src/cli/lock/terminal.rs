@@ -55,18 +55,10 @@ impl Terminal {
 }
 
 /// Runs the subcommand of the second process.
-pub(crate) fn give_to(group: i32) -> Result<(), CommandError> {
+pub(super) fn give_to(group: i32) -> Result<(), CommandError> {
     let terminal =
         Terminal::open().ok_or_else(|| CommandError::failed("this process has no terminal"))?;
     let group =
         Pid::from_raw(group).ok_or_else(|| CommandError::usage("0 is not a process group"))?;
     tcsetpgrp(&terminal.0, group).map_err(|error| CommandError::failed(error.to_string()))
-}
-
-/// Returns the process group, if this process was started as [`HELPER`]. That is no command of clap, which would
-/// suggest and complete it even if it were hidden.
-pub(crate) fn requested_group() -> Option<i32> {
-    let mut words = std::env::args_os().skip(1);
-    words.next().filter(|word| word == HELPER)?;
-    words.next()?.to_str()?.parse().ok()
 }

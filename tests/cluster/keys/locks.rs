@@ -2,13 +2,13 @@
 //! client gets the lock.
 //!
 //! The test checks the processes themselves: none of them may run when the process of the lock has
-//! ended.
+//! ended by itself, or when the next holder starts.
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions};
 use tetrarch::runtime::Env;
@@ -174,6 +174,103 @@ async fn command_is_killed_after_the_grace_period() {
     .await;
     locked.signal(Signal::TERM);
     assert_eq!(locked.end("SIGTERM").await.code(), Some(128 + Signal::KILL.as_raw()));
+}
+
+/// Starts further workers that ignore SIGTERM: an orphan in a group of its own, one in a session of its own, and the
+/// script itself. Also starts a daemon.
+const STUBBORN: &str = r#"
+    trap 'touch asked' TERM
+    (setsid sh -c 'echo $$ > daemon; exec sleep 1000' &)
+    worker="trap '' TERM; $worker"
+    (timeout 1000 sh -c "$worker" &)
+    setsid sh -c "$worker" &
+    until [ -s daemon ]; do sleep 0.02; done
+    echo $$ >> pids
+    while :; do sleep 1; done
+"#;
+
+/// Starts [`STUBBORN`] under a lock whose process leads a process group.
+async fn start_stubborn(cluster: &Cluster) -> Locked {
+    let script = format!("{SCRIPT}{STUBBORN}");
+    let flags = ["--ttl", "4s", "--grace", "60s"];
+    Locked::run_below(&["setsid"], cluster, &flags, &["sh", "-c", &script], 6).await
+}
+
+/// Takes the lock after a command that [`start_stubborn`] has started. Only its daemon may still run.
+async fn assert_next_holder_is_alone(cluster: &Cluster, locked: &Locked) {
+    let next = ["lock", "job", "--endpoint", &cluster.url(1), "--wait", "60s", "--", "true"];
+    let next = tetrarch(&next).await;
+    let left: Vec<u32> = locked.workers().into_iter().filter(|pid| runs(*pid)).collect();
+    let daemon = pids_in(&locked.dir.path().join("daemon"))[0];
+    let does_daemon_run = runs(daemon);
+    for process in left.iter().chain([&daemon]) {
+        kill_process(pid(*process), Signal::KILL).ok();
+    }
+    assert!(next.success, "{}", next.stderr);
+    assert!(left.is_empty(), "{left:?} run beside the next holder");
+    assert!(does_daemon_run);
+}
+
+/// Returns the watchdog of a lock's process.
+fn watchdog_of(locked: &Locked) -> Option<u32> {
+    let parent = format!("PPid:\t{}\n", locked.child.id().unwrap());
+    let text = |process, file| {
+        std::fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default()
+    };
+    let entries = std::fs::read_dir("/proc").unwrap();
+    let mut processes =
+        entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
+    processes.find(|process| {
+        text(*process, "status").contains(&parent) && text(*process, "cmdline").contains("watchdog")
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_before_its_lock_after_sigkill() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let locked = start_stubborn(&cluster).await;
+    kill_process_group(pid(locked.child.id().unwrap()), Signal::KILL).unwrap();
+    assert_next_holder_is_alone(&cluster, &locked).await;
+    assert!(locked.dir.path().join("asked").exists(), "SIGTERM comes first");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_before_its_lock_after_sigstop() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let locked = start_stubborn(&cluster).await;
+    locked.signal(Signal::STOP);
+    assert_next_holder_is_alone(&cluster, &locked).await;
+    locked.signal(Signal::CONT);
+    assert_eq!(locked.end("SIGSTOP").await.code(), Some(70));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_watchdog_is_replaced() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let locked = start_stubborn(&cluster).await;
+    let first = watchdog_of(&locked).unwrap();
+    kill_process(pid(first), Signal::KILL).unwrap();
+    wait_until("another watchdog runs", async || {
+        watchdog_of(&locked).filter(|next| *next != first).ok_or("not yet".to_owned())
+    })
+    .await;
+    // The command outlasts the lease that it has started with.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert!(locked.workers().into_iter().all(runs));
+    locked.signal(Signal::KILL);
+    assert_next_holder_is_alone(&cluster, &locked).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_of_lock_and_watch_keep_the_umask() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    for words in ["lock job", "kv watch config/ --count 1"] {
+        let script = format!("umask 027; exec \"$0\" {words} --endpoint \"$1\" -- sh -c umask");
+        let mut command = tokio::process::Command::new("sh");
+        command.args(["-c", &script]).arg(binary().get_program()).arg(cluster.url(1));
+        let output = command.stdin(Stdio::null()).output().await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "0027\n", "{words}: {output:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
