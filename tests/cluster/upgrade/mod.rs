@@ -9,6 +9,7 @@ mod keyed_additions;
 mod losses;
 mod merged;
 mod released_at_home;
+mod successors;
 mod ttls;
 
 use std::path::{Path, PathBuf};
@@ -136,13 +137,14 @@ async fn rolling_upgrade_from_0_3_0_fails_no_request() {
 async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
     let Some(older) = older_binary(commit) else { return };
     // A drain needs catalog format 5, which release 0.5.0 has introduced.
-    let has_older_format = ![RELEASE_0_5_0, RELEASE_0_6_0].contains(&commit);
+    let lacks_drains = ![RELEASE_0_5_0, RELEASE_0_6_0].contains(&commit);
     let mut cluster = start(&older).await;
     wait_upgrade(&cluster, "the new cluster has its format", |upgrade| upgrade.is_none()).await;
     let clients = Clients::start(&cluster).await;
     drop(Bank::open(&cluster).await);
     let total = sum_of_accounts(&cluster).await;
     let mut additions = KeyedAdditions::default();
+    successors::create(&cluster).await;
     clients.progress(ROUNDS).await;
     additions.add_and_repeat(&cluster).await;
     for (direction, to) in [("upgraded", None), ("back", Some(&*older)), ("upgraded again", None)] {
@@ -152,13 +154,13 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
             Bank::resume(&cluster).goes_on().await;
             additions.add_and_repeat(&cluster).await;
             println!("  node {node} is {direction}");
-            if has_older_format {
-                refuse_newer_commands(&cluster, node, to.is_none()).await;
-            }
+            refuse_newer_commands(&cluster, node, to.is_none(), lacks_drains).await;
             run_commands_in_mixed_cluster(&cluster, node, to.is_none()).await;
         }
     }
-    finalize_and_drain(&cluster, has_older_format).await;
+    successors::assert_switch_is_refused(&cluster).await;
+    finalize_and_drain(&cluster, lacks_drains).await;
+    successors::assert_settings_stay_and_tokens_rise(&cluster).await;
     crate::membership::resharding::reshard(&cluster, 3).await;
     additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;
@@ -167,11 +169,11 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
 }
 
 /// Checks that what needs a newer format is refused after `node` was upgraded or downgraded.
-async fn refuse_newer_commands(cluster: &Cluster, node: u64, is_upgraded: bool) {
+async fn refuse_newer_commands(cluster: &Cluster, node: u64, is_upgraded: bool, lacks_drains: bool) {
     if is_upgraded && node < 3 {
         refused(cluster, &["finalize"], "an older release").await;
     }
-    if !is_upgraded && node == 1 {
+    if lacks_drains && !is_upgraded && node == 1 {
         refused(cluster, &["drain", "2"], "upgrade all nodes").await;
     }
 }
@@ -187,8 +189,8 @@ async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded
 }
 
 /// Finalizes the upgrade, which a drain needs.
-async fn finalize_and_drain(cluster: &Cluster, has_older_format: bool) {
-    if has_older_format {
+async fn finalize_and_drain(cluster: &Cluster, lacks_drains: bool) {
+    if lacks_drains {
         refused(cluster, &["drain", "2"], "is not finalized").await;
     }
     accepted(cluster, &["finalize"]).await;
