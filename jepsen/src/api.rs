@@ -323,7 +323,8 @@ impl Api {
     ///
     /// When the HTTP client cannot be created.
     pub fn same(&self) -> Result<Self, ApiError> {
-        let same = Self::new(self.nodes.clone(), self.timeout)?.named(self.run.clone());
+        let mut same = Self::new(self.nodes.clone(), self.timeout)?.named(self.run.clone());
+        same.has_older_release = self.has_older_release;
         let same = same.with_command_line(self.command_line.clone()).with_home(self.home);
         Ok(same.with_topology(self.topology).with_credentials(self.http.credentials()))
     }

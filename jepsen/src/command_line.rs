@@ -59,8 +59,18 @@ impl CommandLine {
     ///
     /// When the command fails or takes too long; the error has what it has printed.
     pub async fn json(&self, arguments: &[&str]) -> Result<Json, String> {
+        let output = self.output(&[arguments, &["--json"]].concat()).await?;
+        serde_json::from_slice(&output).map_err(|error| format!("the output is not JSON: {error}"))
+    }
+
+    /// Runs a command, and returns its standard output.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::json`].
+    pub async fn output(&self, arguments: &[&str]) -> Result<Vec<u8>, String> {
         let mut command = tokio::process::Command::from(self.command(arguments));
-        command.arg("--json").kill_on_drop(true);
+        command.kill_on_drop(true);
         let Ok(output) = tokio::time::timeout(DONE_WITHIN, command.output()).await else {
             return Err(format!("the command did not end within {DONE_WITHIN:?}"));
         };
@@ -69,7 +79,6 @@ impl CommandLine {
             let errors = String::from_utf8_lossy(&output.stderr);
             return Err(format!("{}: {}", output.status, errors.trim_end()));
         }
-        serde_json::from_slice(&output.stdout)
-            .map_err(|error| format!("the output is not JSON: {error}"))
+        Ok(output.stdout)
     }
 }

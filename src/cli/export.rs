@@ -1,8 +1,10 @@
 //! `tetrarch kv export`: writes keys and their values to standard output, as NDJSON or TSV.
 //!
-//! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot. It fails if a key
-//! would lose its expiry or the types of its fields, unless a flag accepts that. It reports each key that differs from
-//! the snapshot because its lease ended during the export.
+//! Promises: export writes the listed keys, or those with a prefix, and in a linearizable namespace each transaction whole
+//! or not at all. It fails if a key would lose its expiry or the types of its fields, unless a flag accepts that. It
+//! reports each key that differs from that state because its lease ended during the export.
+
+mod listed;
 
 use std::path::{Path, PathBuf};
 
@@ -324,10 +326,13 @@ impl Source<'_> {
     ) -> Result<(), CommandError> {
         let lines = text_lines(open(keys)?).map_err(|e| CommandError::file("read", keys, &e))?;
         let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| tsv::is_blank(line)));
-        let reads = stream::iter(lines).map(async |line| {
-            let key = key_of(&line.map_err(|e| CommandError::file("read", keys, &e))?)?;
-            self.read_named(key).await
-        });
+        let listed =
+            lines.map(|line| key_of(&line.map_err(|e| CommandError::file("read", keys, &e))?));
+        let listed: Vec<Bytes> = listed.collect::<Result<_, _>>()?;
+        if self.is_linearizable(&listed).await? {
+            return self.export_together(listed, output).await;
+        }
+        let reads = stream::iter(listed).map(|key| self.read_named(key));
         let mut reads = std::pin::pin!(reads.buffered(self.concurrency()));
         while let Some(key) = reads.try_next().await? {
             match key {

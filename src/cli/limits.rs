@@ -121,3 +121,6 @@ pub const WATCH_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// How many times `--settle` it waits at most for changes to pause.
 pub const WATCH_SETTLE_TIMES_MAX: u32 = 10;
+
+/// The most keys that `kv export --keys` reads in a transaction, which is the server's limit. More need a scan.
+pub(crate) const EXPORT_TXN_KEYS_MAX: usize = 128;

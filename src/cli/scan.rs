@@ -48,7 +48,8 @@ pub(super) struct ScanArgs {
     /// Groups keys that share the text between the prefix and this delimiter.
     #[arg(long, value_name = "TEXT")]
     delimiter: Option<String>,
-    /// Reads a consistent snapshot across all groups, so no transaction is seen in part.
+    /// Reads all groups at one instant, which also keeps separate writes in their order. May pause
+    /// the writes of the namespace briefly.
     #[arg(long)]
     snapshot: bool,
     /// Only keys that have several values, in a namespace of the type `mv`.
@@ -63,7 +64,8 @@ pub(super) struct CountArgs {
     namespace: NamespaceArgs,
     #[command(flatten)]
     range: RangeArgs,
-    /// Reads a consistent snapshot across all groups, so no transaction is seen in part.
+    /// Reads all groups at one instant, which also keeps separate writes in their order. May pause
+    /// the writes of the namespace briefly.
     #[arg(long)]
     snapshot: bool,
     /// Only keys that have several values, in a namespace of the type `mv`.

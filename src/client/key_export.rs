@@ -9,6 +9,7 @@
 //! in the cluster's time, whatever the clock of this machine says.
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 
 use super::limits::{EXPORT_LEASE_PAUSE, EXPORT_TRIES_MAX};
@@ -95,6 +96,43 @@ impl Client {
             newer.exported = Exported::Newer(row, deadline_ms);
         }
         Ok(newer)
+    }
+
+    /// Reads keys of a linearizable namespace in one transaction, and returns them in the given order.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::txn`], whose limits apply.
+    pub async fn export_together(
+        &self,
+        ns: &str,
+        keys: &[Bytes],
+    ) -> Result<Vec<ExportedWithTtl>, ClientError> {
+        let names: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+        let rows = self.read_together(None, ns, &names).await?;
+        let complete = async |key: &Bytes| match rows.get(key).cloned().flatten() {
+            None => Ok(Exported::Missing(key.clone()).into()),
+            Some(row) if row.lease.is_none() => Ok(Exported::Value(row, None).into()),
+            Some(row) => self.with_present_expiry(ns, row).await,
+        };
+        try_join_all(keys.iter().map(complete)).await
+    }
+
+    /// Adds the deadline of its key to a row. If the key has left the row's lease, returns its present value instead.
+    async fn with_present_expiry(
+        &self,
+        ns: &str,
+        row: Row,
+    ) -> Result<ExportedWithTtl, ClientError> {
+        let mut present = self.export_key_with_ttl(ns, row.key.clone()).await?;
+        present.exported = match present.exported {
+            Exported::Value(now, deadline_ms) if now.lease == row.lease => {
+                Exported::Value(row, deadline_ms)
+            }
+            Exported::Value(now, deadline_ms) => Exported::Newer(now, deadline_ms),
+            other => other,
+        };
+        Ok(present)
     }
 
     /// Reads the present value of a key with its deadline.

@@ -1,9 +1,8 @@
 //! Scans of many keys in order: page by page with retries, or as one stream.
 //!
-//! Promises: all pages of a scan, and all lines of a stream, show one view, without later
-//! writes; see [`Client::with_snapshot_scans`]. Memory holds at most one page. A stream that ends early is an error, never a short
-//! result. Does not promise: that a scan which takes longer than the namespace's history can be
-//! completed ([`ClientError::Gone`]).
+//! Promises: all pages of a scan, and all lines of a stream, show one view, with each transaction whole or not at
+//! all. Memory holds at most one page. A stream that ends early is an error, never a short result. Does not promise:
+//! that a scan which takes longer than the namespace's history can be completed ([`ClientError::Gone`]).
 //!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
@@ -153,8 +152,8 @@ impl ScanRequest {
 }
 
 impl Client {
-    /// Returns a client whose scans and counts show one state of all groups, with each transaction whole or
-    /// not at all. Such a scan pauses the cluster's writes for a moment if its range changes meanwhile.
+    /// Returns a client whose scans and counts read all groups at one instant, which also keeps separate writes
+    /// in their order. Such a scan pauses its namespace's writes for a moment if its range changes meanwhile.
     #[must_use]
     pub fn with_snapshot_scans(self, scans_snapshots: bool) -> Self {
         Self { scans_snapshots, ..self }

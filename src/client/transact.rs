@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// Reads keys at one moment, at which the lock is held.
-    async fn read_together(
+    pub(super) async fn read_together(
         &self,
         lock: Option<&LockGuard>,
         ns: &str,

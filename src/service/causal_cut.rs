@@ -58,6 +58,26 @@ pub struct CausalCut {
     pub late: Vec<(GroupId, u64)>,
 }
 
+impl CausalCut {
+    /// Returns the indexes of a group's late finishes, ascending.
+    pub(crate) fn late_of(&self, group: GroupId) -> Vec<u64> {
+        self.late.iter().filter(|(owner, _)| *owner == group).map(|(_, index)| *index).collect()
+    }
+
+    /// Returns for each group the last entry of which the state has a write, or a later one.
+    pub(crate) fn reach(&self) -> SnapshotPosition {
+        let mut reach = self.at.clone();
+        reach.extend(self.late.iter().copied());
+        reach
+    }
+}
+
+impl From<SnapshotPosition> for CausalCut {
+    fn from(at: SnapshotPosition) -> Self {
+        Self { at, late: Vec::new() }
+    }
+}
+
 impl Service {
     /// Returns the least causal cut at or after `from`, which has only indexes that were committed before the call.
     /// `namespace` has the present groups, `from` these or earlier ones.

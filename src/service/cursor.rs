@@ -6,6 +6,8 @@
 //! secrecy, and a client can forge a cursor: its edge counts only within the keys of the request. The
 //! text is a [`sealed_text`], whose version also identifies the kind of the cursor.
 
+mod late_finishes;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -14,11 +16,17 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::limits::CURSOR_TEXT_BYTES_MAX;
+pub(super) use late_finishes::CutCursor;
+use late_finishes::EncodedFinishes;
 use tetrarch_model::{GroupId, NamespaceId, sealed_text};
 
 const SCAN: u8 = 0x11;
+/// Needs catalog format 7.
+const SCAN_OF_CUT: u8 = 0x12;
 const WATCH: u8 = 0x21;
 const WATCH_IN_UNITS: u8 = 0x22;
+/// Needs catalog format 7.
+const WATCH_WITH_FINISHES: u8 = 0x23;
 pub(super) const EVENTUAL_WATCH: u8 = 0x28;
 /// The version byte of the cursor of a comparison of replicas.
 pub const VERIFY: u8 = 0x61;
@@ -70,6 +78,9 @@ pub(super) struct WatchCursor {
     pub(super) parts: Vec<(GroupId, u64, u32)>,
     /// The hash of the query and the next row key, while the initial state is not complete.
     pub(super) initial: Option<(u64, Bytes)>,
+    /// The entries after `at` whose writes the initial state has, ascending. They follow the other fields in the text.
+    #[serde(skip)]
+    pub(super) late: Vec<(GroupId, u64)>,
 }
 
 /// The position of a watch in units.
@@ -134,34 +145,48 @@ impl ScanCursor {
     /// Returns a cursor that a client has changed.
     #[cfg(any(test, feature = "testing"))]
     pub fn forged(text: &str, edge: Bytes) -> String {
-        Self { edge, ..decode(SCAN, text).expect("the test passes a valid cursor") }.encode()
-    }
-
-    /// Parses a cursor that this node has just made.
-    pub(super) fn decode_own(text: &str) -> Option<Self> {
-        decode(SCAN, text).ok()
+        let genuine = CutCursor::parse(text).expect("the test passes a valid cursor");
+        CutCursor { scan: Self { edge, ..genuine.scan }, ..genuine }.encode()
     }
 
     /// Parses a cursor of this query.
     pub(super) fn decode(text: &str, scope: CursorScope, query: u64) -> Result<Self, CursorError> {
         let cursor: Self = decode(SCAN, text)?;
-        check_scope(cursor.scope, scope)?;
-        if cursor.query != query {
+        cursor.check(scope, query)?;
+        Ok(cursor)
+    }
+
+    fn check(&self, scope: CursorScope, query: u64) -> Result<(), CursorError> {
+        check_scope(self.scope, scope)?;
+        if self.query != query {
             return Err(CursorError { why: "it belongs to other keys or another direction" });
         }
-        Ok(cursor)
+        Ok(())
     }
 }
 
 impl WatchCursor {
     /// Returns the text of the cursor.
     pub(super) fn encode(&self) -> String {
-        encode(WATCH, self)
+        if self.late.is_empty() {
+            return encode(WATCH, self);
+        }
+        encode(WATCH_WITH_FINISHES, &(self, EncodedFinishes::of(&self.late)))
+    }
+
+    fn parse(text: &str) -> Result<Self, CursorError> {
+        decode(WATCH, text).or_else(|error| {
+            let Ok((cursor, late)) = decode::<(Self, EncodedFinishes)>(WATCH_WITH_FINISHES, text)
+            else {
+                return Err(error);
+            };
+            Ok(Self { late: late.entries(&cursor.at)?, ..cursor })
+        })
     }
 
     /// Parses a cursor of this namespace.
     pub(super) fn decode(text: &str, scope: CursorScope) -> Result<Self, CursorError> {
-        let cursor: Self = decode(WATCH, text).map_err(|error| {
+        let cursor = Self::parse(text).map_err(|error| {
             let other = CursorError { why: "it is from a watch with units=1" };
             decode::<UnitCursor>(WATCH_IN_UNITS, text).map_or(error, |_| other)
         })?;
@@ -180,7 +205,7 @@ impl UnitCursor {
     pub(super) fn decode(text: &str, scope: CursorScope) -> Result<Self, CursorError> {
         let cursor: Self = decode(WATCH_IN_UNITS, text).map_err(|error| {
             let other = CursorError { why: "it is from a watch without units=1" };
-            decode::<WatchCursor>(WATCH, text).map_or(error, |_| other)
+            WatchCursor::parse(text).map_or(error, |_| other)
         })?;
         let watch = &cursor.watch;
         check_scope(watch.scope, scope)?;
@@ -255,7 +280,8 @@ pub fn decode_within<T: DeserializeOwned>(
     let (found, content) = sealed_text::decode(text, text_bytes_max).map_err(wrong)?;
     if found != version {
         return Err(wrong(match (found, version) {
-            (EVENTUAL_WATCH, WATCH | WATCH_IN_UNITS) | (WATCH | WATCH_IN_UNITS, EVENTUAL_WATCH) => {
+            (EVENTUAL_WATCH, WATCH | WATCH_IN_UNITS)
+            | (WATCH | WATCH_IN_UNITS | WATCH_WITH_FINISHES, EVENTUAL_WATCH) => {
                 "it is from before a mode switch, or from another namespace: start a new watch"
             }
             _ => "it is from another kind or release",
@@ -279,7 +305,7 @@ mod tests {
         CursorScope { cluster: 7, namespace: NamespaceId(3), recorded_since: 0 };
 
     fn watch(vector: &SnapshotPosition) -> WatchCursor {
-        WatchCursor { scope: SCOPE, at: vector.into(), parts: vec![], initial: None }
+        WatchCursor { scope: SCOPE, at: vector.into(), parts: vec![], initial: None, late: vec![] }
     }
 
     proptest! {

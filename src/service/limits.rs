@@ -331,6 +331,15 @@ pub const SNAPSHOT_PAUSES_MAX: u32 = 2;
 /// The failed readings after which the cut of a scan also holds back the end of leases.
 pub const SNAPSHOT_READINGS_BESIDE_LEASES: u32 = 2;
 
+/// The most late finishes of a view, which its cursors list. A scan that finds more takes a snapshot.
+pub const VIEW_LATE_FINISHES_MAX: usize = 512;
+
+/// The age at which a scan renews its view of a namespace without a history. Such a view lasts for a minute.
+pub const VIEW_RENEW_AFTER_MS: u64 = 5_000;
+
+/// The bytes of changes that one read for such a renewal asks for.
+pub const VIEW_RENEW_READ_BYTES: usize = 256 * 1024;
+
 /// Groups whose indexes are read at the same time for a cut.
 pub const CUT_READS_MAX: usize = 64;
 

@@ -110,6 +110,9 @@ pub trait LocalGroups: LocalReader {
     /// Returns whether the local replica may have intents or decisions of transactions across groups.
     fn has_transactions(&self, group: GroupId) -> bool;
 
+    /// Returns an index after which the local replica has applied no step of such a transaction.
+    fn last_transaction_step(&self, group: GroupId) -> u64;
+
     /// Returns the leader, as far as the local replica knows it.
     fn leader(&self, group: GroupId) -> Option<NodeId>;
 
@@ -253,6 +256,10 @@ impl LocalGroups for Groups {
 
     fn has_transactions(&self, group: GroupId) -> bool {
         self.group(group).is_some_and(|group| group.has_transactions())
+    }
+
+    fn last_transaction_step(&self, group: GroupId) -> u64 {
+        self.group(group).map_or(u64::MAX, |group| group.last_transaction_step())
     }
 
     fn leader(&self, group: GroupId) -> Option<NodeId> {

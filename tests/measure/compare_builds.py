@@ -150,6 +150,14 @@ class Build:
         self.cluster.run("kv", "batch", "--quiet", "--ns=jobs", self.file_of(lines))
 
     def first_key(self) -> list[float]:
+        return self.scan_cost("jobs/keys?prefix=q/&limit=1", ["q/z"])
+
+    def small_scans(self) -> list[float]:
+        keys = [f"s/{n}" for n in range(10)]
+        self.cluster.run("kv", "batch", "--quiet", self.file_of({"put": key, "value": VALUE} for key in keys))
+        return [cost for _ in range(self.arguments.pairs) for cost in self.scan_cost("default/keys?prefix=s/", keys)]
+
+    def scan_cost(self, path: str, keys: list[str]) -> list[float]:
         time.sleep(SETTLE_SECONDS)
         scans, before, end = 0, self.cpu_us(), time.monotonic() + QUEUE_SECONDS
         while time.monotonic() < end:
@@ -157,9 +165,9 @@ class Build:
             for address in self.cluster.addresses.values():
                 with closing(http.client.HTTPConnection(address, timeout=30)) as connection:
                     for _ in range(50):
-                        connection.request("GET", "/v1/ns/jobs/keys?prefix=q/&limit=1")
+                        connection.request("GET", f"/v1/ns/{path}")
                         items = json.load(connection.getresponse()).get("items", [])
-                        expect("the first key", [item["key"] for item in items], ["q/z"])
+                        expect("the keys of a scan", [item["key"] for item in items], keys)
                         scans += 1
         return [(self.cpu_us() - before) / scans]
 
@@ -198,6 +206,7 @@ LOADS: dict[str, Steps] = {
     "kv import": [Build.kv_import],
     "kv batch": [Build.kv_batch],
     "backup restore": [Build.back_up, Build.restore],
+    "scan of 10 keys": [Build.small_scans],
     "first key of a queue": [Build.create_queue, Build.first_key, Build.use_queue, Build.first_key],
 }
 
@@ -233,7 +242,7 @@ if __name__ == "__main__":
     parser = argument_parser(__doc__)
     parser.add_argument("--other", help="another build of the program")
     parser.add_argument("--load", action="append", choices=LOADS, help="only this load; may be repeated")
-    parser.add_argument("--pairs", type=int, default=5, help="the rounds of PUT, GET and batched write")
+    parser.add_argument("--pairs", type=int, default=5, help="the rounds of PUT, GET, scan and batched write")
     parser.add_argument("--duration", default="2s", help="the duration of such a round")
     parser.add_argument("--keys", type=int, default=500_000, help="the keys of kv import, kv batch and the restore")
     run_test(compare, parser.parse_args())

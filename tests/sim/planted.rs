@@ -157,6 +157,16 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "half a transfer",
     },
     Detection {
+        bug: "duplicate-kept",
+        scenario: "eventual_retries::batch_that_is_retried_across_a_partition_counts_once",
+        message: "counts twice",
+    },
+    Detection {
+        bug: "scan-tears-transactions",
+        scenario: "whole_reads::default_reads_have_whole_transfers",
+        message: "half a transfer",
+    },
+    Detection {
         bug: "unit-ends-early",
         scenario: "units::mirrors_keep_the_total_across_a_split",
         message: "a mirror has half a transfer",

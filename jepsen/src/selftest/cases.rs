@@ -210,6 +210,11 @@ pub const CASES: &[SelfTestCase] = &[
         .seconds(20),
     SelfTestCase::new("snapshot-unvalidated", "a snapshot takes the first index of each group")
         .by("bank-spread", "none"),
+    SelfTestCase::new(
+        "scan-tears-transactions",
+        "a default scan has a part of a later transaction",
+    )
+    .by("bank-spread", "none"),
     SelfTestCase::new("unit-ends-early", "a unit of a watch lacks a part of its transaction")
         .by("bank-watch", "none"),
     SelfTestCase::new(

@@ -78,7 +78,7 @@ pub(super) async fn rows(
     space: &str,
     prefix: &str,
 ) -> Result<(Vec<Json>, Reply), Box<Completion>> {
-    pages(api, node, space, prefix, "").await
+    pages(api, node, space, prefix, &format!("limit={PAGE}")).await
 }
 
 /// Does the same with one state of all groups.
@@ -88,10 +88,11 @@ pub(super) async fn snapshot(
     space: &str,
     prefix: &str,
 ) -> Result<(Vec<Json>, Reply), Box<Completion>> {
-    pages(api, node, space, prefix, "&snapshot=1").await
+    pages(api, node, space, prefix, &format!("limit={PAGE}&snapshot=1")).await
 }
 
-async fn pages(
+/// Does the same with these further parameters.
+pub(super) async fn pages(
     api: &Api,
     node: u32,
     space: &str,
@@ -102,7 +103,7 @@ async fn pages(
     let mut rows = Vec::new();
     let mut cursor = String::new();
     loop {
-        let path = format!("/v1/ns/{space}/keys?prefix={prefix}&limit={PAGE}{options}{cursor}");
+        let path = format!("/v1/ns/{space}/keys?prefix={prefix}&{options}{cursor}");
         let reply = api.send(node, Request::new(Method::GET, path)).await;
         if reply.outcome != Outcome::Applied {
             return Err(Box::new(harmless(reply.completion())));

@@ -30,6 +30,7 @@ use super::proposal_queue::ProposalQueue;
 use super::request_counters::RequestCounters;
 use super::state_machine::StateMachine;
 use super::status::{GroupStatus, Role, VoterSets};
+use super::txn_activity::TxnActivity;
 use super::types::{LeaderId, LogId, Raft, StartError};
 use crate::follower_commit::leader::FlushNotices;
 use crate::follower_commit::replies::LocalReplies;
@@ -156,7 +157,7 @@ pub struct Group {
     /// Linearizable reads since the start.
     reads: AtomicU64,
     requests: Arc<RequestCounters>,
-    has_transactions: Arc<AtomicBool>,
+    transactions: Arc<TxnActivity>,
     changed_rows: Arc<ChangedRows>,
     /// Held during a leadership transfer: a second transfer would release the held proposals too
     /// early.
@@ -188,7 +189,7 @@ impl Group {
         log.flush_notices = Some(flush_notices.clone());
         let local_replies = machine.local_replies.clone();
         let (state_users, requests) = (machine.users(), machine.requests());
-        let (has_transactions, changed_rows) = (machine.has_transactions(), machine.changed_rows());
+        let (transactions, changed_rows) = (machine.transactions(), machine.changed_rows());
         machine.log = Some(log.clone());
         let raft = Raft::new(node.0, config, network, log, machine).await?;
         followers.attach(&raft, appended);
@@ -233,7 +234,7 @@ impl Group {
             closing,
             reads: AtomicU64::new(0),
             requests,
-            has_transactions,
+            transactions,
             changed_rows,
             transfer_lock: tokio::sync::Mutex::default(),
         })
@@ -365,7 +366,12 @@ impl Group {
 
     /// Returns whether the replica may have intents or decisions of transactions across groups.
     pub fn has_transactions(&self) -> bool {
-        self.has_transactions.load(Ordering::Acquire)
+        self.transactions.has_open()
+    }
+
+    /// Returns an index after which the replica has applied no step of a transaction across groups.
+    pub fn last_transaction_step(&self) -> u64 {
+        self.transactions.last_step()
     }
 
     /// Returns the number of linearizable reads since the start.

@@ -60,6 +60,7 @@ pub(crate) mod stalled_writes;
 pub mod state_machine;
 pub mod status;
 pub(crate) mod stopped;
+mod txn_activity;
 pub mod types;
 pub mod wire;
 pub mod work_meter;

@@ -12,7 +12,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -29,6 +28,7 @@ use super::log_store::{LogStore, read_ahead};
 use super::request_counters::RequestCounters;
 use super::rows::BatchRows;
 pub(crate) use super::rows::StoredRows;
+use super::txn_activity::TxnActivity;
 use super::types::{
     CommandReply, Entry, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -79,7 +79,7 @@ pub struct StateMachine {
     leases: Arc<LeaseTable>,
     in_use: TaskTrackerToken,
     requests: Arc<RequestCounters>,
-    has_transactions: Arc<AtomicBool>,
+    transactions: Arc<TxnActivity>,
     changed_rows: Arc<ChangedRows>,
     pub(super) leader_changes: LeaderChanges,
     pub(super) log: Option<LogStore>,
@@ -116,7 +116,7 @@ impl StateMachine {
             leases,
             in_use: TaskTracker::new().token(),
             requests: Arc::default(),
-            has_transactions: Arc::default(),
+            transactions: Arc::default(),
             changed_rows: Arc::default(),
             leader_changes: LeaderChanges::default(),
             log: None,
@@ -140,9 +140,9 @@ impl StateMachine {
         Arc::clone(&self.requests)
     }
 
-    /// Returns the flag that says whether the group has intents or decisions, as of its applied index.
-    pub(super) fn has_transactions(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.has_transactions)
+    /// Returns what tells readers about the group's transactions, as of its applied index.
+    pub(super) fn transactions(&self) -> Arc<TxnActivity> {
+        Arc::clone(&self.transactions)
     }
 
     /// Returns what notes the changed rows for a resharding.
@@ -175,7 +175,7 @@ impl StateMachine {
         self.leases.load(model::leases(&rows).map_err(invalid)?);
         let tables =
             rows.scan(model::rows::LOCKS_KEY, model::rows::ABORTS_KEY, 1).map_err(invalid)?;
-        self.has_transactions.store(!tables.is_empty(), Ordering::Release);
+        self.transactions.note(!tables.is_empty(), self.log_id.map_or(0, |id| id.index));
         Ok(())
     }
 
@@ -229,7 +229,7 @@ impl StateMachine {
                     replies.push(reply.encode());
                 }
             }
-            flush(&mut batch.cache, applying, last.log_id.index, &self.has_transactions)?;
+            flush(&mut batch.cache, applying, last.log_id.index, &self.transactions)?;
             self.set_applied(applying, last.log_id, &batch.membership);
             // Published before the applied index is visible, so that a task that waits for an index
             // finds its leases and its catalog.
@@ -330,12 +330,12 @@ fn flush(
     cache: &mut MetadataCache,
     applying: &mut Applying<'_>,
     index: u64,
-    has_transactions: &AtomicBool,
+    transactions: &TxnActivity,
 ) -> Result<(), StorageError> {
     let changed = cache.has_transactions(&BatchRows(applying));
     if let Some(has) = changed.map_err(|error| StorageError::Index { reason: error.to_string() })? {
         // A reader that sees `false` before this batch is visible waits for the group's lock.
-        has_transactions.store(has, Ordering::Release);
+        transactions.note(has, index);
     }
     applying.put_effects(index, cache.flush());
     Ok(())
@@ -424,7 +424,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state = self.state.clone();
         let group = self.group;
         // The new rows are visible before they are loaded.
-        self.has_transactions.store(true, Ordering::Release);
+        self.transactions.note(true, u64::MAX);
         self.changed_rows.note_snapshot();
         self.tasks.blocking(move || state.install(group.0, snapshot)).await?;
         self.changed_rows.note_snapshot();

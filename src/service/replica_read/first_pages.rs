@@ -2,9 +2,10 @@
 //!
 //! Each node gets the read indexes of its replicas itself, in the rounds that all its reads share.
 //!
-//! Promises: a linearizable page reflects every write and every transaction that committed before the call. The
-//! pages have at most [`FIRST_PAGES_BYTES_MAX`] together. Makes one attempt, and leaves out a group that fails for
-//! any reason. Relies on the caller to ask a `ReplicaReader` for those, which retries and reports errors.
+//! Promises: a linearizable page reflects every write and every transaction that committed before the call, and no
+//! part of a transaction across groups that follows the requested index. Releases before catalog format 7 do not check
+//! the latter. The pages have at most [`FIRST_PAGES_BYTES_MAX`] together. Makes one attempt, and leaves out a group
+//! that fails for any reason. Relies on the caller to ask a `ReplicaReader` for those, which retries and reports errors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all, ready};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{CodecError, GroupId, NodeId, codec, split_data_key};
@@ -29,10 +30,9 @@ use super::limits::{
 use super::serve::{check_in_service, page_now};
 use super::{PageItem, PageQuery, PageResponse, edge_after};
 use crate::Coordinator;
-use crate::limits::{FOLLOWER_LAG_WAIT_MAX, FORWARD_MARGIN, REPLICA_READ_ATTEMPT_MAX};
+use crate::limits::{FORWARD_MARGIN, REPLICA_READ_ATTEMPT_MAX};
 use crate::memory::Purpose;
 use crate::routing::leaders::RemoteAttempt;
-use crate::routing::local::LocalExecution;
 use crate::routing::peer_memory::PeerMemory;
 use crate::routing::read_index::catch_up_as_follower;
 use crate::rpc_channels::FIRST_PAGES;
@@ -154,43 +154,48 @@ impl Coordinator {
     async fn local_pages(self: &Arc<Self>, request: &FirstPagesRequest) -> FirstPages {
         let deadline = self.env.clock.now() + request.timeout.min(REPLICA_READ_ATTEMPT_MAX);
         let read = move |(group, index): GroupAt| async move {
-            if request.is_linearizable {
-                self.catch_up_for_scan(group, &request.query, deadline).await?;
-            }
-            Some((group, self.local_page((group, index), &request.query)?))
+            let page = match request.is_linearizable {
+                true => self.linearizable_page((group, index), &request.query, deadline).await,
+                false => self.local_page((group, index), &request.query),
+            };
+            Some((group, page?))
         };
         let pages = stream::iter(request.groups.clone()).map(read);
         pages.buffer_unordered(READ_INDEXES_PARALLEL_MAX).filter_map(ready).collect().await
     }
 
-    /// Waits until the local replica has all that has committed in the namespace of a query.
-    async fn catch_up_for_scan(
+    /// Returns a page with all that has committed, unless a transaction across groups is under way in its namespace.
+    async fn linearizable_page(
         self: &Arc<Self>,
-        group: GroupId,
+        (group, index): GroupAt,
         query: &PageQuery,
         deadline: Instant,
-    ) -> Option<()> {
+    ) -> Option<PageResponse> {
         if self.groups.leader(group) == Some(self.node) {
             self.groups.barrier(group, deadline).await.ok()?;
         } else {
             catch_up_as_follower(self, group, 0, deadline).await?;
         }
         // Only with the read index applied does the replica have the intents of all committed transactions.
-        if self.groups.has_transactions(group) {
-            let (namespace, _) = split_data_key(&query.from)?;
-            let deadline = deadline.min(self.env.clock.now() + FOLLOWER_LAG_WAIT_MAX);
-            let execution =
-                LocalExecution { coordinator: self, group, epoch: 0, deadline, ticket: None };
-            execution.wait_for_writers(namespace).boxed().await.ok()?;
+        let (namespace, _) = split_data_key(&query.from)?;
+        if self.may_have_writing_intent(group, namespace) {
+            self.metrics.fast_paths.first_pages_locked.inc();
+            if !planted::active(Bug::FirstPagesIgnoreIntents) {
+                return None;
+            }
         }
-        check_in_service(&*self.groups, group).ok()
+        check_in_service(&*self.groups, group).ok()?;
+        let page = self.local_page((group, index), query)?;
+        let may_be_torn = self.may_have_applied_part(group, namespace, index, page.at)
+            && !planted::active(Bug::ScanTearsTransactions);
+        (!may_be_torn).then_some(page)
     }
 
     fn local_page(&self, (group, index): GroupAt, query: &PageQuery) -> Option<PageResponse> {
         // The read may meet a row that is longer than the page.
         let _memory = self.memory.try_reserve_for(Purpose::Peer, query.read_bytes_max()).ok()?;
         let own = PageQuery { at: query.at.and(Some(index)), at_least: index, ..query.clone() };
-        let mut page = page_now(&*self.groups, group, own).ok()?;
+        let mut page = page_now(&*self.groups, group, own, &[]).ok()?;
         if page.items.iter().map(PageItem::bytes).sum::<usize>() > query.bytes_max {
             page.items.pop();
             page.next = match page.items.last() {

@@ -11,3 +11,7 @@ pub(crate) const FIRST_PAGES_GROUPED_ITEMS_MAX: usize = 256;
 
 /// The most groups whose read index one scan awaits at a time.
 pub(crate) const READ_INDEXES_PARALLEL_MAX: usize = 64;
+
+/// The bytes of control records in which a first page looks for a transaction across groups. If there are more, it
+/// assumes one.
+pub(crate) const FIRST_PAGES_CONTROL_BYTES_MAX: usize = 16 * 1024;

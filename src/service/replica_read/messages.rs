@@ -37,6 +37,28 @@ pub enum ReplicaQuery {
     TtlStates { versions: Vec<TtlVersion>, at_least: u64, complete_from_ms: u64 },
     /// Does the same, also for granted leases, and the states have their full TTLs. Needs catalog format 6.
     FullTtlStates { versions: Vec<TtlVersion>, at_least: u64, complete_from_ms: u64 },
+    /// Does what `Page` does, with the writes of these later entries on top of the view. Needs catalog format 7.
+    PageWithFinishes(PageQuery, Vec<u64>),
+    /// Does the same for `Count`. Needs catalog format 7.
+    CountWithFinishes(PageQuery, Vec<u64>),
+}
+
+impl ReplicaQuery {
+    /// Returns the query for the rows of a view with these late finishes, which every release knows if there are none.
+    pub(crate) fn page(query: PageQuery, late: &[u64]) -> Self {
+        match late {
+            [] => Self::Page(query),
+            _ => Self::PageWithFinishes(query, late.to_vec()),
+        }
+    }
+
+    /// Returns the query for the number of those rows.
+    pub(crate) fn count(query: PageQuery, late: &[u64]) -> Self {
+        match late {
+            [] => Self::Count(query),
+            _ => Self::CountWithFinishes(query, late.to_vec()),
+        }
+    }
 }
 
 /// A query for rows.
@@ -257,6 +279,8 @@ mod tests {
         for query in [
             ReplicaQuery::ReadIndex,
             ReplicaQuery::Page(page.clone()),
+            ReplicaQuery::page(page.clone(), &[8, 9]),
+            ReplicaQuery::count(page.clone(), &[8]),
             ReplicaQuery::Count(page),
             ReplicaQuery::Changes(changes),
         ] {

@@ -13,6 +13,7 @@
 mod cover;
 pub(super) mod first_pages;
 mod history;
+mod late_finishes;
 pub(super) mod limits;
 mod local_reader;
 pub(super) mod messages;

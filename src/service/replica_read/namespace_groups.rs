@@ -27,6 +27,9 @@ pub struct NamespaceGroups {
     pub recorded: bool,
     /// The epoch since which all changes are recorded, if they are.
     pub recorded_since: u64,
+    /// Whether the changes of the last minute are recorded even without a history, as in the layout `spread`. No other
+    /// layout has transactions across groups.
+    pub is_always_recorded: bool,
     /// Whether a transaction may have keys of several of the groups.
     pub has_intents: bool,
     /// The only slot of an ordered namespace, or of a tag.
@@ -59,6 +62,8 @@ impl NamespaceGroups {
         let restored =
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {
+            is_always_recorded: entry.layout == Layout::Spread
+                && catalog.allows(Feature::Transactions),
             has_intents,
             slot: entry.layout.has_one_slot().then(|| slot_of(entry.id, entry.layout, b"")),
             tags: TagGroups::of(catalog, entry),

@@ -21,6 +21,7 @@ use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Instant};
 
 use super::history::{index_at, key_changes, ttl_states, when_applied};
+use super::late_finishes::page_with_finishes;
 use super::messages::{
     ChangesQuery, ChangesResponse, PageQuery, PageResponse, ReplicaQuery, ReplicaRejection,
     ReplicaResponse, RowFields,
@@ -44,10 +45,14 @@ pub(crate) async fn serve_query(
             })
         }
         ReplicaQuery::Page(query) => {
-            rows(groups, env, group, query, deadline, false).await.map(ReplicaResponse::Page)
+            rows(groups, env, group, query, Vec::new(), deadline).await.map(ReplicaResponse::Page)
         }
-        ReplicaQuery::Count(query) => {
-            rows(groups, env, group, query, deadline, true).await.map(ReplicaResponse::Page)
+        ReplicaQuery::PageWithFinishes(query, late) => {
+            rows(groups, env, group, query, late, deadline).await.map(ReplicaResponse::Page)
+        }
+        ReplicaQuery::Count(query) => count(groups, env, group, query, Vec::new(), deadline).await,
+        ReplicaQuery::CountWithFinishes(query, late) => {
+            count(groups, env, group, query, late, deadline).await
         }
         ReplicaQuery::Changes(query) => {
             changes(groups, env, group, &query, deadline).await.map(ReplicaResponse::Changes)
@@ -100,28 +105,31 @@ async fn rows(
     env: &Env,
     group: GroupId,
     mut query: PageQuery,
+    late: Vec<u64>,
     deadline: Instant,
-    count: bool,
 ) -> Result<PageResponse, ReplicaRejection> {
     // The limit of another node is not trusted.
     query.bytes_max = query.bytes_max.min(SCAN_PAGE_BYTES_MAX);
+    query.at_least = late.iter().copied().fold(query.at_least, u64::max);
     let needed = query.at.unwrap_or(0).max(query.at_least);
     let timeout = REPLICA_READ_LAG_WAIT_MAX.min(deadline.since(env.clock.now()));
     wait_applied(groups, group, needed, timeout).await?;
     let groups = Arc::clone(groups);
-    let read = move || {
-        if count {
-            query.fields = RowFields::Keys;
-            query.limit = COUNT_ROWS_MAX;
-            query.bytes_max = SCAN_PAGE_BYTES_MAX;
-        }
-        let mut found = page_now(&*groups, group, query)?;
-        if count {
-            found.items.clear();
-        }
-        Ok(found)
-    };
-    env.tasks.blocking(read).await
+    env.tasks.blocking(move || page_now(&*groups, group, query, &late)).await
+}
+
+async fn count(
+    groups: &Arc<dyn LocalGroups>,
+    env: &Env,
+    group: GroupId,
+    query: PageQuery,
+    late: Vec<u64>,
+    deadline: Instant,
+) -> Result<ReplicaResponse, ReplicaRejection> {
+    let (fields, limit, bytes_max) = (RowFields::Keys, COUNT_ROWS_MAX, SCAN_PAGE_BYTES_MAX);
+    let keys = PageQuery { limit, bytes_max, fields, ..query };
+    let found = rows(groups, env, group, keys, late, deadline).await?;
+    Ok(ReplicaResponse::Page(PageResponse { items: Vec::new(), ..found }))
 }
 
 /// Reads a page on this thread, without waiting for an index. Storage frees an async worker of its other
@@ -130,6 +138,7 @@ pub(super) fn page_now(
     groups: &dyn LocalGroups,
     group: GroupId,
     mut query: PageQuery,
+    late: &[u64],
 ) -> Result<PageResponse, ReplicaRejection> {
     let applied = *groups.applied_watch(group).borrow();
     if applied < query.at.unwrap_or(0).max(query.at_least) {
@@ -154,7 +163,7 @@ pub(super) fn page_now(
         if query.from.first() == Some(&tetrarch_model::rows::LEASE) {
             return groups.granted_leases(group, page);
         }
-        let mut read = groups.page(group, page)?;
+        let mut read = page_with_finishes(groups, group, page, late)?;
         if let (Ok(page), RowFields::Heads) = (&mut read, query.fields) {
             strip_values(&mut page.rows);
         }

@@ -118,8 +118,8 @@ pub(super) fn request_size(request: &GroupRequest) -> RequestSize {
 /// waits most of the time, and the changes are in memory already.
 pub(super) fn query_bytes(query: &ReplicaQuery) -> usize {
     match query {
-        ReplicaQuery::Page(page) => page.read_bytes_max(),
-        ReplicaQuery::Count(_) => SCAN_PAGE_BYTES_MAX,
+        ReplicaQuery::Page(page) | ReplicaQuery::PageWithFinishes(page, _) => page.read_bytes_max(),
+        ReplicaQuery::Count(_) | ReplicaQuery::CountWithFinishes(..) => SCAN_PAGE_BYTES_MAX,
         ReplicaQuery::KeyChanges { .. } => crate::history::limits::HISTORY_RESPONSE_BYTES,
         _ => 0,
     }

@@ -4,6 +4,7 @@ use futures_util::StreamExt;
 
 use super::merge::ScanStart;
 use super::{CountResult, Scan};
+use crate::causal_cut::CausalCut;
 use crate::error::ServiceError;
 use crate::limits::{SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX};
 use crate::replica_read::{
@@ -14,13 +15,18 @@ use tetrarch_model::GroupId;
 use tetrarch_runtime::Instant;
 
 impl Scan<'_> {
-    /// Counts items; returns the newest epoch in the responses too.
+    /// Counts items in the view `start` if that is fixed, and else in a later one. Returns the newest epoch in the
+    /// responses too.
     pub(super) async fn count_items(
         &self,
-        start: ScanStart,
+        start: CausalCut,
+        is_fixed: bool,
         context: &Context,
     ) -> Result<(CountResult, u64), ServiceError> {
-        let mut merge = self.merge(start, usize::MAX);
+        let mut merge = match is_fixed {
+            true => self.merge_of_cut(&start, usize::MAX),
+            false => self.merge(ScanStart::Now(start.at), usize::MAX),
+        };
         let mut count = 0;
         loop {
             let taken = merge.take(SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, context.deadline).await;
@@ -30,20 +36,19 @@ impl Scan<'_> {
             }
             count += taken.len() as u64;
         }
-        Ok((CountResult { count, view: merge.view().into_iter().collect() }, merge.epoch()))
+        Ok((CountResult { count, view: merge.cut().reach().into_iter().collect() }, merge.epoch()))
     }
 
-    /// Counts rows at their replicas; returns the newest epoch in the responses too.
+    /// Does the same for rows, which their replicas count.
     pub(super) async fn count_rows(
         &self,
-        start: ScanStart,
+        start: CausalCut,
+        is_fixed: bool,
         context: &Context,
     ) -> Result<(CountResult, u64), ServiceError> {
-        let is_fixed = matches!(start, ScanStart::View(_));
-        let (ScanStart::Now(min_indexes) | ScanStart::View(min_indexes)) = start;
         let plan = self.plan(0);
         let views = self.namespace.recorded;
-        let counts = min_indexes.into_iter().map(|(group, at_least)| {
+        let counts = start.at.clone().into_iter().map(|(group, at_least)| {
             let query = PageQuery {
                 from: plan.from.clone(),
                 to: plan.to.clone(),
@@ -55,10 +60,18 @@ impl Scan<'_> {
                 fields: RowFields::Keys,
                 grouping: None,
             };
-            count_group(self.query_context.reader.as_ref(), group, query, views, context.deadline)
+            count_group(
+                self.query_context.reader.as_ref(),
+                group,
+                query,
+                start.late_of(group),
+                views,
+                context.deadline,
+            )
         });
         let mut counts = futures_util::stream::iter(counts).buffer_unordered(SCAN_PARALLEL_MAX);
         let (mut count, mut epoch, mut view) = (0, 0, Session::default());
+        start.late.iter().for_each(|(group, index)| view.note(*group, *index));
         while let Some(counted) = counts.next().await {
             let GroupCount { group, rows, at, epoch: newest } = counted.map_err(scan_error)?;
             count += rows;
@@ -83,13 +96,14 @@ async fn count_group(
     reader: &dyn ReplicaReader,
     group: GroupId,
     mut query: PageQuery,
+    late: Vec<u64>,
     views: bool,
     deadline: Instant,
 ) -> Result<GroupCount, ReplicaReadError> {
     let mut count = 0;
     loop {
         let response =
-            read_page(reader, group, ReplicaQuery::Count(query.clone()), deadline).await?;
+            read_page(reader, group, ReplicaQuery::count(query.clone(), &late), deadline).await?;
         count += response.count;
         if views {
             query.at = Some(response.at);

@@ -9,6 +9,7 @@
 //! their turn. Does not promise one instant across groups. Relies on [`ReplicaReader`].
 
 mod first_pages;
+mod view;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
@@ -32,7 +33,7 @@ use tetrarch_model::GroupId;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{CollectBTree, Instant, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// The most bytes of an item beside its key and value.
 const ROW_OVERHEAD: usize = 1024;
@@ -84,6 +85,8 @@ struct GroupCursor {
     /// The index of its first page, once that has arrived, or as given.
     at: Option<u64>,
     at_least: u64,
+    /// The entries after `at` whose writes belong to the view, ascending.
+    late: Vec<u64>,
     queue: VecDeque<PageItem>,
     /// The start of the next page, or in reverse its end; `None`: there are no more pages.
     next: Option<Bytes>,
@@ -143,6 +146,7 @@ impl MergeScan {
             group,
             at: fixed.then_some(index),
             at_least: index,
+            late: Vec::new(),
             queue: VecDeque::new(),
             // The first page is requested in any case, since it determines the view.
             next: (!empty || !fixed).then(|| edge.clone()),
@@ -162,14 +166,6 @@ impl MergeScan {
             epoch: 0,
             edge: None,
         }
-    }
-
-    /// Returns the index of each group; known once the first items have been taken.
-    pub fn view(&self) -> SnapshotPosition {
-        self.cursors
-            .iter()
-            .map(|cursor| (cursor.group, cursor.at.unwrap_or(cursor.at_least)))
-            .collect_btree()
     }
 
     /// Returns the newest epoch in the responses of the groups.
@@ -304,22 +300,21 @@ impl MergeScan {
     /// Requests pages until the next item is known, as many at a time as the buffer has room for.
     async fn fill(&mut self, deadline: Instant) -> Result<(), ReplicaReadError> {
         let reader = Arc::clone(&self.reader);
-        let read = async |(n, group, query)| {
-            (n, read_page(reader.as_ref(), group, ReplicaQuery::Page(query), deadline).await)
-        };
+        let read =
+            async |(n, group, query)| (n, read_page(reader.as_ref(), group, query, deadline).await);
         while !self.is_ready() {
             if !self.has_capacity_for(1) {
                 self.drop_last_needed();
             }
             let mut wanted = self.cursors_to_refill().into_iter();
             let mut running = FuturesUnordered::new();
-            running.extend(wanted.next().and_then(|n| self.page_query(n)).map(&read));
+            running.extend(wanted.next().and_then(|n| self.replica_query(n)).map(&read));
             loop {
                 while running.len() < SCAN_PARALLEL_MAX
                     && self.has_capacity_for(running.len() + 1)
                     && let Some(n) = wanted.next()
                 {
-                    running.extend(self.page_query(n).map(&read));
+                    running.extend(self.replica_query(n).map(&read));
                 }
                 let Some((n, response)) = running.next().await else { break };
                 self.queue(n, response?);
@@ -388,14 +383,18 @@ impl MergeScan {
         }
     }
 
-    fn page_query(&self, n: usize) -> Option<(usize, GroupId, PageQuery)> {
+    fn replica_query(&self, n: usize) -> Option<(usize, GroupId, ReplicaQuery)> {
         let cursor = self.cursors.get(n)?;
+        Some((n, cursor.group, ReplicaQuery::page(self.page_query(cursor)?, &cursor.late)))
+    }
+
+    fn page_query(&self, cursor: &GroupCursor) -> Option<PageQuery> {
         let edge = cursor.next.clone()?;
         let (from, to) = match self.plan.reverse {
             true => (self.plan.from.clone(), edge),
             false => (edge, self.plan.to.clone()),
         };
-        let query = PageQuery {
+        Some(PageQuery {
             from,
             to,
             reverse: self.plan.reverse,
@@ -405,8 +404,7 @@ impl MergeScan {
             bytes_max: self.chunk_bytes,
             fields: self.plan.fields,
             grouping: self.plan.grouping.clone(),
-        };
-        Some((n, cursor.group, query))
+        })
     }
 
     fn queue(&mut self, n: usize, response: PageResponse) {

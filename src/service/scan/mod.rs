@@ -5,17 +5,18 @@
 //!   scan, scan_stream, count ---> NamespaceGroups ---> MergeScan ---> a cursor for each group
 //! ```
 //!
-//! Promises: every page of a cursor, and all of a stream, are of one view: for each group the state
-//! at one index. In an ordered namespace that is one instant. In a spread namespace the index of
-//! each group is not older than anything acknowledged before the scan began (unless a weaker read
-//! was requested), but the indexes of two groups are of a common instant only in a snapshot. A trimmed view is an
-//! error, never a mixture. In a namespace without history there are no views: each page shows the
-//! current rows.
+//! Promises: every page of a cursor, and all of a stream, are of one view: for each group the state at one index. A
+//! linearizable view has all that was acknowledged before the scan began, and each transaction whole or not at all
+//! (`start`). The indexes of two groups are of a common instant only in a snapshot. A trimmed view is an error, never a
+//! mixture. Without a history, only a linearizable scan of a spread namespace has a view, which moves on past writes of
+//! single keys (`renewal`). In other scans each page then shows the current rows.
 
 mod count;
 pub mod delete;
 pub mod merge;
 pub mod range;
+mod renewal;
+mod resume;
 mod short_cursor;
 mod start;
 mod stream;
@@ -28,20 +29,22 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 
-use super::cursor::{ScanCursor, SnapshotPosition, edge_within, query_hash};
+use super::causal_cut::CausalCut;
+use super::cursor::{edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
 use super::history::deadlines::{Deadlines, Expiry};
 use super::memory::{Purpose, Reservation};
 use super::overload::{ReadKind, ReadPath, count_cost};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
-use super::replica_read::{PrefixGrouping, RowFields, scan_error};
+use super::replica_read::{PrefixGrouping, RowFields};
 use super::resharding::TagGroups;
 use super::session::Session;
 use super::{Context, ReadMode, Service};
 use crate::across_resharding;
 use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
 use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
+use start::OpenScan;
 use tetrarch_model::{GroupId, Row, split_data_key};
 use tetrarch_runtime::{CollectBTree, Instant, boxed};
 
@@ -174,7 +177,8 @@ impl Service {
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
-            let (mut merge, mut memory) = self.open_scan(&scan, limit, cursor, context).await?;
+            let OpenScan { mut merge, mut memory, view_ms } =
+                self.open_scan(&scan, limit, cursor, context).await?;
             let (mut items, is_whole) = merge.take_buffered(limit);
             if !is_whole {
                 let bytes = merge.bytes_max(limit, SCAN_PAGE_BYTES_MAX);
@@ -189,9 +193,9 @@ impl Service {
                     .complete(&mut items, limit, context.deadline)
                     .boxed()
                     .await
-                    .map_err(scan_error)?;
+                    .map_err(|error| scan.read_error(error))?;
             }
-            let page = scan.page(&mut merge, items, memory, context.deadline).await?;
+            let page = scan.page(&mut merge, view_ms, items, memory, context.deadline).await?;
             if self.query_context.is_current(&namespace, merge.epoch(), context.deadline).await? {
                 return Ok(page);
             }
@@ -230,13 +234,15 @@ impl Service {
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
-            let view = self.open_scan(&scan, 0, None, context).await?.0.view();
-            let start = if request.snapshot { ScanStart::View(view) } else { ScanStart::Now(view) };
+            let OpenScan { merge, memory, .. } = self.open_scan(&scan, 0, None, context).await?;
+            drop(memory);
+            let (start, is_fixed) =
+                (merge.cut(), merge.has_view() && request.read == ReadMode::Linearizable);
             let _memory = self.reserve_for_scan(SCAN_PAGE_BYTES_MAX, context).await?;
             let (counted, epoch) = if request.delimiter.is_some() {
-                scan.count_items(start, context).await?
+                scan.count_items(start, is_fixed, context).await?
             } else {
-                scan.count_rows(start, context).await?
+                scan.count_rows(start, is_fixed, context).await?
             };
             if self.query_context.is_current(&namespace, epoch, context.deadline).await? {
                 return Ok(counted);
@@ -306,15 +312,16 @@ impl Scan<'_> {
     async fn page(
         &self,
         merge: &mut MergeScan,
+        view_ms: u64,
         taken: Vec<MergedItem>,
         memory: Reservation,
         deadline: Instant,
     ) -> Result<ScanPage, ServiceError> {
-        let more = merge.has_more(deadline).await.map_err(scan_error)?;
+        let more = merge.has_more(deadline).await.map_err(|error| self.read_error(error))?;
         let reverse = self.request.reverse;
         let edge = taken.last().filter(|_| more).and_then(|last| edge_of(last, reverse));
-        let view = merge.view();
-        let next = edge.map(|edge| self.cursor(edge, &view).encode());
+        let view = merge.cut().reach();
+        let next = edge.map(|edge| self.cursor(edge, merge, view_ms).encode());
         let mut items = Vec::with_capacity(taken.len());
         for merged in taken {
             items.push(item(merged, self.namespace.tags)?);
@@ -339,7 +346,7 @@ impl Scan<'_> {
         query_hash(&[&plan.from, &plan.to, &reverse, &skip.to_be_bytes(), &delimiter])
     }
 
-    /// Starts the scan at its first key.
+    /// Starts the scan at its first key, for a caller that needs no whole transactions.
     #[boxed]
     pub async fn begin(&self, hint: usize, context: &Context) -> Result<MergeScan, ServiceError> {
         Ok(self.merge(ScanStart::Now(self.min_indexes(context).await?), hint))
@@ -349,64 +356,27 @@ impl Scan<'_> {
         MergeScan::new(Arc::clone(&self.query_context.reader), self.plan(hint), start)
     }
 
-    /// Continues the scan from a row key.
-    pub(super) fn continue_at(&self, edge: Bytes, start: ScanStart, hint: usize) -> MergeScan {
+    fn merge_of_cut(&self, cut: &CausalCut, hint: usize) -> MergeScan {
+        MergeScan::of_cut(Arc::clone(&self.query_context.reader), self.plan(hint), cut)
+    }
+
+    fn plan_from(&self, edge: Bytes, hint: usize) -> MergePlan {
         let mut plan = self.plan(hint);
         let edge = edge_within(edge, &plan.from, Some(&plan.to));
         *(if plan.reverse { &mut plan.to } else { &mut plan.from }) = edge;
-        MergeScan::new(Arc::clone(&self.query_context.reader), plan, start)
+        plan
     }
 
-    async fn resume(
-        &self,
-        text: &str,
-        hint: usize,
-        deadline: Instant,
-    ) -> Result<MergeScan, ServiceError> {
-        let cursor = ScanCursor::decode(text, self.namespace.scope(), self.query())
-            .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
-        let gone = |reason: &str| {
-            let reason = reason.to_owned();
-            ErrorKind::CursorGone {
-                expired: super::error::ExpiredCursor::View,
-                reason,
-                restart: None,
-            }
-        };
-        let same = cursor.scope.recorded_since == self.namespace.recorded_since;
-        match (&cursor.view, self.namespace.recorded) {
-            (Some(view), true) if same => {
-                let view = view.vector();
-                if let Some(view) = &view
-                    && self.query_context.catch_up_with(view, self.namespace, deadline).await?
-                {
-                    return Err(ErrorKind::Resharded.into());
-                }
-                let catalog = self.query_context.catalog_at(0, deadline).await?;
-                let of_tag = self.namespace.of_tag(&catalog, &self.request.range);
-                let mut parts = of_tag.iter().chain([self.namespace]);
-                let view = view.filter(|view| parts.any(|part| part.covers_any(&catalog, view)));
-                let view = view.ok_or_else(|| gone("the groups of the namespace have changed"))?;
-                Ok(self.continue_at(cursor.edge, ScanStart::View(view), hint))
-            }
-            (None, false) => {
-                let min_indexes = self.groups().into_iter().map(|group| (group, 0)).collect_btree();
-                Ok(self.continue_at(cursor.edge, ScanStart::Now(min_indexes), hint))
-            }
-            _ => {
-                Err(gone("the namespace's history was enabled or disabled since the first page")
-                    .into())
-            }
-        }
+    /// Continues the scan from a row key, in a view.
+    pub(super) fn continue_in(&self, cut: &CausalCut, edge: Bytes, hint: usize) -> MergeScan {
+        MergeScan::of_cut(Arc::clone(&self.query_context.reader), self.plan_from(edge, hint), cut)
     }
 
-    fn cursor(&self, edge: Bytes, view: &SnapshotPosition) -> ScanCursor {
-        ScanCursor {
-            scope: self.namespace.scope(),
-            query: self.query(),
-            edge,
-            view: self.namespace.recorded.then(|| view.into()),
-        }
+    /// Continues a scan that has no view from a row key, with the current rows.
+    fn continue_without_view(&self, edge: Bytes, hint: usize) -> MergeScan {
+        let start =
+            ScanStart::Now(self.groups().into_iter().map(|group| (group, 0)).collect_btree());
+        MergeScan::new(Arc::clone(&self.query_context.reader), self.plan_from(edge, hint), start)
     }
 }
 

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::{Item, ScanPage, ScanRequest};
-use crate::cursor::ScanCursor;
+use crate::cursor::{CutCursor, ScanCursor};
 use crate::eventual::{EventualNamespace, EventualScanItem, EventualScanPage, EventualScanRequest};
 use crate::{Context, RowFields, Service};
 use tetrarch_model::{NamespaceId, data_key};
@@ -102,9 +102,12 @@ fn shorten(
     capacity_left: CursorCapacity,
     edge_of: impl Fn(NamespaceId, &[u8]) -> Bytes,
 ) -> Option<usize> {
-    let cursor = ScanCursor::decode_own(text)?;
-    let namespace = cursor.scope.namespace;
-    let at = |key: &[u8]| ScanCursor { edge: edge_of(namespace, key), ..cursor.clone() }.encode();
+    let cursor = CutCursor::parse(text).ok()?;
+    let namespace = cursor.scan.scope.namespace;
+    let at = |key: &[u8]| {
+        let scan = ScanCursor { edge: edge_of(namespace, key), ..cursor.scan.clone() };
+        CutCursor { scan, ..cursor.clone() }.encode()
+    };
     let after = |count: usize| {
         let (last, next) = (names.get(count.checked_sub(1)?)?, names.get(count)?);
         Some((count, if reverse { separator(next, last) } else { separator(last, next) }))

@@ -1,64 +1,180 @@
-//! Starts a scan: chooses its groups and their indexes, and reads their first pages.
+//! Starts a scan: chooses its groups and its view, and reads their first pages.
+//!
+//! A linearizable view has each transaction whole or not at all. Most take one round of requests:
+//!
+//! 1. The node notes an index of each group that is committed already.
+//! 2. A replica of each group catches up with its leader, and sends a page unless it has an intent that writes to the
+//!    namespace, or has applied a part of a transaction across groups after that index.
+//!
+//! If all pages arrive, each transaction of which they have a part was decided before the scan began. So all replicas
+//! have had its intents, and have finished them. Otherwise the view is a [`CausalCut`], which makes no writer wait.
 //!
 //! Promises: after its first attempt, a scan holds no memory while it waits for a read index. Relies on
 //! `replica_read::first_pages`; a group that it leaves out is asked by itself.
+
+use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use tetrarch_model::GroupId;
 use tetrarch_placement::Feature;
 use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::planted::{self, Bug};
 
 use super::Scan;
 use super::merge::{MergeScan, ScanStart};
+use crate::causal_cut::CausalCut;
 use crate::cursor::SnapshotPosition;
-use crate::error::ServiceError;
+use crate::error::{ErrorKind, ServiceError};
+use crate::limits::VIEW_LATE_FINISHES_MAX;
 use crate::memory::Reservation;
+use crate::replica_read::first_pages::FirstPages;
 use crate::replica_read::limits::{FIRST_PAGES_BYTES_MAX, READ_INDEXES_PARALLEL_MAX};
 use crate::replica_read::{read_index, scan_error};
 use crate::{Context, ReadMode, Service};
 
+/// A scan that has begun.
+pub(crate) struct OpenScan {
+    pub(crate) merge: MergeScan,
+    /// The memory of the items that the merge has read.
+    pub(crate) memory: Reservation,
+    /// The wall time at which its view was chosen or renewed.
+    pub(crate) view_ms: u64,
+}
+
+impl OpenScan {
+    fn begin_with(mut self, pages: FirstPages) -> Self {
+        self.merge.begin_with(pages);
+        self.memory.resize(self.merge.buffered_bytes());
+        self
+    }
+}
+
 impl Service {
-    /// Returns the merge of a scan from its first key or from a cursor, and the memory of the items that it has read.
+    /// Opens a scan from its first key or from a cursor.
     pub(super) async fn open_scan(
         &self,
         scan: &Scan<'_>,
         hint: usize,
         cursor: Option<&str>,
         context: &Context,
-    ) -> Result<(MergeScan, Reservation), ServiceError> {
-        let mut is_linearizable = false;
-        let mut merge = if let Some(text) = cursor {
+    ) -> Result<OpenScan, ServiceError> {
+        let now_ms = self.env().clock.wall_ms();
+        let (merge, view_ms) = if let Some(text) = cursor {
             scan.resume(text, hint, context.deadline).boxed().await?
         } else if scan.request.snapshot {
             let range = scan.request.range.row_bounds(scan.namespace.id);
             let view = self.snapshot(scan.namespace, &range, context).boxed().await?;
-            scan.merge(ScanStart::View(view), hint)
+            (scan.merge_of_cut(&view.into(), hint), now_ms)
+        } else if scan.request.read == ReadMode::Linearizable {
+            return self.open_linearizable(scan, &scan.groups(), hint, context).await;
         } else {
-            is_linearizable = scan.request.read == ReadMode::Linearizable;
-            scan.merge(ScanStart::Now(scan.seen(&scan.groups(), context)), hint)
+            (scan.merge(ScanStart::Now(scan.seen(&scan.groups(), context)), hint), now_ms)
         };
-        let mut memory = self.reserve_for_scan(FIRST_PAGES_BYTES_MAX, context).await?;
-        let Some(query) = merge.first_query() else { return Ok((merge, memory)) };
-        let groups = query.0.len();
-        let pages = self.coordinator.first_pages(query, is_linearizable, context.deadline).await;
-        if is_linearizable && pages.len() < groups {
-            let answered: SnapshotPosition =
-                pages.into_iter().map(|(group, page)| (group, page.at)).collect_btree();
-            memory.resize(0);
-            let mut others = merge.view();
-            others.retain(|group, _| !answered.contains_key(group));
-            merge.require(&answered);
-            merge.require(&scan.read_indexes(others, context).boxed().await?);
-        } else {
-            merge.begin_with(pages);
-            memory.resize(merge.buffered_bytes());
+        self.open_merge(merge, view_ms, context).await
+    }
+
+    /// Reads the first pages of a merge that needs no read index.
+    async fn open_merge(
+        &self,
+        merge: MergeScan,
+        view_ms: u64,
+        context: &Context,
+    ) -> Result<OpenScan, ServiceError> {
+        let memory = self.reserve_for_scan(FIRST_PAGES_BYTES_MAX, context).await?;
+        let open = OpenScan { merge, memory, view_ms };
+        let Some(query) = open.merge.first_query() else { return Ok(open) };
+        Ok(open.begin_with(self.coordinator.first_pages(query, false, context.deadline).await))
+    }
+
+    /// Opens a scan of one group, or of all groups of its namespace, in a linearizable view.
+    pub(crate) async fn open_linearizable(
+        &self,
+        scan: &Scan<'_>,
+        groups: &[GroupId],
+        hint: usize,
+        context: &Context,
+    ) -> Result<OpenScan, ServiceError> {
+        let view_ms = self.env().clock.wall_ms();
+        let mut committed = scan.seen(groups, context);
+        for (group, index) in &mut committed {
+            *index = self.known_commit(*group).max(*index);
         }
-        Ok((merge, memory))
+        let may_tear = groups.len() > 1
+            && scan.namespace.is_always_recorded
+            && !planted::active(Bug::ScanTearsTransactions);
+        // The replicas of an older release do not look for transactions.
+        let is_local = |group: &GroupId| self.coordinator.groups.hosts(*group);
+        if !may_tear || scan.allows(Feature::WholeScans) || groups.iter().all(is_local) {
+            let memory = self.reserve_for_scan(FIRST_PAGES_BYTES_MAX, context).await?;
+            let mut open =
+                OpenScan { merge: scan.linearizable_merge(committed, hint), memory, view_ms };
+            let Some(query) = open.merge.first_query() else { return Ok(open) };
+            let pages = self.coordinator.first_pages(query, true, context.deadline).await;
+            if pages.len() == groups.len() {
+                return Ok(open.begin_with(pages));
+            }
+            if !may_tear {
+                let answered: SnapshotPosition =
+                    pages.into_iter().map(|(group, page)| (group, page.at)).collect_btree();
+                open.memory.resize(0);
+                let mut others = open.merge.view();
+                others.retain(|group, _| !answered.contains_key(group));
+                open.merge.require(&answered);
+                open.merge.require(&scan.read_indexes(others, context).boxed().await?);
+                return Ok(open);
+            }
+        }
+        let cut = self.cut_for_scan(scan, context).boxed().await?;
+        self.open_merge(scan.merge_of_cut(&cut, hint), view_ms, context).boxed().await
+    }
+
+    /// Returns an index that a group has committed, without a request.
+    fn known_commit(&self, group: GroupId) -> u64 {
+        let groups = &self.coordinator.groups;
+        if groups.hosts(group) {
+            return *groups.applied_watch(group).borrow();
+        }
+        groups.newest_commit(group).map_or(0, |commit| commit.index)
+    }
+
+    /// Returns a view of all groups with whole transactions, and with all that has committed.
+    async fn cut_for_scan(
+        &self,
+        scan: &Scan<'_>,
+        context: &Context,
+    ) -> Result<CausalCut, ServiceError> {
+        let namespace = scan.namespace;
+        let catalog = self.query_context.catalog_at(namespace.epoch, context.deadline).await?;
+        if catalog.last_unmarked(namespace.id).is_some() {
+            let mut from = self.indexes(&namespace.groups, context).await?;
+            for (group, seen) in scan.seen(&namespace.groups, context) {
+                from.entry(group).and_modify(|index| *index = seen.max(*index));
+            }
+            let cut = self.causal_cut(namespace, from, context).await?;
+            if !namespace.covers(&cut.at) {
+                return Err(ErrorKind::Resharded.into());
+            }
+            let late_max =
+                if catalog.allows(Feature::WholeScans) { VIEW_LATE_FINISHES_MAX } else { 0 };
+            if cut.late.len() <= late_max {
+                return Ok(cut);
+            }
+        }
+        // A snapshot needs neither control records nor late finishes, but may hold back the writes for a moment.
+        let range = scan.request.range.row_bounds(namespace.id);
+        Ok(self.snapshot_of_rows(namespace, &range, context).await?.into())
     }
 }
 
 impl Scan<'_> {
+    /// Returns a merge of the current state, which has a view wherever the changes are recorded.
+    fn linearizable_merge(&self, at_least: SnapshotPosition, hint: usize) -> MergeScan {
+        let mut plan = self.plan(hint);
+        plan.views |= self.namespace.is_always_recorded;
+        MergeScan::new(Arc::clone(&self.query_context.reader), plan, ScanStart::Now(at_least))
+    }
+
     /// Returns the groups that may have keys of the range.
     pub(super) fn groups(&self) -> Vec<GroupId> {
         let catalog = self.query_context.local_groups.catalog().borrow().clone();

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use super::merge::{MergeScan, ScanStart, edge_of};
+use super::merge::{MergeScan, edge_of};
+use super::start::OpenScan;
 use super::{Item, Scan, ScanRequest, item};
 use crate::error::{ErrorKind, ServiceError};
 use crate::history::deadlines::Deadlines;
@@ -14,11 +15,10 @@ use crate::memory::{MemoryBudget, Purpose, Reservation};
 use crate::overload::{AdmissionControl, ReadKind, ReadPath, Requester, STREAM_WAIT_MAX};
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::scan_error;
 use crate::request::ReadMode;
 use crate::session::Session;
 use crate::{Context, Service};
-use tetrarch_runtime::{CollectBTree, Instant, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// The most bytes of a portion; the rest waits in the cursors.
 const PORTION_BYTES: usize = 256 * 1024;
@@ -58,12 +58,14 @@ impl Service {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let query_context = Arc::clone(&self.query_context);
             let scan = Scan { query_context: &query_context, namespace: &namespace, request };
-            let (merge, memory) = self.open_scan(&scan, usize::MAX, None, context).await?;
+            let OpenScan { merge, memory, view_ms } =
+                self.open_scan(&scan, usize::MAX, None, context).await?;
             let budget = self.memory().clone();
             let mut stream = ScanStream {
                 query_context,
                 namespace,
                 merge,
+                view_ms,
                 request: request.clone(),
                 edge: None,
                 ready: None,
@@ -88,6 +90,8 @@ pub struct ScanStream {
     query_context: Arc<QueryContext>,
     namespace: NamespaceGroups,
     merge: MergeScan,
+    /// The wall time at which the view was chosen or renewed.
+    view_ms: u64,
     request: ScanRequest,
     /// The row key at which the next portion begins, once there was a first one.
     edge: Option<bytes::Bytes>,
@@ -121,12 +125,18 @@ impl ScanStream {
 
     async fn read_portion(&mut self) -> Result<Portion, ServiceError> {
         let deadline = self.query_context.env.clock.now() + SCAN_CHUNK_WAIT_MAX;
+        let is_renewed =
+            self.merge.has_view() && !self.namespace.recorded && !self.merge.has_all_pages();
+        if is_renewed && self.scan().needs_renewal(&self.merge.view(), self.view_ms) {
+            self.continue_in_present_groups(deadline).await?;
+        }
         let portion = loop {
             match self.take_items(deadline).await {
-                // Only a scan without a view reads the present state of its groups.
+                // Only a scan without a history reads the present state of its groups.
                 Err(ServiceError { kind: ErrorKind::Resharded, .. })
                     if self.query_context.env.clock.now() < deadline =>
                 {
+                    tokio::time::sleep(RESHARDED_PAUSE).await;
                     self.continue_in_present_groups(deadline).await?;
                 }
                 portion => break portion?,
@@ -140,24 +150,32 @@ impl ScanStream {
 
     /// The index of each group.
     pub fn view(&self) -> Session {
-        self.merge.view().into_iter().collect()
+        self.merge.cut().reach().into_iter().collect()
     }
 
+    fn scan(&self) -> Scan<'_> {
+        Scan {
+            query_context: &self.query_context,
+            namespace: &self.namespace,
+            request: &self.request,
+        }
+    }
+
+    /// Moves the scan of a namespace without a history towards the present.
     async fn continue_in_present_groups(&mut self, deadline: Instant) -> Result<(), ServiceError> {
-        tokio::time::sleep(RESHARDED_PAUSE).await;
         let namespace = self.query_context.namespace_groups(&self.namespace.name, deadline).await?;
         let is_same = namespace.id == self.namespace.id && !self.namespace.recorded;
         let edge = self.edge.clone().filter(|_| is_same).ok_or(ErrorKind::Resharded)?;
         self.namespace.groups = namespace.groups;
         self.namespace.tags = namespace.tags;
-        let scan = Scan {
-            query_context: &self.query_context,
-            namespace: &self.namespace,
-            request: &self.request,
+        self.view_ms = self.query_context.env.clock.wall_ms();
+        let scan = self.scan();
+        self.merge = if self.merge.has_view() {
+            scan.continue_in(&scan.renew(self.merge.cut(), deadline).await?, edge, usize::MAX)
+        } else {
+            scan.continue_without_view(edge, usize::MAX)
         };
-        let start =
-            ScanStart::Now(self.namespace.groups.iter().map(|group| (*group, 0)).collect_btree());
-        self.merge = scan.continue_at(edge, start, usize::MAX);
+        self.memory.resize(0);
         Ok(())
     }
 
@@ -175,7 +193,7 @@ impl ScanStream {
             self.memory = self.budget.reserve_for(Purpose::Scan, bytes, wait).await?;
         }
         let taken = self.merge.take(SCAN_LIMIT_MAX, PORTION_BYTES, deadline).await;
-        let taken = taken.map_err(scan_error)?;
+        let taken = taken.map_err(|error| self.scan().read_error(error))?;
         self.edge =
             taken.last().and_then(|last| edge_of(last, self.request.reverse)).or(self.edge.take());
         let portion = self.memory.split_exactly(taken.iter().map(|it| it.item.bytes()).sum());
@@ -188,7 +206,7 @@ impl ScanStream {
         let items = taken.into_iter().map(|merged| item(merged, self.namespace.tags));
         let mut items: Vec<Item> = items.collect::<Result<_, _>>()?;
         if self.request.deadlines {
-            let (query_context, view) = (&*self.query_context, &self.merge.view());
+            let (query_context, view) = (&*self.query_context, &self.merge.cut().reach());
             let deadlines =
                 Deadlines { query_context, namespace: &self.namespace, view, until: deadline };
             Box::pin(deadlines.add_to(&mut items)).await?;

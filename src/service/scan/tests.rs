@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::range::after;
 use super::*;
+use crate::cursor::SnapshotPosition;
 use crate::replica_read::{PageItem, PageResponse, ReplicaResponse};
 use crate::replica_read::{ReplicaQuery, ReplicaReadError, ReplicaReader};
 use tetrarch_model::{NamespaceId, end_of_prefix};

@@ -136,6 +136,10 @@ impl LocalGroups for FakeLocalGroups {
         self.hosts
     }
 
+    fn last_transaction_step(&self, _: GroupId) -> u64 {
+        self.applied_here()
+    }
+
     fn leader(&self, _: GroupId) -> Option<NodeId> {
         if self.hosts { *self.world.leader.borrow() } else { None }
     }

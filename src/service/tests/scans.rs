@@ -1,8 +1,12 @@
-//! Tests of the first pages of scans, and of scans that need more than those.
+//! Tests of the first pages of scans, of scans that need more than those, and of views with late finishes.
 
 use super::*;
+use crate::causal_cut::CausalCut;
 use crate::memory::Purpose;
+use crate::scan::{Scan, item};
 use tetrarch_consensus::PendingUpgrade;
+
+type Rows = std::collections::BTreeMap<Bytes, Bytes>;
 
 /// Returns the leader, and a node without replicas.
 fn start(world: &Arc<World>) -> (Service, Service) {
@@ -102,5 +106,86 @@ async fn a_tag_is_read_from_one_group_once_all_nodes_know_that() {
         let (found, groups) = list(&origin, "{a}", false, 7).await;
         assert_eq!(found, keys);
         assert_eq!((groups == 1, world.replica_reads() == 0), (is_finalized, is_finalized));
+    }
+}
+
+/// Makes some random writes, and returns the cut whose state is that after the first ones and some of the others.
+async fn write_with_late_entries(
+    world: &World,
+    service: &Service,
+    rng: &mut fastrand::Rng,
+) -> (CausalCut, Rows) {
+    let write = async |key: &Bytes, value: Option<&Bytes>| {
+        let put = |value: &Bytes| WriteOp::Put {
+            value: value.clone(),
+            content_type: None,
+            expiry: KeyExpiry::None,
+        };
+        let op = value.map_or(WriteOp::Delete, put);
+        let written =
+            service.write("default", key.clone(), op.into(), within(service, 5_000)).await;
+        (written.unwrap().group, world.index())
+    };
+    let mut keys: Vec<Bytes> = (0..40).map(|n| format!("{}/{n}", n / 3).into()).collect();
+    let mut rows = Rows::new();
+    for key in keys.iter().filter(|_| rng.bool()) {
+        rows.insert(key.clone(), "old".into());
+        write(key, rows.get(key)).await;
+    }
+    let groups = service.catalog().unwrap().shared_groups();
+    let at = groups.into_iter().map(|group| (group, world.index())).collect();
+    let mut late = Vec::new();
+    rng.shuffle(&mut keys);
+    for key in keys {
+        let is_deleted = rows.contains_key(&key) && rng.u8(..4) > 0;
+        let value =
+            (!is_deleted).then(|| Bytes::from(vec![1; if rng.u8(..4) == 0 { 300_000 } else { 1 }]));
+        let entry = write(&key, value.as_ref()).await;
+        if rng.bool() {
+            late.push(entry);
+            rows.remove(&key);
+            rows.extend(value.map(|value| (key, value)));
+        }
+    }
+    late.sort_unstable();
+    (CausalCut { at, late }, rows)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_has_exactly_the_writes_of_its_late_finishes() {
+    for seed in 0..24 {
+        let (world, mut rng) = (World::new(), fastrand::Rng::with_seed(seed));
+        let (leader, origin) = start(&world);
+        let (cut, rows) = write_with_late_entries(&world, &leader, &mut rng).await;
+        let (reverse, is_listing, deadline) =
+            (rng.bool(), rng.bool(), within(&origin, 5_000).deadline);
+        let request = ScanRequest {
+            reverse,
+            delimiter: is_listing.then(|| "/".into()),
+            ..ScanRequest::default()
+        };
+        let query_context = &*origin.query_context;
+        let namespace = query_context.namespace_groups("default", deadline).await.unwrap();
+        let (from, to) = request.range.row_bounds(namespace.id);
+        let scan = Scan { query_context, namespace: &namespace, request: &request };
+        let mut merge = scan.continue_in(&cut, if reverse { to } else { from }, 1);
+        let mut found = Vec::new();
+        while let Some(merged) = merge.take(1, 1, deadline).await.unwrap().pop() {
+            found.push(match item(merged, namespace.tags).unwrap() {
+                Item::Key { key, row, .. } => (key, row.unwrap().value.len()),
+                Item::Folded { prefix } => (prefix, 0),
+            });
+        }
+        let directory =
+            |key: &Bytes| key.slice(..=key.iter().position(|byte| *byte == b'/').unwrap());
+        let shown = |(key, value): (&Bytes, &Bytes)| {
+            if is_listing { (directory(key), 0) } else { (key.clone(), value.len()) }
+        };
+        let mut expected: Vec<_> = rows.iter().map(shown).collect();
+        expected.dedup();
+        if reverse {
+            expected.reverse();
+        }
+        assert_eq!(found, expected, "seed {seed}");
     }
 }

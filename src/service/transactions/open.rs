@@ -1,17 +1,19 @@
-//! Reads the open transactions of a group at any of its replicas, for scans and cuts.
+//! Reads the open transactions of a group at any of its replicas, for scans and cuts, and tells a scan whether the
+//! local replica has any.
 
+use crate::causal_cut::is_txn_control_record;
 use crate::error::ServiceError;
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::query_context::QueryContext;
+use crate::replica_read::limits::FIRST_PAGES_CONTROL_BYTES_MAX;
 use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_page, scan_error};
-use crate::routing::forward::ForwardError;
-use crate::routing::local::{LocalExecution, read_rejection};
-use crate::{Context, internal};
+use crate::{Context, Coordinator, internal};
+use tetrarch_model::control_record::control_rows;
 use tetrarch_model::rows::{ABORTS_KEY, DECISIONS_KEY, LOCKS_KEY};
 use tetrarch_model::transaction::{Decisions, LockTable, Locks, decode_table};
 use tetrarch_model::{CodecError, GroupId, NamespaceId};
 use tetrarch_runtime::boxed;
-use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::state::Change;
 
 impl QueryContext {
     /// Returns the locks and the decisions of a group, and their index, which is `at_least` or later.
@@ -61,23 +63,40 @@ impl QueryContext {
     }
 }
 
-impl LocalExecution<'_> {
-    /// Waits until the local replica has ended its present intents that may write to a namespace.
-    pub(crate) async fn wait_for_writers(
-        &self,
-        namespace: NamespaceId,
-    ) -> Result<(), ForwardError> {
-        let (table, _): (LockTable, u64) =
-            self.coordinator.table(self.group, LOCKS_KEY).map_err(read_rejection)?;
-        for locks in &table.locks {
-            if may_write(locks, namespace) {
-                self.coordinator.metrics.fast_paths.first_pages_locked.inc();
-                if !planted::active(Bug::FirstPagesIgnoreIntents) {
-                    self.wait_for_intent(locks.intent).await?;
-                }
-            }
+impl Coordinator {
+    /// Returns whether the local replica may have an intent that writes to a namespace.
+    pub(crate) fn may_have_writing_intent(&self, group: GroupId, namespace: NamespaceId) -> bool {
+        if !self.groups.has_transactions(group) {
+            return false;
         }
-        Ok(())
+        let Ok((table, _)) = self.table::<LockTable>(group, LOCKS_KEY) else { return true };
+        table.locks.iter().any(|locks| may_write(locks, namespace))
+    }
+
+    /// Returns whether an entry of the local replica after one index and up to another may have applied a part of a
+    /// transaction across groups to a namespace.
+    pub(crate) fn may_have_applied_part(
+        &self,
+        group: GroupId,
+        namespace: NamespaceId,
+        after: u64,
+        up_to: u64,
+    ) -> bool {
+        if up_to <= after || self.groups.last_transaction_step(group) <= after {
+            return false;
+        }
+        // That transaction may belong to another namespace, which the control records tell.
+        let unmarked =
+            self.routing_table().and_then(|routes| routes.catalog.last_unmarked(namespace));
+        if unmarked.is_none_or(|last| last.get(&group).is_some_and(|index| *index > after)) {
+            return true;
+        }
+        let (from, to) = control_rows(namespace);
+        let found =
+            self.groups.changes(group, after, (&from, Some(&to)), FIRST_PAGES_CONTROL_BYTES_MAX);
+        let Ok(Ok(found)) = found else { return true };
+        let is_part = |change: &Change| change.index <= up_to && is_txn_control_record(change);
+        found.upto < up_to || found.changes.iter().any(is_part)
     }
 }
 

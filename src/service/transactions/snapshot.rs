@@ -74,7 +74,8 @@ impl Service {
         .await
     }
 
-    async fn snapshot_of_rows(
+    /// Does the same in a namespace whose changes are recorded, and that has no deletions of etcd's API.
+    pub(crate) async fn snapshot_of_rows(
         &self,
         namespace: &NamespaceGroups,
         range: &(Bytes, Bytes),

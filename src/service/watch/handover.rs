@@ -10,7 +10,6 @@ use tetrarch_runtime::planted::{self, Bug};
 
 use super::change_notifier::EntryRange;
 use super::event::EndReason;
-use super::position::Position;
 use super::watcher::Watch;
 use crate::cursor::SnapshotPosition;
 use crate::limits::WATCH_SEEK_MAX;
@@ -80,16 +79,5 @@ impl Watch {
         }
         self.plan_handover(&catalog);
         None
-    }
-}
-
-impl Position {
-    /// Returns this position with other groups. Entries that are delivered in part stay so.
-    fn moved_to(&self, vector: &SnapshotPosition) -> Self {
-        let mut moved = Self::at(vector.clone());
-        for (group, (index, seq)) in self.parts().filter(|(group, _)| vector.contains_key(group)) {
-            moved.reach_part(group, index, seq);
-        }
-        moved
     }
 }

@@ -42,7 +42,7 @@ use super::cursor::WatchCursor;
 use super::error::{ErrorKind, ServiceError};
 use super::replica_read::RowFields;
 use super::replica_read::namespace_groups::NamespaceGroups;
-use super::scan::merge::{MergeScan, ScanStart};
+use super::scan::merge::MergeScan;
 use super::scan::{KeyRange, Scan, ScanRequest};
 use super::{Context, ReadMode, Service};
 use crate::across_resharding;
@@ -50,7 +50,7 @@ use change_notifier::ChangeNotifier;
 use position::Position;
 use start::WatchStart;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::{CollectBTree, boxed};
+use tetrarch_runtime::boxed;
 use watcher::Filter;
 
 pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
@@ -80,7 +80,7 @@ pub struct WatchRequest {
     /// The start of the watch.
     pub since: Since,
     /// Whether the current keys are delivered first, followed by all changes after exactly that
-    /// state.
+    /// state. It has each transaction whole or not at all.
     pub initial: bool,
     /// Whether each change has the row before it.
     pub previous: bool,
@@ -311,7 +311,5 @@ fn scan_of(range: &KeyRange) -> ScanRequest {
 
 /// Returns the scan of an initial state from a row key on, in the view of the position.
 fn continue_scan(scan: &Scan<'_>, position: &Position, edge: &Bytes) -> MergeScan {
-    let of = |group: &GroupId| (*group, position.of_group(*group));
-    let view = scan.namespace.groups.iter().map(of).collect_btree();
-    scan.continue_at(edge.clone(), ScanStart::View(view), usize::MAX)
+    scan.continue_in(&position.cut(&scan.namespace.groups), edge.clone(), usize::MAX)
 }

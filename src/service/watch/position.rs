@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::causal_cut::CausalCut;
 use crate::cursor::{DeltaEncodedVector, SnapshotPosition, WatchCursor};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use tetrarch_model::GroupId;
+use tetrarch_runtime::CollectBTree;
 
 /// The position of one watch in each group.
 #[derive(Clone, Debug)]
@@ -24,6 +26,8 @@ pub(super) struct Position {
     own: SnapshotPosition,
     /// The entries that are delivered in part.
     parts: BTreeMap<GroupId, (u64, u32)>,
+    /// The entries after the position whose writes the initial state has, ascending: the late finishes of its view.
+    late: Vec<(GroupId, u64)>,
     /// The hash of the query and the next row key, while the initial state is not complete.
     pub(super) initial: Option<(u64, Bytes)>,
 }
@@ -35,8 +39,40 @@ impl Position {
             shared: false,
             own: SnapshotPosition::new(),
             parts: BTreeMap::new(),
+            late: Vec::new(),
             initial: None,
         }
+    }
+
+    /// Returns the position after a state.
+    pub(super) fn after(cut: CausalCut) -> Self {
+        Self { late: cut.late, ..Self::at(cut.at) }
+    }
+
+    /// Returns the state that the position follows in these groups.
+    pub(super) fn cut(&self, groups: &[GroupId]) -> CausalCut {
+        let at = groups.iter().map(|group| (*group, self.of_group(*group))).collect_btree();
+        CausalCut { at, late: self.late.clone() }
+    }
+
+    /// Takes over those late finishes that are after this position in one of its groups.
+    fn keep_late(&mut self, late: &[(GroupId, u64)]) {
+        let is_ahead = |(group, index): &(GroupId, u64)| {
+            self.base.contains_key(group) && self.of_group(*group) < *index
+        };
+        self.late = late.iter().copied().filter(is_ahead).collect();
+    }
+
+    /// Returns this position with other groups. Entries that are delivered in part or early stay so.
+    pub(super) fn moved_to(&self, vector: &SnapshotPosition) -> Self {
+        let mut moved = Self::at(vector.clone());
+        for (group, (index, seq)) in &self.parts {
+            if vector.contains_key(group) {
+                moved.reach_part(*group, *index, *seq);
+            }
+        }
+        moved.keep_late(&self.late);
+        moved
     }
 
     /// Returns the position of a cursor; `None` when it is damaged or has other groups.
@@ -49,6 +85,7 @@ impl Position {
             }
             position.parts.insert(*group, (*index, *seq));
         }
+        position.keep_late(&cursor.late);
         position.initial.clone_from(&cursor.initial);
         Some(position)
     }
@@ -66,6 +103,7 @@ impl Position {
                 position.reach_part(*group, *index, *seq);
             }
         }
+        position.keep_late(&cursor.late);
         position
     }
 
@@ -75,15 +113,12 @@ impl Position {
         of(&self.base).max(of(&self.own))
     }
 
-    /// Returns the entries that are delivered in part, with the number of their last delivered change.
-    pub(super) fn parts(&self) -> impl Iterator<Item = (GroupId, (u64, u32))> {
-        self.parts.iter().map(|(group, part)| (*group, *part))
-    }
-
     /// Returns whether a change is already delivered.
     pub(super) fn is_past(&self, group: GroupId, index: u64, seq: u32) -> bool {
         let part = self.parts.get(&group);
-        index <= self.of_group(group) || part.is_some_and(|part| (index, seq) <= *part)
+        index <= self.of_group(group)
+            || part.is_some_and(|part| (index, seq) <= *part)
+            || self.late.contains(&(group, index))
     }
 
     /// Records that all entries of a group up to this one are delivered.
@@ -94,6 +129,7 @@ impl Position {
         if self.parts.get(&group).is_some_and(|(part, _)| *part <= index) {
             self.parts.remove(&group);
         }
+        self.late.retain(|(owner, finish)| *owner != group || *finish > index);
     }
 
     /// Records that a change of an entry is delivered, and later ones of the entry are not.
@@ -110,6 +146,7 @@ impl Position {
         if self.initial.is_some()
             || !self.parts.is_empty()
             || self.own.iter().any(behind)
+            || self.late.iter().any(|(group, index)| behind((group, index)))
             || (!self.shared && self.base.iter().any(behind))
         {
             return false;
@@ -117,6 +154,7 @@ impl Position {
         self.base = Arc::clone(shared);
         self.shared = true;
         self.own.clear();
+        self.late.clear();
         true
     }
 
@@ -129,6 +167,7 @@ impl Position {
             at: DeltaEncodedVector::of_sorted(indexes),
             parts: parts.collect(),
             initial: self.initial.clone(),
+            late: self.late.clone(),
         }
     }
 }

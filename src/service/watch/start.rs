@@ -16,9 +16,9 @@ use crate::cursor::{SnapshotPosition, WatchCursor};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::{ChangesQuery, ReplicaReadError, read_changes, scan_error};
-use crate::scan::Scan;
+use crate::replica_read::{ChangesQuery, ReplicaReadError, RowFields, read_changes, scan_error};
 use crate::scan::merge::MergeScan;
+use crate::scan::{Scan, ScanRequest};
 use crate::{Context, Service};
 
 /// The position of a new watch, the scan of its initial state, and the memory of the rows that the
@@ -111,23 +111,37 @@ impl WatchStart<'_> {
         let request = scan_of(&self.request.range);
         let query_context = &self.service.query_context;
         let scan = Scan { query_context, namespace: self.namespace, request: &request };
-        let mut merge = scan.begin(usize::MAX, self.context).await?;
+        let (mut position, epoch) = self.initial_view().await?;
+        let from = self.request.range.row_bounds(self.namespace.id).0;
+        let mut merge = continue_scan(&scan, &position, &from);
         let deadline = self.context.deadline;
         let wait = deadline.since(query_context.env.clock.now());
         let memory = self.service.watch_memory();
         let mut reserved = memory.reserve(WatchShare::Reads, SCAN_BUFFER_BYTES, wait).await?;
         let more = memory.fit_read(&mut merge, &reserved);
-        // This reads from every group, which determines the view.
-        merge.has_more(deadline).await.map_err(scan_error)?;
+        merge.has_more(deadline).await.map_err(|error| lost_view(scan_error(error)))?;
         reserved.resize(merge.buffered_bytes().max(SCAN_BUFFER_BYTES));
         drop(more);
-        if !self.service.query_context.is_current(self.namespace, merge.epoch(), deadline).await? {
+        if !self
+            .service
+            .query_context
+            .is_current(self.namespace, merge.epoch().max(epoch), deadline)
+            .await?
+        {
             return Err(self.service.query_context.outdated_watch(self.namespace));
         }
-        let mut position = Position::at(merge.view());
-        let from = self.request.range.row_bounds(self.namespace.id).0;
         position.initial = Some((scan.query(), from));
         Ok((position, Some(merge), Some(reserved)))
+    }
+
+    /// Returns the position after the view of a linearizable scan of all groups, and the newest epoch of these.
+    async fn initial_view(&self) -> Result<(Position, u64), ServiceError> {
+        let Self { service, namespace, context, .. } = *self;
+        let keys = ScanRequest { fields: RowFields::Keys, ..scan_of(&self.request.range) };
+        let scan = Scan { query_context: &service.query_context, namespace, request: &keys };
+        let open = Box::pin(service.open_linearizable(&scan, &namespace.groups, 0, context)).await;
+        let merge = open.map_err(lost_view)?.merge;
+        Ok((Position::after(merge.cut()), merge.epoch()))
     }
 
     /// Returns the groups in which the history begins. It goes back into the parents of a resharding only if it is
@@ -246,6 +260,15 @@ impl WatchStart<'_> {
         let (from, _) = self.request.range.row_bounds(self.namespace.id);
         ChangesQuery { after, to: from.clone(), from, bytes_max: 1, at_least: 0, wait_ms: 0 }
     }
+}
+
+/// Makes the loss of a view that the client does not know yet a reason to retry. A full disk keeps hardly any history.
+fn lost_view(mut error: ServiceError) -> ServiceError {
+    if let ErrorKind::CursorGone { reason, .. } = &error.kind {
+        let reason = format!("the initial state was lost before it was read ({reason}): retry");
+        error.kind = ErrorKind::Unavailable { reason };
+    }
+    error
 }
 
 /// Returns the refusal of an initial state with [`Since::Start`].

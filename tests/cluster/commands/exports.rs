@@ -3,6 +3,7 @@
 mod exact_copies;
 mod expiry;
 mod late_requests;
+mod whole_transactions;
 
 use std::io::Write;
 use std::process::{Output, Stdio};

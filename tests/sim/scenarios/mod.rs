@@ -28,6 +28,7 @@ mod divergence;
 mod drain;
 mod erasure;
 mod etcd;
+mod eventual_retries;
 mod failover;
 mod feeds;
 mod fencing;
@@ -56,6 +57,7 @@ mod timeline;
 mod transactions;
 mod units;
 mod watches;
+mod whole_reads;
 mod zones;
 
 use std::process::Command;

@@ -7,11 +7,11 @@
 //!
 //! Promises: there are four banks of eight accounts, as `[bank …]`; all keys of a bank share a tag,
 //! hence a group. A transfer reads its source account, then writes under the condition that this
-//! account has not changed.
+//! account has not changed. A read is a transaction, or a default scan of several pages.
 //!
 //! In `bank-spread` the keys have no tags. Half of its transfers have a numeric condition instead, some reads
-//! are scans with `snapshot=1`, and single requests read an account and add nothing to it. Its reads have no
-//! position in one log, so only their totals are checked.
+//! are exports or scans with `snapshot=1`, and single requests read an account and add nothing to it. Its reads have
+//! no position in one log, so only their totals are checked.
 //!
 //! `bank-hot` is the same with one bank and fewer reads, and every transfer is from or to one hot account.
 //!
@@ -20,6 +20,9 @@
 
 pub mod check;
 mod mirror;
+mod scans;
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -45,11 +48,14 @@ pub(crate) const START: i64 = 100;
 const MOST: i64 = 30;
 /// The transfers after which the next account is the hot one: the server treats a key by the place of its group.
 const HOT_TRANSFERS: i64 = 50;
+/// One of so many default scans across groups is an export, which costs a process.
+const EXPORT_EVERY: u64 = 8;
 
 /// The workload.
 #[derive(Debug, Default)]
 pub struct Bank {
     transfers: Mutex<i64>,
+    default_scans: AtomicU64,
     is_spread: bool,
     is_hot: bool,
     mirrors: Option<Mirrors>,
@@ -72,6 +78,11 @@ struct Keys {
 }
 
 impl Keys {
+    /// Returns the prefix of all accounts.
+    fn accounts(&self) -> String {
+        format!("{}a", self.prefix)
+    }
+
     fn account(&self, account: i64) -> String {
         format!("{}a{account}", self.prefix)
     }
@@ -100,6 +111,23 @@ impl Bank {
     fn keys(&self, api: &Api, bank: i64) -> Keys {
         let prefix = if self.is_spread { format!("b{bank}/") } else { format!("{{b{bank}}}") };
         Keys { space: api.unique_name("bank"), prefix, is_spread: self.is_spread }
+    }
+
+    /// Reads all balances in the way of a thread.
+    async fn read(&self, api: &Api, node: u32, client: ClientId, keys: &Keys) -> Completion {
+        match client.thread % 4 {
+            0 if self.is_spread => scans::snapshot(api, node, keys).await,
+            // The default scans of an older release show parts of transactions across groups.
+            1 if !(self.is_spread && api.has_older_release) => {
+                let number = self.default_scans.fetch_add(1, Ordering::Relaxed);
+                let is_export = self.is_spread && number.is_multiple_of(EXPORT_EVERY);
+                match api.command_line().filter(|_| is_export) {
+                    Some(command_line) => scans::export(api, command_line, node, keys).await,
+                    None => scans::pages(api, node, keys).await,
+                }
+            }
+            _ => read(api, node, keys).await,
+        }
     }
 }
 
@@ -204,8 +232,7 @@ impl Workload for Bank {
             ("touch", ..) => touch(api, node, client, keys, argument).await,
             ("audit", ..) => audit(api, node, keys).await,
             (f, _, Some(mirrors)) => mirrors.invoke(api, node, keys, client.thread, f).await,
-            _ if self.is_spread && client.thread.is_multiple_of(4) => scan(api, node, keys).await,
-            _ => read(api, node, keys).await,
+            _ => self.read(api, node, client, keys).await,
         };
         completion.log_position.take_if(|_| self.is_spread);
         completion.value = Value::keyed(bank, completion.value);
@@ -315,20 +342,6 @@ async fn touch(api: &Api, node: u32, client: ClientId, keys: &Keys, account: &Va
     }
     let completion = api.send(node, requests::operate(path, &json!({"add": 0}))).await.completion();
     Completion { value: account.clone(), ..completion }
-}
-
-/// Reads all balances by a scan of one state.
-async fn scan(api: &Api, node: u32, keys: &Keys) -> Completion {
-    let (rows, reply) =
-        match requests::snapshot(api, node, &keys.space, &format!("{}a", keys.prefix)).await {
-            Ok(found) => found,
-            Err(completion) => return *completion,
-        };
-    let balance = |row: &Json| row.get("value")?.as_str()?.parse::<i64>().ok();
-    let pairs = (0..)
-        .zip(&rows)
-        .map(|(number, row)| (Value::Int(number), balance(row).map_or(Value::Nil, Value::Int)));
-    Completion { value: Value::Map(pairs.collect()), ..reply.completion() }
 }
 
 /// Reads all balances in one transaction, hence from one state.

@@ -11,10 +11,12 @@ use crate::replica_read::first_pages::{FirstPages, GroupAt};
 use crate::replica_read::{PageQuery, ReplicaReadError};
 
 impl MergeScan {
-    /// Returns the groups of a new merge, and the query for their first pages; `None` if it needs none.
+    /// Returns the groups of a new merge, and the query for their first pages; `None` if it needs none. That query
+    /// has no late finishes, so the merge reads groups with any by itself.
     pub(crate) fn first_query(&self) -> Option<(Vec<GroupAt>, PageQuery)> {
-        let (_, _, query) = self.page_query(0)?;
-        Some((self.cursors.iter().map(|it| (it.group, it.at_least)).collect(), query))
+        let query = self.page_query(self.cursors.first()?)?;
+        let plain = self.cursors.iter().filter(|cursor| cursor.late.is_empty());
+        Some((plain.map(|cursor| (cursor.group, cursor.at_least)).collect(), query))
     }
 
     /// Gives a new merge the responses to [`Self::first_query`].

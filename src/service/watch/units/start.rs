@@ -91,6 +91,7 @@ impl WatchStart<'_> {
                 at: at.into(),
                 parts: Vec::new(),
                 initial,
+                late: Vec::new(),
             },
             open: request.initial.then_some(OpenUnit { head: None, done: None }),
         }

@@ -1,4 +1,4 @@
-//! Concurrent transfers across groups take effect once, and every snapshot and unit of a watch has whole ones.
+//! Concurrent transfers across groups take effect once, and every scan, export and unit of a watch has whole ones.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -7,8 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::TryStreamExt;
 use serde_json::json;
-use tetrarch::client::{ClientError, Snapshot, Transaction};
+use tetrarch::client::{ClientError, Exported, ScanRequest, Snapshot, Transaction};
 use tokio::time::{sleep, timeout};
 
 use super::{Feature, Step};
@@ -120,8 +121,11 @@ fn balance(txn: &Transaction, key: &str) -> i64 {
     value.map_or(0, |value| String::from_utf8_lossy(value).parse().unwrap())
 }
 
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
 fn items_of(snapshot: &Snapshot) -> Items {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     snapshot.values().map(|row| (text(&row.key), text(row.value.as_ref().unwrap()))).collect()
 }
 
@@ -133,6 +137,28 @@ async fn check_client_mirror(user: &User) -> Verdict {
         check_total(&items_of(&mirror.snapshot().map_err(ended)?))?;
         mirror.changed().await.map_err(ended)?;
     }
+}
+
+/// Checks the total of a scan with default settings, whose pages come from any nodes.
+async fn check_pages(user: &User) -> Verdict {
+    let began = user.now();
+    match scan("/v1/ns/bank/keys?limit=3", async |call: &Call| user.decide(call).await).await {
+        Ok(items) => check_total(&items),
+        Err(why) if why.contains("view_gone") && user.may_lack_history(began) => Ok(()),
+        Err(why) => Err(why),
+    }
+}
+
+/// Checks the total of an export. Faults may let it fail.
+async fn check_export(user: &User) -> Verdict {
+    let export = user.client(false).export("bank", ScanRequest::default(), 1);
+    let Ok(exported) = Box::pin(export.try_collect::<Vec<_>>()).await else { return Ok(()) };
+    let mut items = Items::new();
+    for key in exported {
+        let Exported::Value(row, _) = key else { return Err(format!("an export has {key:?}")) };
+        items.insert(text(&row.key), text(&row.value.unwrap()));
+    }
+    check_total(&items)
 }
 
 fn balances(items: &Items) -> BTreeMap<String, i64> {
@@ -162,6 +188,10 @@ impl Feature for Bank {
             let read = async |call: &Call| user.decide(call).await;
             check_total(&scan("/v1/ns/bank/keys?snapshot=1", read).await?)
         };
+        let default_reads = Box::pin(async {
+            sleep(Duration::from_millis(user.rng().u64(0..30))).await;
+            tokio::try_join!(check_pages(user), check_export(user))
+        });
         if user.rng().u8(0..16) == 0 {
             self.restart_mirror(user);
         }
@@ -178,6 +208,7 @@ impl Feature for Bank {
             self.transfer(user),
             self.transfer(user),
             snapshot,
+            default_reads,
             follow,
             through_client
         )?;
