@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::namespace_export::EXPORT_FILE;
 use super::records::{Record, record_json};
 use super::{CommandError, print, quote};
+use tetrarch_model::eventual::{FieldType, FieldTypes};
 use tetrarch_recovery::{
     EntryReport, GroupReport, InspectReport, KeySelection, NodeDirectory, RecoveryError, StoredKey,
     VoteReport,
@@ -133,9 +134,25 @@ fn note_damage(directory: &NodeDirectory) -> usize {
 }
 
 fn key_json(stored: StoredKey, with_namespace: bool) -> Value {
-    let StoredKey { namespace, key, value, content_type, siblings, lease, deadline_ms } = stored;
-    let record =
-        Record { key, value, content_type, expires_at_ms: deadline_ms, ..Record::default() };
+    let StoredKey {
+        namespace,
+        key,
+        value,
+        content_type,
+        siblings,
+        lease,
+        deadline_ms,
+        field_types,
+    } = stored;
+    let field_types = (!field_types.is_empty()).then(|| types_json(&field_types));
+    let record = Record {
+        key,
+        value,
+        content_type,
+        expires_at_ms: deadline_ms,
+        field_types,
+        ..Record::default()
+    };
     let mut object = record_json(&record);
     if let Some(fields) = object.as_object_mut() {
         if let Some(lease) = lease {
@@ -154,6 +171,16 @@ fn key_json(stored: StoredKey, with_namespace: bool) -> Value {
         }
     }
     object
+}
+
+/// Returns the counters and sets of a map as the field `field_types` of a record.
+fn types_json(types: &FieldTypes) -> Value {
+    let member = |field_type: &FieldType| match field_type {
+        FieldType::Counter => json!("counter"),
+        FieldType::Set => json!("set"),
+        FieldType::Object(nested) => types_json(nested),
+    };
+    types.iter().map(|(name, field_type)| (name, member(field_type))).collect()
 }
 
 fn group_text(report: &GroupReport) -> String {

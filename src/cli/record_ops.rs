@@ -133,8 +133,26 @@ pub(super) fn ops_of(
         }
         (Some("set"), _) if record.value.len() > VALUE_BYTES_MAX => large_set_ops(record),
         (Some("map"), Some(field_types)) => map_ops(record, field_types),
+        (Some("map"), None) if record.is_eventual_row && may_have_typed_fields(&record.value) => Err(
+            "a scan does not tell which of its fields are counters and sets: import the output of `kv export`, or add \
+             \"field_types\":{} if all are plain"
+                .to_owned(),
+        ),
         _ => Ok(vec![put_of(record, time)]),
     }
+}
+
+/// Whether the JSON of a map has a field that looks like a counter or a set.
+fn may_have_typed_fields(map: &[u8]) -> bool {
+    fn may_be_typed(field: &Value) -> bool {
+        match field {
+            Value::Object(fields) => fields.values().any(may_be_typed),
+            Value::Array(elements) => elements.iter().all(Value::is_string),
+            other => other.is_number(),
+        }
+    }
+    // The node refuses what is no JSON.
+    serde_json::from_slice(map).is_ok_and(|fields| may_be_typed(&fields))
 }
 
 /// Returns the operations for a large set or map whose put was refused for its size. They delete the key first.

@@ -66,6 +66,8 @@ pub(super) struct Record {
     pub(super) ttl_ms: Option<u64>,
     /// The counters and sets of a map, in the shape of its value: `{"home":{"visits":"counter"}}`.
     pub(super) field_types: Option<Value>,
+    /// Whether it is a row of an eventual namespace as a scan or a read shows it, without `field_types`.
+    pub(super) is_eventual_row: bool,
     /// Whether an import has read an earlier record of the key.
     pub(super) has_earlier: bool,
     /// Whether the import that is being resumed has written the key.

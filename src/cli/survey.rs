@@ -89,6 +89,7 @@ pub(super) fn survey(
         }
     }
     if format == Format::Tsv && !is_table(text(input, encoding)?, dialect) {
+        check_no_later_header(text(input, encoding)?, dialect)?;
         dialect = with_columns(input, encoding, dialect)?;
         dialect = with_header(text(input, encoding)?, dialect, header)?;
     }
@@ -104,6 +105,27 @@ fn is_table(text: impl BufRead, dialect: Dialect) -> bool {
     let mut records = Records::new(text, Format::Tsv, dialect);
     records.next();
     records.is_table()
+}
+
+/// Refuses TSV with further columns whose header is below a title, or was sorted among the rows. An export without a
+/// header may have such a line as a record, but begins with a key and a value.
+fn check_no_later_header(text: impl BufRead, dialect: Dialect) -> Result<(), Refusal> {
+    let is_pair = |line: &[u8]| {
+        tsv::split(line)
+            .is_ok_and(|(_, value)| !value.contains(&b'\t') && !value.trim_ascii().is_empty())
+    };
+    let (mut is_first, mut header_line) = (true, None);
+    each_line(text, dialect, |number, line| {
+        if std::mem::take(&mut is_first) {
+            return !is_pair(line);
+        }
+        header_line = tsv::table::Header::parse(line).map(|_| number);
+        header_line.is_none()
+    })?;
+    match header_line {
+        Some(line) => Err(refused(line, "it is the header", "make it the first line")),
+        None => Ok(()),
+    }
 }
 
 /// Detects the quotation marks and the empty columns of TSV.
@@ -146,10 +168,6 @@ fn with_header(
     let (line, is_exact) = (line.max(1), records.is_exact());
     let second = records.next().and_then(Result::ok).unwrap_or_default();
     let has_no_value = !is_exact && value.trim_ascii().is_empty();
-    let second_line = [&second.key[..], b"\t", &second.value].concat();
-    if has_no_value && tsv::table::Header::parse(&second_line).is_some() {
-        return Err(refused(line, "it is a title above the header", "remove it"));
-    }
     if has_no_value && header.is_none() && tsv::seems_header(&second.key, &second.value) {
         return Err(refused(line, "it is a title above the header", TITLE));
     }

@@ -11,7 +11,7 @@ use super::RecoveryError;
 use super::directory::{NodeDirectory, names};
 use tetrarch_eventual::export::NamespaceOrigin;
 use tetrarch_eventual::{OfflineShard, storage_group_id};
-use tetrarch_model::eventual::{KeyContent, KeyView, Sibling};
+use tetrarch_model::eventual::{FieldTypes, KeyContent, KeyView, Sibling};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, Row, end_of_prefix, rows, split_data_key};
 use tetrarch_placement::Mode;
 use tetrarch_storage::{State, StorageError};
@@ -47,6 +47,8 @@ pub struct StoredKey {
     pub lease: Option<LeaseId>,
     /// In an eventual namespace: when the value expires, in milliseconds since 1970.
     pub deadline_ms: Option<u64>,
+    /// The counters and sets of a map.
+    pub field_types: FieldTypes,
 }
 
 impl NodeDirectory {
@@ -170,7 +172,17 @@ fn stored_key(namespace: &str, key: &Bytes, view: &KeyView) -> StoredKey {
         KeyContent::Siblings(all) => all.first().and_then(|latest| latest.deadline_ms),
         _ => None,
     };
-    StoredKey { namespace, key, value, content_type, siblings, lease: None, deadline_ms }
+    let field_types = view.field_types.clone();
+    StoredKey {
+        namespace,
+        key,
+        value,
+        content_type,
+        siblings,
+        lease: None,
+        deadline_ms,
+        field_types,
+    }
 }
 
 /// Returns the range of data rows of a namespace, or of all, whose keys may have a prefix.

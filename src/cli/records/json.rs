@@ -78,6 +78,7 @@ pub(super) fn attributes(
         ttl_ms: expiry.ttl_ms,
         expiry_error,
         field_types,
+        is_eventual_row: fields.contains_key("context"),
         ..Record::default()
     })
 }

@@ -74,7 +74,8 @@ fn damaged_rows_and_headers_are_refused() {
         (format!("{HEADER}a\t1\t\t\t\t\tx\n"), "more columns"),
         (format!("{HEADER}a\t5\" pipe\nb\t6\" pipe\n"), "quotation marks"),
         (format!("{HEADER}a\t1\t\t1.9E+12\t\t\n"), "not a whole number"),
-        (format!("Keys\n{HEADER}a\t1\t\t\t\t\n"), "title above the header"),
+        (format!("Keys\n{HEADER}a\t1\t\t\t\t\n"), "line 2: it is the header"),
+        (format!("# From\tA\t\n# To\n{HEADER}a\t1\t\t\t\t\n"), "line 3: it is the header"),
         ("Name\tValue\na\t1\n".to_owned(), "use --header to skip it"),
     ] {
         let error = import(text.as_bytes(), InputFormat::Tsv).unwrap_err();

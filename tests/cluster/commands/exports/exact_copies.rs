@@ -85,6 +85,16 @@ async fn a_repeated_copy_keeps_counters_and_sets() {
     let export = done(&url, "kv export --ns map-copy", b"").await;
     let record: Value = serde_json::from_slice(&export).unwrap();
     assert_eq!(record["field_types"], json!({"a.b": {"n": "counter"}, "tags": "set"}));
+    let rows = done(&url, "kv scan --json --ns map", b"").await;
+    let refused = run(&url, "kv import --ns map-copy", &rows).await;
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("counters and sets"), "{refused:?}");
+    assert_eq!(done(&url, "kv export --ns map-copy", b"").await, export);
+    let table = done(&url, "kv export --ns map --format tsv", b"").await;
+    done(&url, "kv import --ns map-copy --format tsv", &table).await;
+    assert_eq!(done(&url, "kv export --ns map-copy", b"").await, export);
+    cluster.kill(1);
+    let inspect = format!("inspect --json --ns map {}", cluster.node(1).data_dir.display());
+    assert_eq!(done(&url, &inspect, b"").await, export);
 }
 
 #[tokio::test(flavor = "multi_thread")]
