@@ -249,9 +249,12 @@ impl Bridge {
         sides.rotate_left(to as usize);
         let [(source, source_error), (target, target_error)] = sides;
         let (from, into) = (source.client(), target.client());
-        let is_extended = from.has_extended_exports().await.map_err(source_error)?
-            && into.has_extended_exports().await.map_err(target_error)?;
-        let copy = begin_export(from, &source.ns, since, is_extended).await;
+        let has_requests = from.exports_requests().await.map_err(source_error)?
+            && into.exports_requests().await.map_err(target_error)?;
+        let is_extended = has_requests
+            || (from.has_extended_exports().await.map_err(source_error)?
+                && into.has_extended_exports().await.map_err(target_error)?);
+        let copy = begin_export(from, &source.ns, since, is_extended, has_requests).await;
         let copy = copy.map_err(source_error)?;
         let imported = into.import_copy(&target.ns, copy.into_stream()).await;
         self.report(to as usize, &imported.map_err(target_error)?);

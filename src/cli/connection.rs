@@ -200,9 +200,6 @@ impl ConnectionArgs {
         let policy = RetryPolicy { refused_for, notify: Some(print_waiting::<ClientError>) };
         let client = credentials.client(options, env);
         let client = client.map_err(|error| CommandError::usage(error.to_string()))?;
-        let client = client.on_possible_duplicate(|write| {
-            print_warning(&format!("{write}; see `tetrarch ns conflicts --duplicates`"));
-        });
         Ok(client.with_retry_policy(policy))
     }
 }

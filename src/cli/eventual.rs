@@ -51,7 +51,7 @@ pub(super) enum LossCommand {
         /// Prints only the totals.
         #[arg(long)]
         totals: bool,
-        /// Lists the requests that took effect at more than one node instead, as the first endpoint
+        /// Lists the requests that more than one node executed instead, as the first endpoint
         /// knows them.
         #[arg(long, conflicts_with = "totals")]
         duplicates: bool,
@@ -291,8 +291,9 @@ async fn convergence(namespace: &NamespaceArgs, env: &Env) -> Result<(), Command
     let silent = found.members.iter().filter(|member| !member.reachable).count();
     match found.state.as_str() {
         "converged" if silent == 0 => Ok(()),
-        "converged" => Err(CommandError::failed(format!(
-            "{}: the nodes that respond have converged, but {silent} of {} nodes do not respond",
+        // Nodes of release 0.6.0 say `converged` here.
+        "converged" | "unknown" => Err(CommandError::failed(format!(
+            "whether {} has converged is unknown: {silent} of {} nodes do not respond",
             namespace.ns,
             found.members.len()
         ))),

@@ -123,7 +123,7 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
 async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.cluster.connection;
     let (ns, target) = args.operands.get();
-    let mut receiver_takes_extended = !args.old_format;
+    let (mut receiver_takes_extended, mut receiver_takes_requests) = (!args.old_format, false);
     let since = match (args.since, &args.since_of) {
         (None, Some(endpoint)) => {
             let clients = args.other.clients(connection, std::slice::from_ref(endpoint), env)?;
@@ -131,6 +131,7 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
             let failed = |error| CommandError::failed(other_cluster::error_text(endpoint, &error));
             let vector = other.vector(&ns).await.map_err(failed)?.vector;
             receiver_takes_extended &= other.has_extended_exports().await.map_err(failed)?;
+            receiver_takes_requests = other.exports_requests().await.map_err(failed)?;
             Some(vector)
         }
         (since, _) => since,
@@ -138,7 +139,10 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let client: Client = connection.client(env)?;
     let is_extended = receiver_takes_extended
         && client.has_extended_exports().await.map_err(|error| CommandError::read(&error))?;
-    let copy = begin_export(&client, &ns, since.as_deref(), is_extended).await;
+    let has_requests = is_extended
+        && receiver_takes_requests
+        && client.exports_requests().await.map_err(|error| CommandError::read(&error))?;
+    let copy = begin_export(&client, &ns, since.as_deref(), is_extended, has_requests).await;
     let copy =
         copy.map_err(|error| with_alternative(CommandError::read(&error), &error, "export", &ns))?;
     let bytes = if target == Path::new("-") {
@@ -163,14 +167,17 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Begins an export, as an extended file or in the format of all releases.
+/// Begins an export, as an extended file with or without idempotency records, or in the format of all releases.
 pub(super) async fn begin_export(
     client: &Client,
     ns: &str,
     since: Option<&str>,
     is_extended: bool,
+    has_requests: bool,
 ) -> Result<Copy, ClientError> {
-    if is_extended {
+    if has_requests {
+        client.export_copy_with_requests(ns, since).await
+    } else if is_extended {
         client.export_extended_copy(ns, since).await
     } else {
         client.export_copy(ns, since).await

@@ -4,11 +4,9 @@
 //! [`Client::patch`]). A read of a key with concurrent values also returns the context for a write
 //! that replaces them.
 //!
-//! Promises: an answer covers the writes that the answering node has received. Does not promise
-//! that a write takes effect once: only the node that executed a write recognises its
-//! `Idempotency-Key`. So only that node may execute a retried patch. A put or delete is retried at any node,
-//! and may then replace a later write, or leave a second sibling: [`Client::on_possible_duplicate`]
-//! reports such a call, and [`Client::duplicates`] lists those that did take effect twice.
+//! Promises: an answer covers the writes that the answering node has received. A write is retried at any
+//! node. If two have executed it, the later one takes it back when they meet, and
+//! [`Client::duplicates`] lists it.
 //!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }

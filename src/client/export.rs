@@ -131,7 +131,7 @@ impl Client {
     ///
     /// As [`Client::vector`].
     pub async fn export_copy(&self, ns: &str, since: Option<&str>) -> Result<Copy, ClientError> {
-        self.export_file(ns, since, false).await
+        self.export_file(ns, since, &[]).await
     }
 
     /// Does what [`Client::export_copy`] does, with the lengths of TTLs and the records of resets. Releases up to
@@ -145,21 +145,45 @@ impl Client {
         ns: &str,
         since: Option<&str>,
     ) -> Result<Copy, ClientError> {
-        self.export_file(ns, since, true).await
+        self.export_file(ns, since, &["extended"]).await
+    }
+
+    /// Returns whether the cluster exports and imports idempotency records. It does once its upgrade from release 0.6.0 is
+    /// finalized.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::vector`].
+    pub async fn exports_requests(&self) -> Result<bool, ClientError> {
+        Ok(self.cluster_time().await?.is_some_and(|time| time.exports_requests()))
+    }
+
+    /// Does what [`Client::export_extended_copy`] does, with the idempotency records of the writes. With them the receiver
+    /// takes back a request that both clusters have executed. Both must [support them](Client::exports_requests).
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::vector`].
+    pub async fn export_copy_with_requests(
+        &self,
+        ns: &str,
+        since: Option<&str>,
+    ) -> Result<Copy, ClientError> {
+        self.export_file(ns, since, &["extended", "requests"]).await
     }
 
     async fn export_file(
         &self,
         ns: &str,
         since: Option<&str>,
-        is_extended: bool,
+        flags: &[&str],
     ) -> Result<Copy, ClientError> {
         let mut query = self.relayed(format!("/v1/ns/{}/export", segment(ns)));
         if let Some(since) = since {
             query.add("since", since);
         }
-        if is_extended {
-            query.add("extended", "1");
+        for flag in flags {
+            query.add(flag, "1");
         }
         let call = Call::new(Method::POST, query.path(), Repeat::Free).stream();
         Copy::of(self.call(call).await?, COPY_TYPE)

@@ -192,7 +192,7 @@ impl Client {
 
     /// Whether another try after this error would be useless, or could have a second effect.
     fn is_final(&self, call: &Call<'_>, endpoint: &str, error: &ClientError) -> bool {
-        // An eventual namespace does not recognise the retried deletion of a prefix, at any node.
+        // An eventual namespace cannot take back a second deletion of a prefix.
         let is_undetermined = call.has_open_try && is_left_to_first(call, endpoint, error);
         is_undetermined || !self.repeat_of(call).allows_after(error)
     }

@@ -1,7 +1,7 @@
-//! Tells the caller of a write to an eventual namespace that may have taken effect twice.
+//! Tells the caller of a write to an eventual namespace that two nodes may have executed it.
 //!
-//! A put or delete goes to another node when a try has no answer, since the first node may be dead.
-//! The other node may not have received the write, and then makes it again.
+//! A write goes to another node when a try has no answer, since the first node may be dead. The other
+//! node may not have received the write, and then makes it again. It takes that back when the nodes meet.
 //!
 //! Promises: the callback runs before the call returns its success. Relies on each endpoint being one
 //! node: behind a load balancer only the nodes find a duplicate.
@@ -41,9 +41,9 @@ impl fmt::Debug for DuplicateCallback {
 }
 
 impl Client {
-    /// Returns the client with a callback for each write to an eventual namespace that may have taken
-    /// effect twice. It runs before the call returns. [`Client::duplicates`] later shows whether the
-    /// write did.
+    /// Returns the client with a callback for each write to an eventual namespace that two nodes may have
+    /// executed, so that reads may show it twice until they meet. It runs before the call returns.
+    /// [`Client::duplicates`] later shows whether they did.
     #[must_use]
     pub fn on_possible_duplicate(
         self,

@@ -10,7 +10,7 @@
 //! was cut off from a log (R2). A loss is final only when every member has acknowledged it (R6).
 //!
 //! Relies on `model::eventual` for the meaning of operations, on `storage` for log and rows, and on
-//! the catalog for the list of namespaces. docs/internals/replication.md defines the rules R1 to R11.
+//! the catalog for the list of namespaces. docs/internals/replication.md defines the rules R1 to R12.
 
 mod clock_offsets;
 mod compat;

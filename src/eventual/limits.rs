@@ -111,7 +111,7 @@ pub const EVENTUAL_IDEMPOTENCY_KEEP_MS: u64 = 60 * 60 * 1000;
 /// How long an idempotency key is remembered however many follow it, in milliseconds of real time.
 pub const EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS: u64 = 15 * 60 * 1000;
 
-/// Idempotency keys above which a shard remembers them only for the shorter time: about 60 MiB of rows.
+/// Idempotency keys above which a shard remembers them only for the shorter time: about 100 MiB of rows.
 pub const EVENTUAL_IDEMPOTENCY_MAX: u64 = 500_000;
 
 /// Expired idempotency keys that are deleted for each new one, so that no write pays for an hour of
@@ -123,6 +123,12 @@ pub const EVENTUAL_IDEMPOTENCY_FUTURE_TRIM: usize = 1_024;
 
 /// The precision of the ages of idempotency keys: a key counts as younger by up to this time.
 pub const EVENTUAL_IDEMPOTENCY_AGE_STEP: Duration = Duration::from_secs(30);
+
+/// Idempotency keys up to which a shard keeps those of additions that a member has not acknowledged: about 1 GiB of rows.
+pub const UNCONFIRMED_ADDITIONS_MAX: u64 = 5_000_000;
+
+/// Requests with duplicates that one step checks for a take-back.
+pub const TAKE_BACK_STEP_REQUESTS: usize = 256;
 
 /// Duplicates that a shard lists. Beyond that each new one displaces the oldest.
 pub const DUPLICATES_MAX: u64 = 10_000;

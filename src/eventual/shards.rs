@@ -136,6 +136,7 @@ fn shard_settings(
         allows_ttls: catalog.allows(Feature::EventualTtls),
         stores_ttl_lengths: catalog.allows(Feature::TtlLengths),
         records_resets: catalog.allows(Feature::CounterResets),
+        syncs_requests: catalog.allows(Feature::SyncedRequests),
         epoch: catalog.epoch,
     }
 }

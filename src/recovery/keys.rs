@@ -13,7 +13,7 @@ use tetrarch_eventual::export::NamespaceOrigin;
 use tetrarch_eventual::{OfflineShard, storage_group_id};
 use tetrarch_model::eventual::{FieldTypes, KeyContent, KeyView, Sibling};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, Row, end_of_prefix, rows, split_data_key};
-use tetrarch_placement::Mode;
+use tetrarch_placement::{Feature, Mode};
 use tetrarch_storage::{State, StorageError};
 
 /// Rows that are read at once.
@@ -67,8 +67,9 @@ impl NodeDirectory {
         let origin = NamespaceOrigin { cluster: catalog.cluster.0, namespace: entry.id };
         // An import of rows would delete the unreadable keys.
         let is_whole = self.lost(storage_group_id(entry.id)).is_empty();
+        let has_requests = catalog.allows(Feature::SyncedRequests);
         let exported = match self.shard(&self.state(None)?, &catalog, name, entry) {
-            Ok(shard) if is_whole => shard.export(name, origin, write),
+            Ok(shard) if is_whole => shard.export(name, origin, has_requests, write),
             _ => {
                 let member = self.member(&catalog, entry);
                 OfflineShard::export_log(&self.log, name, origin, data_type, member, write)

@@ -190,9 +190,9 @@ pub struct Restored {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Convergence {
-    /// `converged`: all nodes that answered have received the same writes and hold the same data;
-    /// `lagging`: some have not received all writes; `diverged`: two have received the same writes
-    /// and hold different data, which must never happen.
+    /// `converged`: all nodes have received the same writes and hold the same data; `lagging`: some
+    /// have not received all writes; `diverged`: two have received the same writes and hold different
+    /// data, which must never happen; `unknown`: those that answered agree, but some did not answer.
     pub state: String,
     /// The nodes that hold the namespace.
     pub members: Vec<ConvergenceMember>,

@@ -10,6 +10,9 @@ pub const TIME_PATH: &str = "/v1/time";
 /// The first format of the catalog with the lease log.
 const LEASE_LOG_FORMAT: u64 = 6;
 
+/// The first format of the catalog whose eventual namespaces exchange idempotency records.
+const SYNCED_REQUESTS_FORMAT: u64 = 7;
+
 /// What confirms the cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -57,5 +60,10 @@ impl TimeView {
     /// Returns whether exports of eventual namespaces can have the lengths of TTLs and the records of counter resets.
     pub const fn has_extended_exports(&self) -> bool {
         self.has_lease_log()
+    }
+
+    /// Returns whether exports of eventual namespaces can have idempotency records.
+    pub const fn exports_requests(&self) -> bool {
+        self.format >= SYNCED_REQUESTS_FORMAT
     }
 }

@@ -55,12 +55,15 @@ put 1 mv cart milk; put 2 mv cart bread
 carry mv
 see 3 mv cart siblings
 
-log "counter: a repeat at another node counts twice"
+log "counter: a repeat at another node counts twice, until that node has both"
 for node in 1 2; do
   do_at $node "PATCH counter/n" '{"add":1}, both with Idempotency-Key: "once"'
   curl -fs -o /dev/null -X PATCH -H 'Idempotency-Key: "once"' -H 'Content-Type: application/kv-op+json' -d '{"add":1}' "$(at $node)/v1/ns/counter/keys/n"
 done
-carry counter; see 3 counter n 2
+curl -fs -o /dev/null -X POST "$(at 1)/v1/ns/counter/convergence/pass?from=2"
+for _ in $(seq 100); do [ "$(get 1 counter n)" = 2 ] && break; sleep 0.1; done
+see 1 counter n 2
+carry counter; see 3 counter n 1
 
 log "set: what one removes another one adds at the same time: it stays"
 op 1 set tags '{"set_add":["red"]}'; carry set

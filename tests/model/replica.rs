@@ -177,6 +177,7 @@ impl State {
                     });
                 }
             }
+            Record::Requests(_) => {}
             Record::Closed | Record::Gate(_) | Record::Clock(_) | Record::Piece { .. } => {}
         }
     }

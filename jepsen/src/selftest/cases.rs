@@ -344,6 +344,9 @@ pub const CASES: &[SelfTestCase] = &[
         "an actor's part of a counter begins anew with each addition",
     )
     .by("crdt", "none"),
+    SelfTestCase::new("duplicate-kept", "an addition that is retried at another node counts twice")
+        .by("crdt", "partition")
+        .seconds(15),
     SelfTestCase::new(
         "eventual-loss-unsaid",
         "writes that nobody had seen are removed without a mark",

@@ -169,7 +169,7 @@ pub(crate) async fn by_content(
     let mut theirs: BTreeMap<Dot, Fingerprint> = match first {
         ExportSection::Ops(ops) => ops.iter().map(of_op).collect_btree(),
         ExportSection::Page(page) => of_page(page).collect_btree(),
-        ExportSection::Head(_) | ExportSection::End => BTreeMap::new(),
+        ExportSection::Head(_) | ExportSection::Requests(_) | ExportSection::End => BTreeMap::new(),
     };
     theirs.retain(|dot, _| ambiguous.contains(&dot.actor) && ours.covers(*dot));
     let mut comparison = Comparison { theirs, equal: 0, different: None };

@@ -50,7 +50,7 @@ impl ExportCheck {
                         *known = op.dot.counter.max(*known);
                     }
                 }
-                ExportSection::Page(_) | ExportSection::End => {}
+                ExportSection::Page(_) | ExportSection::Requests(_) | ExportSection::End => {}
             }
         }
         Ok(())

@@ -7,7 +7,7 @@
 //! adding to its old subtotal, and reads subtract the recorded part from that. Without the record such a counter would
 //! be wrong, so the conversion fails then.
 //!
-//! Promises: nothing else changes. The output gets its end mark only if the input was complete and undamaged, and
+//! Promises: nothing else changes, except that idempotency records are left out. The output gets its end mark only if the input was complete and undamaged, and
 //! has passed its [`CounterCheck`]. So a failed conversion leaves no file that looks complete.
 
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ impl ExportDowngrade {
     /// make the record of an earlier one needless.
     fn check_counters(&mut self, section: &ExportSection) -> Result<(), ExportFormatError> {
         match (section, self.check) {
-            (ExportSection::Head(_), _) | (_, CounterCheck::Done) => {}
+            (ExportSection::Head(_) | ExportSection::Requests(_), _) | (_, CounterCheck::Done) => {}
             (ExportSection::Ops(ops), _) => {
                 ops.iter().try_for_each(|op| self.apply_to_counters(op))?;
             }
@@ -132,6 +132,7 @@ impl ExportDowngrade {
                 (writer.ops(&encoded), Some(writer))
             }
             (ExportSection::Page(page), Some(mut writer)) => (writer.page(*page), Some(writer)),
+            (ExportSection::Requests(_), Some(writer)) => (Bytes::new(), Some(writer)),
             (ExportSection::End, Some(writer)) => (writer.end(), None),
             _ => return Err(ExportFormatError::Broken("its sections are out of order")),
         };

@@ -48,7 +48,7 @@ pub(super) async fn revived_counters(
                 }
             }
         }
-        ExportSection::Head(_) | ExportSection::End => {}
+        ExportSection::Head(_) | ExportSection::Requests(_) | ExportSection::End => {}
     }
     if forgotten.is_empty() {
         return Ok(Vec::new());

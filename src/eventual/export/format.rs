@@ -19,7 +19,7 @@ use crate::limits::{
 use crate::shard::types::{SnapshotPage, SyncHeads};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::codec::{self, CodecError, DecodeBudget, Shortage};
-use tetrarch_model::eventual::{Actor, Cell, DataType, Op, Record, Vector};
+use tetrarch_model::eventual::{Actor, Cell, DataType, KeyedRequest, Op, Record, Vector};
 
 /// The format version that this release writes.
 pub const COPY_VERSION: u8 = 1;
@@ -71,6 +71,8 @@ pub(crate) enum ExportSection {
     Ops(Vec<Op>),
     /// Rows.
     Page(Box<SnapshotPage>),
+    /// Idempotency records of the writes in the rows. Release 0.6.0 cannot decode them.
+    Requests(Vec<KeyedRequest>),
     /// The end of a complete file.
     End,
 }
@@ -87,7 +89,7 @@ impl ExportSection {
                 let lost = page.lost.iter().filter_map(|lost| lost.content.as_ref());
                 versions.map(|it| &it.content).chain(lost).any(|it| it.deadline_ms().is_some())
             }
-            Self::Head(_) | Self::End => false,
+            Self::Head(_) | Self::Requests(_) | Self::End => false,
         }
     }
 
@@ -98,7 +100,7 @@ impl ExportSection {
             Self::Page(page) => {
                 page.entries.iter().any(|(_, _, cell)| cell.resets().next().is_some())
             }
-            Self::Head(_) | Self::End => false,
+            Self::Head(_) | Self::Requests(_) | Self::End => false,
         }
     }
 
@@ -107,7 +109,7 @@ impl ExportSection {
         match self {
             Self::Ops(ops) => ops.iter_mut().for_each(Op::downgrade),
             Self::Page(page) => page.downgrade(),
-            Self::Head(_) | Self::End => {}
+            Self::Head(_) | Self::Requests(_) | Self::End => {}
         }
     }
 }
@@ -181,6 +183,7 @@ enum SectionBytes {
     Ops(Vec<u32>),
     Page(Box<SnapshotPage>),
     End(u128),
+    Requests(Vec<KeyedRequest>),
 }
 
 /// Writes an export file, section by section.
@@ -207,6 +210,11 @@ impl ExportWriter {
     /// Encodes a page of rows.
     pub(super) fn page(&mut self, page: SnapshotPage) -> Bytes {
         self.frame(&SectionBytes::Page(Box::new(page)), &[])
+    }
+
+    /// Encodes idempotency records.
+    pub(super) fn requests(&mut self, requests: Vec<KeyedRequest>) -> Bytes {
+        self.frame(&SectionBytes::Requests(requests), &[])
     }
 
     /// Encodes the end.
@@ -360,6 +368,7 @@ impl ExportReader {
             }
             SectionBytes::Head(head) => ExportSection::Head(head),
             SectionBytes::Page(page) => ExportSection::Page(page),
+            SectionBytes::Requests(requests) => ExportSection::Requests(requests),
             SectionBytes::End(all) if all == frame.hash_before => {
                 self.ended = true;
                 ExportSection::End

@@ -4,13 +4,15 @@ use super::format::{ExportHeader, ExportWriter, NamespaceOrigin};
 use crate::OfflineShard;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::open::{RecordAssembler, load_heads};
+use crate::shard::request_sync::RequestPage;
 use crate::shard::types::{LogStart, ReadError, SnapshotPage, SyncHeads};
 use tetrarch_model::eventual::{Actor, DataType, Head, Member, Op, Record, Vector, encode_op};
 use tetrarch_storage::log::OfflineLog;
 
 impl OfflineShard {
     /// Passes an export of all rows to `write`, piece by piece. No cell may be lost to damage: an import
-    /// would take it for removed.
+    /// would take it for removed. With `has_requests`, which release 0.6.0 cannot read, the importer takes back the
+    /// writes that clients have repeated at other nodes.
     ///
     /// # Errors
     ///
@@ -19,6 +21,7 @@ impl OfflineShard {
         &self,
         name: &str,
         origin: NamespaceOrigin,
+        has_requests: bool,
         write: &mut dyn FnMut(&[u8]),
     ) -> Result<(), ReadError> {
         let (Head { vector, stability_acks, hlc, .. }, _) = load_heads(&self.0)?;
@@ -40,10 +43,18 @@ impl OfflineShard {
             next.clone_from(&page.to);
             write(&writer.page(page));
             if next.is_none() {
-                write(&writer.end());
-                return Ok(());
+                break;
             }
         }
+        let mut has_more = has_requests;
+        while has_more {
+            let page = RequestPage::read(&self.0, next.take(), &Vector::default())?;
+            write(&writer.requests(page.requests));
+            has_more = page.next.is_some();
+            next = page.next;
+        }
+        write(&writer.end());
+        Ok(())
     }
 
     /// Passes an export of the operations in the log to `write`, for a shard whose checkpoint is damaged. Only a

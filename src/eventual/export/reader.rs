@@ -380,6 +380,13 @@ impl Importer<'_> {
                 rules.check_page(shard, &page).await?;
                 self.page(page).await
             }
+            (ExportSection::Requests(requests), true) if self.rows.is_some() => {
+                // Writes under new dots are not those that a retry could repeat.
+                if self.renaming.is_none() && shard.settings().syncs_requests {
+                    shard.merge_requests(requests).await?;
+                }
+                Ok(())
+            }
             (ExportSection::End, true) => self.end().await,
             _ => Err(ORDER),
         }

@@ -19,6 +19,7 @@ use crate::compat::export_naming::proven_since;
 use crate::decode_op;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
+use crate::shard::request_sync::RequestPage;
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage, SyncHeads};
 use crate::stream::limits::STREAM_BATCH_BYTES;
 use tetrarch_model::eventual::{Dot, Head, Vector, encode_op, rows};
@@ -31,6 +32,8 @@ pub struct ExportRequest {
     pub since: Vector,
     /// Whether the file has the lengths of TTLs and the records of counter resets. Releases up to 0.5.0 cannot read these.
     pub is_extended: bool,
+    /// Whether a file of rows has the idempotency records of its writes. Release 0.6.0 cannot read these.
+    pub has_requests: bool,
 }
 
 /// An export file that is being written.
@@ -38,6 +41,7 @@ pub struct NamespaceExport {
     shard: Shard,
     since: Vector,
     is_extended: bool,
+    has_requests: bool,
     vector: Vector,
     /// Bytes that are encoded and not yet returned.
     ready: VecDeque<Bytes>,
@@ -52,6 +56,8 @@ enum RemainingExport {
     AllRows { head: Box<ExportHeader> },
     /// The rows from here on.
     Rows { writer: ExportWriter, rows: Arc<FrozenRows>, from: Bytes },
+    /// The idempotency records from here on.
+    Requests { writer: ExportWriter, rows: Arc<FrozenRows>, from: Option<Bytes> },
     /// The end section.
     End { writer: ExportWriter },
 }
@@ -104,7 +110,7 @@ impl NamespaceExport {
         request: ExportRequest,
         may_use_log: bool,
     ) -> Self {
-        let ExportRequest { since, is_extended } = request;
+        let ExportRequest { since, is_extended, has_requests } = request;
         let since = proven_since(&shard, since);
         let vector = (*shard.vector()).clone();
         let head = ExportHeader {
@@ -129,7 +135,7 @@ impl NamespaceExport {
             }
             None => RemainingExport::AllRows { head: Box::new(head) },
         };
-        Self { shard, since, is_extended, vector, ready, remaining: Some(remaining) }
+        Self { shard, since, is_extended, has_requests, vector, ready, remaining: Some(remaining) }
     }
 
     /// Returns what a replica has, at least, after it has imported the whole file.
@@ -182,6 +188,17 @@ impl NamespaceExport {
                 self.page(writer, rows, Some(from)).await?;
                 Ok(self.ready.pop_front())
             }
+            Some(RemainingExport::Requests { mut writer, rows, from }) => {
+                let (read, has) = (Arc::clone(&rows), self.since.clone());
+                let read_page = move || RequestPage::read(&read.rows, from, &has);
+                let RequestPage { requests, next } = self.shard.tasks().blocking(read_page).await?;
+                let bytes = writer.requests(requests);
+                self.remaining = Some(match next {
+                    Some(_) => RemainingExport::Requests { writer, rows, from: next },
+                    None => RemainingExport::End { writer },
+                });
+                Ok(Some(bytes))
+            }
             Some(RemainingExport::Ops { writer, .. } | RemainingExport::End { writer }) => {
                 Ok(Some(writer.end()))
             }
@@ -205,6 +222,7 @@ impl NamespaceExport {
         self.ready.push_back(writer.page(page));
         self.remaining = Some(match next {
             Some(from) => RemainingExport::Rows { writer, rows, from },
+            None if self.has_requests => RemainingExport::Requests { writer, rows, from: None },
             None => RemainingExport::End { writer },
         });
         Ok(())

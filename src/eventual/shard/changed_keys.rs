@@ -117,6 +117,7 @@ fn changed(
         }
         Record::Reached(reached) => (Cause::Reached(reached.vector), Vec::new()),
         Record::Final(_)
+        | Record::Requests(_)
         | Record::Closed
         | Record::Piece { .. }
         | Record::Gate(_)

@@ -1,28 +1,20 @@
-//! Duplicates: requests with an idempotency key that more than one node has executed.
+//! Lists duplicates: requests with an idempotency key that more than one node has executed.
 //!
-//! A node cannot recognise the repetition of a write that it has not received, and asking the other
-//! nodes would end its availability. But each operation carries the hashes of its key and request, so
-//! a replica finds the duplicate when it applies the second operation. Both effects remain: the later
-//! operations of a counter's node carry totals that include them.
+//! The list is for operators. The later executions are taken back by `take_backs`, which does not depend on it.
 //!
-//! Promises: a replica that applies both operations while it has the record of the first reports
-//! them. The rows are this replica's own: no digest covers them, and no state sync brings them.
-
-use std::sync::atomic::Ordering;
+//! Promises: a replica that learns of a second execution while it has the record of the first lists both. The rows are
+//! this replica's own: no digest covers them.
 
 use bytes::Bytes;
 
+use super::Shard;
 use super::row_page::{PageBounds, RowSource};
 use super::rows::{self as own_rows, DUPLICATE_COUNT_KEY, Duplicate, IdempotencyRow};
 use super::types::ReadError;
 use super::write_batch::WriteBatch;
-use super::{Shard, ShardInner};
-use crate::limits::{
-    CONFLICT_PAGE_BYTES, DUPLICATE_WRITES_MAX, DUPLICATES_MAX, EVENTUAL_IDEMPOTENCY_KEEP_MS,
-    SHARD_SCAN_ROWS,
-};
+use crate::limits::{CONFLICT_PAGE_BYTES, DUPLICATE_WRITES_MAX, DUPLICATES_MAX, SHARD_SCAN_ROWS};
 use tetrarch_model::codec;
-use tetrarch_model::eventual::Member;
+use tetrarch_model::eventual::KeyedRequest;
 use tetrarch_runtime::boxed;
 
 /// A page of duplicates.
@@ -35,37 +27,27 @@ pub struct DuplicatePage {
 }
 
 impl WriteBatch {
-    /// Records a duplicate if two records of one idempotency key are of the same request.
-    pub(crate) fn check_duplicate(
+    /// Lists the executions of a request. `first` is its record, whose write release 0.6.0 has not put among them.
+    pub(crate) fn list_duplicate(
         &mut self,
-        key: &Bytes,
-        hash: u64,
+        request: &KeyedRequest,
         first: &IdempotencyRow,
-        second: &IdempotencyRow,
     ) -> Result<(), ReadError> {
-        if first.body != second.body || self.is_reuse(first, second) {
+        let mut writes: Vec<_> = request.executions().map(|execution| execution.dot).collect();
+        if request.writes.iter().all(|write| write.dot != first.dot) {
+            writes.push(first.dot);
+        }
+        if writes.len() < 2 {
             return Ok(());
         }
-        let mut writes = vec![first.dot, second.dot];
-        writes.sort_unstable();
-        let found = Duplicate { key: key.clone(), writes, hlc: first.hlc.min(second.hlc) };
-        if self.retention.stores_duplicates {
-            self.store_duplicate(own_rows::duplicate_key(first.hlc, hash), found.clone())?;
+        self.duplicates += 1;
+        if !self.retention.stores_duplicates {
+            return Ok(());
         }
-        self.duplicates.push(found);
-        Ok(())
-    }
-
-    /// Returns whether the second write is a new request with a key that had expired at its node.
-    fn is_reuse(&self, first: &IdempotencyRow, second: &IdempotencyRow) -> bool {
-        let origin = Member::from(second.dot.actor);
-        // Timestamps alone do not show it, since the clocks of two nodes may differ by any amount.
-        let ack = self.head.stability_acks.get(&origin);
-        let had_first = origin == Member::from(first.dot.actor)
-            || origin == self.shard_rows.member
-            || ack.is_some_and(|ack| ack.vector.covers(first.dot));
-        let is_late = first.hlc.ms().abs_diff(second.hlc.ms()) > EVENTUAL_IDEMPOTENCY_KEEP_MS;
-        first.dot.actor == second.dot.actor || (had_first && is_late)
+        writes.sort_unstable();
+        let hlc = request.executions().map(|execution| execution.hlc).fold(first.hlc, Ord::min);
+        let found = Duplicate { key: request.key.clone(), writes, hlc };
+        self.store_duplicate(own_rows::duplicate_key(first.hlc, request.hash), found)
     }
 
     fn store_duplicate(&mut self, row: Bytes, mut found: Duplicate) -> Result<(), ReadError> {
@@ -96,20 +78,6 @@ impl WriteBatch {
             self.put_row(Bytes::copy_from_slice(&oldest), None);
         }
         Ok(())
-    }
-}
-
-impl ShardInner {
-    /// Counts the duplicates of a flushed batch, and logs the first of them.
-    pub(super) fn report_duplicates(&self, duplicates: &[Duplicate]) {
-        let Some(Duplicate { writes, .. }) = duplicates.first() else { return };
-        self.counts.duplicates.fetch_add(duplicates.len() as u64, Ordering::Relaxed);
-        let receipts: Vec<String> = writes.iter().map(ToString::to_string).collect();
-        tracing::warn!(
-            namespace = %self.namespace, count = duplicates.len(), first = receipts.join(" "),
-            "requests with an idempotency key took effect at more than one node: \
-             `tetrarch ns conflicts --duplicates` lists them"
-        );
     }
 }
 

@@ -18,8 +18,8 @@ use super::worker::{ShardCommand, ShardWorker};
 use super::{QueuedBytes, Shard, stopped};
 use crate::limits::{DELETION_PART_CELLS, EVENTUAL_QUEUE_BYTES, SYNC_WRITE_WAIT_MAX};
 use tetrarch_model::eventual::{
-    CellReader, DataType, DeletionPart, Field, KeyWrite, LocalError, OpOrigin, OpRejection,
-    PartLimits, Record, deletion_part, encode_op, local,
+    CellReader, DataType, DeletionPart, Field, KeyChange, KeyWrite, LocalError, Op, OpKind,
+    OpOrigin, OpRejection, PartLimits, Record, deletion_part, encode_op, local,
 };
 use tetrarch_runtime::Instant;
 use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
@@ -30,6 +30,8 @@ pub(crate) struct WriteStep {
     pub(super) request: WriteRequest,
     /// The path at which a deletion continues.
     resume_at: Option<Vec<Bytes>>,
+    /// Whether it changes no key, and only leaves the record of its idempotency key.
+    is_note: bool,
 }
 
 /// The result of a step.
@@ -53,7 +55,7 @@ impl Shard {
     ///
     /// See [`WriteError`].
     pub async fn write(&self, request: WriteRequest) -> Result<ShardWriteResult, WriteError> {
-        let mut step = WriteStep { request, resume_at: None };
+        let mut step = WriteStep { request, resume_at: None, is_note: false };
         loop {
             match self.write_step(&step).await {
                 Ok(Progress::Done(result)) => return Ok(result),
@@ -61,6 +63,33 @@ impl Shard {
                 Err(error) if step.resume_at.is_none() => return Err(error),
                 Err(error) => return Err(WriteError::PartlyDeleted { reason: error.to_string() }),
             }
+        }
+    }
+
+    /// Makes a write that changes no key, and leaves the record of an idempotency key at all nodes. A request with many
+    /// writes notes its progress in this way.
+    ///
+    /// # Errors
+    ///
+    /// See [`WriteError`].
+    pub async fn note_request(
+        &self,
+        idempotency_key: (u64, u64),
+        deadline: Instant,
+    ) -> Result<ShardWriteResult, WriteError> {
+        let request = WriteRequest {
+            key: Bytes::new(),
+            // Like a deletion, it may use the reserve of a full disk.
+            change: KeyChange::Delete,
+            context: None,
+            idempotency_key: Some(idempotency_key),
+            return_view: false,
+            quota: None,
+            deadline,
+        };
+        match self.write_once(&WriteStep { request, resume_at: None, is_note: true }).await? {
+            Progress::Done(result) => Ok(result),
+            Progress::DeletedTo(_) => unreachable!("a note has no parts"),
         }
     }
 
@@ -121,11 +150,18 @@ impl ShardWorker {
     /// Adds the operation of a step to the batch.
     pub(super) fn write(
         &mut self,
-        WriteStep { request, resume_at }: WriteStep,
+        WriteStep { request, resume_at, is_note }: WriteStep,
         batch: &mut CommitBatch,
     ) -> Result<StepResult, ReadError> {
-        let WriteRequest { key, change, context, idempotency_key, return_view, quota, deadline } =
-            request;
+        let WriteRequest {
+            key,
+            change,
+            mut context,
+            idempotency_key,
+            return_view,
+            quota,
+            deadline,
+        } = request;
         if self.inner.env.clock.now() >= deadline {
             return Ok(Err(WriteError::TimeUp));
         }
@@ -142,6 +178,15 @@ impl ShardWorker {
         }
         if let Err(error) = batch.writes.check_write(&self.inner.settings.read(), &key) {
             return Ok(Err(error));
+        }
+        if is_note {
+            self.choose_actor(&batch.writes.head.vector);
+            let kind = OpKind::Write { key: key.clone(), changes: Vec::new(), idempotency_key };
+            let op = self.own_op(batch, kind);
+            return self.record_write(op, &key, false, batch);
+        }
+        if let Some(seen) = &mut context {
+            batch.writes.add_duplicates(&key, seen)?;
         }
         if quota.is_some_and(|quota| self.usage_with(batch).reaches(quota))
             && !change.only_removes()
@@ -201,9 +246,20 @@ impl ShardWorker {
             self.last_counter -= 1;
             return Ok(Err(error));
         }
+        self.record_write(op, &write.key, return_view, batch)
+    }
+
+    /// Adds the operation that completes a write to the batch.
+    fn record_write(
+        &self,
+        op: Op,
+        key: &[u8],
+        return_view: bool,
+        batch: &mut CommitBatch,
+    ) -> Result<StepResult, ReadError> {
         let (dot, hlc) = (op.dot, op.hlc);
         batch.record(&Record::Op(op))?;
-        let shown = self.key_after_write(batch, &write.key, return_view)?;
+        let shown = self.key_after_write(batch, key, return_view)?;
         Ok(Ok(Progress::Done(ShardWriteResult { dot, hlc, ..shown })))
     }
 

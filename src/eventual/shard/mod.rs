@@ -32,11 +32,13 @@ pub(crate) mod read;
 mod removals;
 mod removed_ranges;
 pub mod replica_state;
+pub(crate) mod request_sync;
 mod resumption;
 pub(crate) mod row_page;
 pub(crate) mod rows;
 pub(crate) mod stability;
 pub(crate) mod state_sync;
+mod take_backs;
 pub mod types;
 pub(crate) mod worker;
 pub(crate) mod write_batch;
@@ -55,19 +57,16 @@ use ages::Ages;
 use digests::{ShardDigests, ShardStats};
 use log_positions::LogPositions;
 use replica_state::ReplicaState;
-use rows::{IdempotencyRow, LocalHead};
+use rows::LocalHead;
 use tetrarch_model::eventual::{
     Actor, DataType, Dot, Head, Member, Members, Op, StateSyncDone, Vector, digest,
-    rows::idempotency_row_key,
 };
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
 use tetrarch_runtime::{Env, Instant, Tasks};
 use tetrarch_storage::DiskRwLock;
 use tetrarch_storage::log::Log;
-use types::{
-    Digest, LogStart, PeerVector, ReadError, ReceiveResult, ShardStopped, SyncHeads, WriteRequest,
-};
+use types::{Digest, LogStart, PeerVector, ReceiveResult, ShardStopped, SyncHeads, WriteRequest};
 use worker::ShardCommand;
 use write_batch::ShardRows;
 use write_fence::AccessMode;
@@ -104,6 +103,8 @@ pub struct ShardSettings {
     pub stores_ttl_lengths: bool,
     /// Whether it allows the records of counter resets, which that release cannot decode either.
     pub records_resets: bool,
+    /// Whether it allows idempotency records in state syncs, which release 0.6.0 cannot decode.
+    pub syncs_requests: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
 }
@@ -256,18 +257,6 @@ impl Shard {
         *current = settings;
         drop(current);
         self.end_writes(state);
-    }
-
-    /// Returns the hash of the request that used an idempotency key, if it is still remembered here.
-    ///
-    /// # Errors
-    ///
-    /// When the rows cannot be read.
-    pub fn remembered(&self, hash: u64) -> Result<Option<u64>, ReadError> {
-        let row = self.inner.shard_rows.get(&idempotency_row_key(hash))?;
-        let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
-        let record = record.filter(|record| self.inner.retention().is_remembered(record));
-        Ok(record.map(|record| record.body))
     }
 
     /// Receives operations of other nodes; returns when they are flushed and visible. The result

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::commit_batch::CommitBatch;
 use super::open::{load_heads, replay};
+use super::request_sync::RequestPage;
 use super::row_page::{PageBounds, RowSource};
 use super::state_sync::LossesFirst;
 use super::types::{LogStart, ReadError, SnapshotPage};
@@ -116,6 +117,7 @@ impl OfflineShard {
                 break;
             }
         }
+        self.merge_requests(other)?;
         let mut batch = self.new_batch()?;
         let reached = StateSyncDone {
             vector: head.vector,
@@ -125,6 +127,20 @@ impl OfflineShard {
         batch.apply(&Record::Reached(reached))?;
         batch.local_head.partial_sync.join(&local_head.partial_sync);
         self.commit(batch)
+    }
+
+    fn merge_requests(&self, other: &Self) -> Result<(), ReadError> {
+        let (has, mut from) = (self.vector()?, None);
+        loop {
+            let RequestPage { requests, next } = RequestPage::read(&other.0, from, &has)?;
+            let mut batch = self.new_batch()?;
+            batch.apply(&Record::Requests(requests))?;
+            self.commit(batch)?;
+            from = next;
+            if from.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Makes the shard the only one of a new cluster, with `index` as its last log entry. What state

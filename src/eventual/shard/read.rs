@@ -19,7 +19,7 @@ use crate::limits::{
     SHARD_SCAN_ROWS,
 };
 use tetrarch_model::eventual::{
-    Cell, DataType, Field, KeyContent, KeyView, Vector, ViewSize, read, rows,
+    Cell, DataType, Field, Hlc, KeyContent, KeyView, Vector, ViewSize, read, rows,
 };
 use tetrarch_storage::state::Page;
 
@@ -36,6 +36,21 @@ impl Shard {
         let scan = |range: &_, limit| self.inner.shard_rows.scan(range, limit);
         let is_removed = |_, cell: Cell| self.unexpired(cell).live.is_empty();
         Ok(!visit_rows(&scan, rows::key_cells(key), SHARD_LOOK_ROWS, is_removed)?)
+    }
+
+    /// Returns whether a key has a version from before a time.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub async fn has_version_before(&self, key: &Bytes, time: Hlc) -> Result<bool, ReadError> {
+        let (shard_rows, cells) = (self.inner.shard_rows.clone(), rows::key_cells(key));
+        let search = move || {
+            let scan = |range: &_, limit| shard_rows.scan(range, limit);
+            let is_newer = |_, cell: Cell| cell.live.values().all(|version| version.hlc > time);
+            Ok(!visit_rows(&scan, cells, SHARD_LOOK_ROWS, is_newer)?)
+        };
+        self.inner.env.tasks.blocking(search).await
     }
 
     /// Returns a page of keys.

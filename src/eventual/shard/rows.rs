@@ -9,8 +9,9 @@
 //! | `0x03` | the number of [`Duplicate`] rows | |
 //! | `0x04` | the last `Record::Clock` | |
 //! | `0x18` | a cell with losses that are not recorded | that of the cell's row |
-//! | `0x31` | an idempotency key, by age | stamp 8, hash 8 |
+//! | `0x31` | an idempotency key by age, with its `KeyedRequest`; release 0.6.0 leaves the value empty | stamp 8, hash 8 |
 //! | `0x38` | [`Duplicate`] | stamp 8, hash 8 |
+//! | `0x39` | a key with a remembered request that has duplicates | hash of the key 8, hash 8 |
 //! | `0x40` | a key, by each of its deadlines | deadline 8, key |
 //!
 //! Promises: no kind is also one of the model's, and none is ever reused.
@@ -19,6 +20,7 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::eventual::rows::CELL;
@@ -33,6 +35,7 @@ pub(crate) const CLOCK_KEY: &[u8] = &[0x04];
 const OPEN: u8 = 0x18;
 const ONCE_AGE: u8 = 0x31;
 const DUPLICATE: u8 = 0x38;
+const DUPLICATED: u8 = 0x39;
 const DEADLINE: u8 = 0x40;
 
 /// The local state of a replica.
@@ -82,7 +85,7 @@ pub(crate) struct IdempotencyRow {
     pub(crate) hlc: Hlc,
 }
 
-/// A request with an idempotency key that took effect more than once.
+/// A request with an idempotency key that more than one node has executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Duplicate {
     /// The key that was written.
@@ -164,6 +167,30 @@ pub(crate) fn duplicate_key(hlc: Hlc, hash: u64) -> Bytes {
 /// Returns the range of all [`Duplicate`] rows.
 pub(crate) fn all_duplicates() -> Range<Bytes> {
     Bytes::from_static(&[DUPLICATE])..Bytes::from_static(&[DUPLICATE + 1])
+}
+
+/// Returns the key of the row which says that a request to a key has duplicates.
+pub(crate) fn duplicated_key(key: &[u8], hash: u64) -> Bytes {
+    let mut row = BytesMut::with_capacity(17);
+    row.put_u8(DUPLICATED);
+    row.put_u64(xxh3_64(key));
+    row.put_u64(hash);
+    row.freeze()
+}
+
+/// Returns the hash of the idempotency key in a [`duplicated_key`].
+pub(crate) fn hash_of_duplicated(row: &[u8]) -> u64 {
+    u64::from_be_bytes(*row.last_chunk().expect("the row ends with a hash"))
+}
+
+/// Returns the range of the [`duplicated_key`] rows of a key, and of others with the same hash.
+pub(crate) fn duplicated_of(key: &[u8]) -> Range<Bytes> {
+    duplicated_key(key, 0)..after(&duplicated_key(key, u64::MAX))
+}
+
+/// Returns the range of all [`duplicated_key`] rows.
+pub(crate) fn all_duplicated() -> Range<Bytes> {
+    Bytes::from_static(&[DUPLICATED])..Bytes::from_static(&[DUPLICATED + 1])
 }
 
 /// Returns the key of the row that lists a key under one of its deadlines.

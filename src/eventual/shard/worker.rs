@@ -24,13 +24,14 @@ use super::local_write::{Progress, WriteStep};
 use super::map_summaries::MapSummaries;
 use super::stability::StabilityScan;
 use super::state_sync::ReceivedPage;
+use super::take_backs::Passes;
 use super::types::{ReadError, ReceiveResult, ShardStopped, WriteError};
 use super::write_batch::{SealedBatch, WriteBatch, content_bytes};
 use super::{QueuedBytes, ShardInner, stopped};
 use crate::limits::{EVENTUAL_BATCH_BYTES, EVENTUAL_BATCH_MAX, MAX_DRIFT_MS};
 use tetrarch_model::eventual::{
-    Actor, CellChange, DataType, FieldEdit, HybridClock, KeyChange, Op, OpKind, Record,
-    StateSyncDone, Vector, WriteFence,
+    Actor, CellChange, DataType, FieldEdit, HybridClock, KeyChange, KeyedRequest, Op, OpKind,
+    Record, StateSyncDone, Vector, WriteFence,
 };
 use tetrarch_runtime::{Instant, causes};
 use tetrarch_storage::StorageError;
@@ -47,13 +48,15 @@ pub(crate) enum ShardCommand {
     /// A page of a state sync, to be merged from a row on. The answer is the row at which to
     /// continue.
     Merge(Arc<ReceivedPage>, Bytes, oneshot::Sender<Result<Option<Bytes>, ShardStopped>>),
+    /// The idempotency records of a state sync.
+    MergeRequests(Vec<KeyedRequest>, oneshot::Sender<Result<(), ShardStopped>>),
     /// The end of a state sync.
     FinishStateSync(StateSyncDone, oneshot::Sender<Result<(), ShardStopped>>),
     /// Ends the writes of this node's clients.
     FenceWrites(WriteFence, oneshot::Sender<Result<(), ShardStopped>>),
     /// Does nothing. Its answer shows that the earlier commands are flushed and visible.
     Barrier(oneshot::Sender<Result<(), ShardStopped>>),
-    /// Checks whether a stability ack or final losses are due.
+    /// Checks whether take-backs, a stability ack or final losses are due.
     Tick,
     /// Removes some expired values.
     Expire,
@@ -64,7 +67,9 @@ impl ShardCommand {
         match self {
             Self::Write(step, _, _) => step.request.key.len() + change_bytes(&step.request.change),
             Self::Receive(ops, _) => ops.iter().map(op_bytes).sum(),
-            Self::Merge(..) | Self::Tick | Self::Expire => EVENTUAL_BATCH_BYTES,
+            Self::Merge(..) | Self::MergeRequests(..) | Self::Tick | Self::Expire => {
+                EVENTUAL_BATCH_BYTES
+            }
             Self::FinishStateSync(..) | Self::FenceWrites(..) | Self::Barrier(_) => 0,
         }
     }
@@ -120,6 +125,7 @@ pub(crate) struct ShardWorker {
     pub(crate) confirmed_members: Option<u64>,
     map_summaries: Option<Arc<Mutex<MapSummaries>>>,
     pub(super) expiry_cursors: ExpiryCursors,
+    pub(super) passes: Passes,
 }
 
 impl ShardWorker {
@@ -140,6 +146,7 @@ impl ShardWorker {
             stability_scan: None,
             confirmed_members: None,
             expiry_cursors: ExpiryCursors::default(),
+            passes: Passes::default(),
         }
     }
 
@@ -219,6 +226,7 @@ impl ShardWorker {
         let (head, local_head) = (live.head.clone(), live.local_head.clone());
         let mut writes = WriteBatch::new(self.inner.shard_rows.clone(), head, local_head);
         writes.retention = retention;
+        writes.retention.has_unchecked_duplicates = self.passes.are_pending();
         writes.map_summaries.clone_from(&self.map_summaries);
         CommitBatch::new(writes, live.index + 1, self.inner.log.released_entry_bytes_max())
     }
@@ -243,6 +251,7 @@ impl ShardWorker {
             }
             ShardCommand::Receive(ops, answer) => {
                 let received = self.receive(ops, batch)?;
+                self.take_back_new(batch)?;
                 batch.answers.push(reply_callback(answer, received));
             }
             ShardCommand::Merge(incoming, from, answer) => {
@@ -251,9 +260,16 @@ impl ShardWorker {
                 let rest = incoming.merge_into(batch, &from)?;
                 batch.answers.push(reply_callback(answer, rest));
             }
+            ShardCommand::MergeRequests(requests, answer) => {
+                self.request_pass(batch);
+                batch.merge_requests(requests)?;
+                batch.answers.push(reply_callback(answer, ()));
+            }
             ShardCommand::FinishStateSync(reached, answer) => {
                 self.clock.observe(reached.hlc, self.inner.time_ms());
                 batch.record(&Record::Reached(reached))?;
+                self.request_pass(batch);
+                self.continue_pass(batch)?;
                 batch.answers.push(reply_callback(answer, ()));
             }
             ShardCommand::FenceWrites(fence, answer) => {
@@ -263,8 +279,11 @@ impl ShardWorker {
             ShardCommand::Barrier(answer) => batch.answers.push(reply_callback(answer, ())),
             ShardCommand::Expire => self.expire(batch)?,
             ShardCommand::Tick => {
+                // First, or the ack could make a duplicate's loss final.
+                self.continue_pass(batch)?;
                 self.send_stability_ack(batch)?;
                 self.record_stable_losses(batch)?;
+                batch.is_settled &= !self.passes.are_pending();
             }
         }
         Ok(())
@@ -413,7 +432,7 @@ impl ShardWorker {
         live.needs_ack = is_news || (live.needs_ack && !has_ack);
         live.check_stability = !is_settled;
         drop(live);
-        inner.report_duplicates(&sealed.duplicates);
+        inner.counts.duplicates.fetch_add(sealed.duplicates, Ordering::Relaxed);
         inner.counts.ops.fetch_add(ops, Ordering::Relaxed);
         inner.counts.batches.fetch_add(1, Ordering::Relaxed);
         inner.visible_vector.send_replace(Arc::clone(&vector));

@@ -20,13 +20,14 @@ use super::digests::DigestDelta;
 use super::idempotency::Retention;
 use super::key_view::visit_rows;
 use super::map_summaries::MapSummaries;
-use super::rows::{self as own_rows, Duplicate, IdempotencyRow, LocalHead, LossPointer};
+use super::rows::{self as own_rows, LocalHead, LossPointer};
+use super::take_backs::Unchecked;
 use super::types::ReadError;
 use crate::limits::{SHARD_LOOK_ROWS, SHARD_SCAN_ROWS};
 use tetrarch_model::eventual::fate::{StabilityAck, record_ack};
 use tetrarch_model::eventual::{
-    Cell, CellReader, Content, DataType, Dot, Field, FieldKind, Head, MapSummary, Member, Op,
-    OpKind, Record, apply, rows,
+    Cell, CellReader, Content, DataType, Dot, Field, FieldKind, Head, KeyedRequest, MapSummary,
+    Member, Op, OpKind, Record, apply, rows,
 };
 use tetrarch_storage::{Effect, GroupId, State, StorageError};
 
@@ -96,8 +97,10 @@ pub(crate) struct WriteBatch {
     pub(crate) retention: Retention,
     /// The summaries of the worker, if the batch is its own and the keys are maps.
     pub(super) map_summaries: Option<Arc<Mutex<MapSummaries>>>,
-    /// The duplicates that were found.
-    pub(crate) duplicates: Vec<Duplicate>,
+    /// The number of duplicates that were found.
+    pub(crate) duplicates: u64,
+    /// What may have made a take-back due.
+    pub(crate) unchecked: Unchecked,
     /// The changes of digests and statistics.
     pub(crate) delta: DigestDelta,
     /// Whether anything but stability acks was applied.
@@ -123,7 +126,8 @@ impl WriteBatch {
             accepted: None,
             retention: Retention::default(),
             map_summaries: None,
-            duplicates: Vec::new(),
+            duplicates: 0,
+            unchecked: Unchecked::default(),
         }
     }
 
@@ -222,6 +226,11 @@ impl WriteBatch {
                 self.is_news = true;
             }
             Record::Final(losses) => self.record_losses(losses)?,
+            Record::Requests(requests) => {
+                for request in requests {
+                    self.store_idempotency(request.clone())?;
+                }
+            }
             Record::Closed => {}
             Record::Clock(state) => {
                 let row = tetrarch_model::codec::encode_whole(state, 64);
@@ -240,21 +249,21 @@ impl WriteBatch {
     }
 
     fn apply_op(&mut self, op: &Op) -> Result<(), ReadError> {
+        let is_own = Member::from(op.dot.actor) == self.shard_rows.member;
         match &op.kind {
-            OpKind::Write { key, changes, idempotency_key, .. } => {
+            OpKind::Write { key, changes, .. } => {
                 for delta in changes {
                     let row = rows::cell_key(key, &delta.field);
                     let before = self.get(&row)?;
                     let cell = before.as_ref().map(Cell::decode).transpose()?;
                     let cell = apply(cell, op.dot, op.hlc, delta);
                     self.put_cell((key, &delta.field), before.as_ref(), cell)?;
+                    if delta.field.kind == FieldKind::Counter && !delta.adds_version() && !is_own {
+                        self.unchecked.reset_keys.insert(key.clone());
+                    }
                 }
-                if let Some((hash, body)) = idempotency_key {
-                    self.store_idempotency(
-                        key,
-                        *hash,
-                        IdempotencyRow { body: *body, dot: op.dot, hlc: op.hlc },
-                    )?;
+                if let Some(request) = KeyedRequest::of(op) {
+                    self.store_idempotency(request)?;
                 }
                 self.is_news = true;
             }
@@ -267,7 +276,10 @@ impl WriteBatch {
         self.ops += 1;
         self.head.vector.advance(op.dot);
         self.head.hlc = self.head.hlc.max(op.hlc);
-        if Member::from(op.dot.actor) == self.shard_rows.member {
+        if matches!(op.kind, OpKind::Write { idempotency_key: Some(_), .. }) {
+            self.remove_old_records()?;
+        }
+        if is_own {
             self.local_head.last_hlc = op.hlc;
             if matches!(op.kind, OpKind::Write { .. }) {
                 self.accepted = Some(op.dot);
@@ -296,7 +308,7 @@ pub(crate) struct SealedBatch {
     pub(crate) is_news: bool,
     pub(crate) ops: u64,
     pub(crate) accepted: Option<Dot>,
-    pub(crate) duplicates: Vec<Duplicate>,
+    pub(crate) duplicates: u64,
 }
 
 impl CellReader for WriteBatch {

@@ -1,7 +1,7 @@
 //! Checks whether the replicas of a namespace are the same, and if not, how they differ.
 //!
-//! The check asks all members for their vectors and digests. Promises: `Converged` means that all
-//! members that answered had the same operations and the same rows. `Diverged` means that two had
+//! The check asks all members for their vectors and digests. Promises: `Converged` means that every
+//! member has answered, with the same operations and the same rows. `Diverged` means that two had
 //! the same operations but different rows, which must never happen. Members that did not answer are
 //! named. Relies on digests that are taken together with their vectors.
 
@@ -47,7 +47,7 @@ pub struct ConvergenceReport {
     pub buckets: BTreeSet<u16>,
 }
 
-/// The state of the members that answered.
+/// What a check has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConvergenceState {
     /// All have the same operations and rows.
@@ -56,6 +56,8 @@ pub enum ConvergenceState {
     Lagging,
     /// Some have the same operations but different rows. This must never happen.
     Diverged,
+    /// Those that answered agree, but some did not answer.
+    Unknown,
 }
 
 /// The state of one member.
@@ -117,10 +119,16 @@ impl Streams {
                 ));
             }
         }
-        let verdict = match (differing.is_empty(), lags.is_empty()) {
-            (false, _) => ConvergenceState::Diverged,
-            (true, false) => ConvergenceState::Lagging,
-            (true, true) => ConvergenceState::Converged,
+        // A member without a digest is in a state sync, whose rows no vector covers yet.
+        let is_lagging = !lags.is_empty() || known.iter().any(|(_, state)| state.root.is_none());
+        let verdict = if !differing.is_empty() {
+            ConvergenceState::Diverged
+        } else if is_lagging {
+            ConvergenceState::Lagging
+        } else if known.len() < states.len() {
+            ConvergenceState::Unknown
+        } else {
+            ConvergenceState::Converged
         };
         let members = states.into_iter().map(|(node, state)| MemberState {
             node,

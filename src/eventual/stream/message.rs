@@ -12,7 +12,8 @@
 //!      | Differ{groups} -------------------------> |
 //!      | <---------------- Buckets{bucket digests} |
 //!      | RequestBuckets{buckets} ----------------> |
-//!      | <-------------------- Page, Page, …, Done |   a long page in parts
+//!      | <-------------------------- Page, Page, … |   a long page in parts
+//!      | <------------ Requests, Requests, …, Done |   idempotency records
 //! ```
 //!
 //! Promises: a version byte comes first. New kinds of messages go to the end. Operations are slices
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::shard::types::{BucketSet, SnapshotPage, SyncHeads};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::codec::{self, CodecError};
-use tetrarch_model::eventual::{Actor, Vector};
+use tetrarch_model::eventual::{Actor, KeyedRequest, Vector};
 
 /// A subscriber's request for a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +107,8 @@ pub(super) enum SourceMessage {
     Passed,
     /// The next part of a message that is too long for the network, and how many parts follow.
     Part { left: u32, bytes: Bytes },
+    /// Idempotency records of the writes in the rows. Needs catalog format 7.
+    Requests(Vec<KeyedRequest>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -119,6 +122,7 @@ enum SourceMessageBytes {
     Done(Vector, Box<SyncHeads>),
     Passed,
     Part(u32),
+    Requests(Vec<KeyedRequest>),
 }
 
 impl SubscriberMessage {
@@ -151,6 +155,7 @@ impl SourceMessage {
             Self::Buckets(sums) => SourceMessageBytes::Buckets(sums),
             Self::Page(page) => SourceMessageBytes::Page(page),
             Self::Done(vector, heads) => SourceMessageBytes::Done(vector, heads),
+            Self::Requests(requests) => SourceMessageBytes::Requests(requests),
             Self::Passed => SourceMessageBytes::Passed,
             Self::Part { left: remaining, bytes } => {
                 return codec::encode(&SourceMessageBytes::Part(remaining), &[&bytes]);
@@ -181,6 +186,7 @@ impl SourceMessage {
             SourceMessageBytes::Buckets(sums) => Self::Buckets(sums),
             SourceMessageBytes::Page(page) => Self::Page(page),
             SourceMessageBytes::Done(vector, heads) => Self::Done(vector, heads),
+            SourceMessageBytes::Requests(requests) => Self::Requests(requests),
             SourceMessageBytes::Passed => Self::Passed,
             SourceMessageBytes::Part(remaining) => {
                 let bytes = std::mem::take(&mut tail);

@@ -9,7 +9,7 @@
 //!     v   |
 //!   source       one for each namespace and subscriber
 //!
-//!   convergence_check   are the replicas converged, lagging or diverged?
+//!   convergence_check   are the replicas converged, lagging or diverged, or is that unknown?
 //!   clock_exchange      what time do most clocks show?
 //!   first_sync          has this node received what it got by joining?
 //!   sites               which stream carries this node's writes to another site?

@@ -18,6 +18,7 @@ use super::metrics::Kind;
 use super::namespace_sync::NamespaceSync;
 use super::source::{SourceEnd, StreamSource, cost};
 use crate::limits::SNAPSHOT_PAGE_BYTES;
+use crate::shard::request_sync::RequestPage;
 use crate::shard::state_sync::LossesFirst;
 use crate::shard::types::{ReadError, ShardStopped, SyncHeads};
 use crate::stream::limits::{STATE_SYNC_PAGE_BYTES_MAX, STATE_SYNC_PART_BYTES};
@@ -84,9 +85,29 @@ pub(super) async fn send_rows(source: &mut StreamSource) -> Result<(), SourceEnd
             break;
         }
     }
+    if shard.settings().syncs_requests {
+        send_requests(source).await?;
+    }
     source.push(Kind::Rows, SourceMessage::Done(vector.clone(), Box::new(heads)).encode()).await?;
     source.sent.join(&vector);
     Ok(())
+}
+
+/// Sends the idempotency records that the subscriber lacks. An empty page shows it that the source is at work.
+async fn send_requests(source: &mut StreamSource) -> Result<(), SourceEnd> {
+    let (has, mut from) = (source.sync.peer_vector(source.peer), None);
+    loop {
+        while !source.has_credit() {
+            source.receive().await?;
+        }
+        let RequestPage { requests, next } =
+            source.sync.shard.request_page(from, has.clone()).await?;
+        source.push_in_parts(Kind::Rows, SourceMessage::Requests(requests)).await?;
+        from = next;
+        if from.is_none() {
+            return Ok(());
+        }
+    }
 }
 
 async fn answer(source: &mut StreamSource) -> Result<SubscriberMessage, SourceEnd> {
@@ -134,6 +155,10 @@ pub(super) async fn take(
                     return Err(SyncAborted::Protocol);
                 }
                 sync.shard.merge(&mut pages, *page).await?;
+                reader.taken(sync, bytes).await?;
+            }
+            (SourceMessage::Requests(requests), bytes) => {
+                sync.shard.merge_requests(requests).await?;
                 reader.taken(sync, bytes).await?;
             }
             (SourceMessage::Done(vector, heads), _) => {

@@ -56,7 +56,7 @@ pub(super) enum SourceEnd {
 #[derive(Debug)]
 pub(super) struct StreamSource {
     pub(super) sync: Arc<NamespaceSync>,
-    peer: NodeId,
+    pub(super) peer: NodeId,
     pub(super) options: StreamOptions,
     stream: PeerStream,
     relay: Relay,

@@ -276,6 +276,7 @@ impl Subscriber {
             SourceMessage::OfferRows(..)
             | SourceMessage::Buckets(_)
             | SourceMessage::Page(_)
+            | SourceMessage::Requests(_)
             | SourceMessage::Part { .. }
             | SourceMessage::Done(..) => Err(StreamEnd::Protocol),
         }

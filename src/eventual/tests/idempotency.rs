@@ -161,6 +161,7 @@ async fn duplicate_has_no_row_before_the_upgrade_is_finalized() {
 async fn duplicates_are_bounded_and_come_in_pages() {
     use crate::shard::rows::{DUPLICATE_COUNT_KEY, IdempotencyRow, all_duplicates};
     use crate::shard::write_batch::WriteBatch;
+    use tetrarch_model::eventual::KeyedRequest;
     let replicas = counters(2);
     let mut writes = Vec::new();
     for hash in 1..=3 {
@@ -178,8 +179,9 @@ async fn duplicates_are_bounded_and_come_in_pages() {
     let count = tetrarch_model::codec::encode_whole(&DUPLICATES_MAX, 8);
     batch.put_row(Bytes::from_static(DUPLICATE_COUNT_KEY), Some(count));
     let before = batch.scan(&all_duplicates(), 9).unwrap();
-    let [a, b] = writes[2].each_ref().map(|w| IdempotencyRow { body: 1, dot: w.dot, hlc: w.hlc });
-    batch.check_duplicate(&text("n"), 4, &a, &b).unwrap();
+    let request = KeyedRequest { hash: 4, ..batch.keyed_request(3).unwrap().unwrap() };
+    let first = IdempotencyRow { body: 1, dot: writes[2][0].dot, hlc: writes[2][0].hlc };
+    batch.list_duplicate(&request, &first).unwrap();
     let after = batch.scan(&all_duplicates(), 9).unwrap();
     assert_eq!((after.len(), &after[..2]), (3, &before[1..]), "the oldest makes room");
 }

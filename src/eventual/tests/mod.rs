@@ -15,8 +15,10 @@ mod large_keys;
 mod losses;
 mod registry;
 mod removals;
+mod retry_model;
 mod single;
 mod sync;
+mod take_backs;
 mod write_fence;
 
 use std::path::PathBuf;
@@ -120,6 +122,7 @@ fn settings(nodes: u64) -> ShardSettings {
         allows_ttls: true,
         stores_ttl_lengths: true,
         records_resets: true,
+        syncs_requests: true,
         epoch: 1,
     }
 }
@@ -214,6 +217,22 @@ impl Replica {
         self.shard.write(self.request(key, change)).await
     }
 
+    /// Writes with the idempotency key of this number.
+    async fn write_as(&self, number: u64, key: &str, change: KeyChange) -> ShardWriteResult {
+        let idempotency_key = Some((number, 1));
+        self.shard
+            .write(WriteRequest { idempotency_key, ..self.request(key, change) })
+            .await
+            .unwrap()
+    }
+
+    /// Removes the nodes above this id from the members.
+    fn remove_nodes_above(&self, last: u64) {
+        let removed =
+            Arc::new(&settings(self.host.nodes).members.all - &settings(last).members.all);
+        self.shard.set_settings(ShardSettings { removed, ..settings(last) });
+    }
+
     async fn put(&self, key: &str, value: &str) -> Dot {
         self.try_put(key, value).await.unwrap().dot
     }
@@ -284,11 +303,21 @@ impl Replica {
             from = page.to.clone();
             other.shard.merge(&mut received, page).await.unwrap();
             if from.is_none() {
+                self.send_requests_to(other).await;
                 other.shard.finish_state_sync(first.unwrap(), heads).await.unwrap();
                 return true;
             }
         }
         false
+    }
+
+    async fn send_requests_to(&self, other: &Self) {
+        if self.shard.settings().syncs_requests {
+            let has = (*other.shard.vector()).clone();
+            let page = self.shard.request_page(None, has).await.unwrap();
+            assert_eq!(page.next, None, "tests have few records");
+            other.shard.merge_requests(page.requests).await.unwrap();
+        }
     }
 
     /// Advances the clock and runs what is due.

@@ -98,7 +98,7 @@ pub(crate) async fn batch(
     // An error here concerns the whole batch, so it is reported once and not for each line.
     let backend = match eventual::eventual_request(state, request_ctx, &parts.uri).await? {
         Some(eventual) => {
-            idempotency::refuse_tried_elsewhere(&parts.headers)?;
+            eventual.refuse_lasting_duplicate(&parts.headers)?;
             BatchBackend::Eventual(eventual.namespace)
         }
         None => BatchBackend::Linearizable(state.service.batch(&namespace)),

@@ -140,7 +140,7 @@ async fn a_lock_is_the_same_by_path_and_by_name64() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn eventual_patch_that_was_tried_elsewhere_is_not_made() {
+async fn eventual_patch_tried_elsewhere_without_a_key_is_not_made() {
     let api = TestApi::of_both();
     let counters = r#"{"name":"e","mode":"eventual","type":"counter"}"#;
     assert_eq!(api.request("POST", "/v1/namespaces", counters).await.status, 201);
@@ -159,31 +159,34 @@ async fn eventual_patch_that_was_tried_elsewhere_is_not_made() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn eventual_patch_that_was_tried_elsewhere_is_only_replayed() {
+async fn eventual_patch_tried_elsewhere_with_a_key_is_made_once() {
     let api = TestApi::of_both();
-    let (op, merge) = ("application/kv-op+json", "application/merge-patch+json");
-    for (name, media_type, patch) in [
-        ("counter", op, r#"{"add":1}"#),
-        ("set", op, r#"{"set_add":["a"]}"#),
-        ("map", merge, r#"{"a":1}"#),
-        ("lww", merge, r#"{"a":1}"#),
-        ("mv", merge, r#"{"a":1}"#),
-    ] {
-        let namespace = format!(r#"{{"name":"{name}","mode":"eventual","type":"{name}"}}"#);
-        assert_eq!(api.request("POST", "/v1/namespaces", namespace).await.status, 201);
-        let key = format!("/v1/ns/{name}/keys/k");
-        let retry =
-            [("content-type", media_type), ("idempotency-key", "i"), ("kv-tried-elsewhere", "?1")];
-        assert_eq!(api.with("PATCH", &key, &retry, patch).await.status, 504, "{name}");
-        assert_eq!(api.request("GET", &key, "").await.status, 404, "{name}");
-        if matches!(name, "lww" | "mv") {
-            continue;
-        }
-        let first = api.with("PATCH", &key, &retry[..2], patch).await;
-        let again = api.with("PATCH", &key, &retry, patch).await;
-        assert_eq!((again.status, again.header("kv-replayed")), (200, "?1"), "{name}");
-        assert_eq!(again.body, first.body);
-    }
+    let counters = r#"{"name":"e","mode":"eventual","type":"counter"}"#;
+    assert_eq!(api.request("POST", "/v1/namespaces", counters).await.status, 201);
+    let retry = [
+        ("content-type", "application/kv-op+json"),
+        ("idempotency-key", "i"),
+        ("kv-tried-elsewhere", "?1"),
+    ];
+    let first = api.with("PATCH", "/v1/ns/e/keys/k", &retry, r#"{"add":1}"#).await;
+    let again = api.with("PATCH", "/v1/ns/e/keys/k", &retry, r#"{"add":1}"#).await;
+    assert_eq!((first.status, again.status, again.header("kv-replayed")), (200, 200, "?1"));
+    assert_eq!(again.body, first.body);
+}
+
+#[tokio::test(start_paused = true)]
+async fn eventual_prefix_tried_elsewhere_is_only_replayed() {
+    let api = both_modes().await;
+    let (prefix, key) = ("/v1/ns/e/keys?prefix=p", "/v1/ns/e/keys/p1");
+    let retry = [("kv-confirm", "prefix"), ("idempotency-key", "i"), ("kv-tried-elsewhere", "?1")];
+    api.request("PUT", key, "old").await;
+    assert_eq!(api.with("DELETE", prefix, &retry, "").await.status, 504);
+    let first = api.with("DELETE", prefix, &retry[..2], "").await;
+    assert_eq!(api.request("PUT", key, "new").await.status, 201);
+    let again = api.with("DELETE", prefix, &retry, "").await;
+    assert_eq!((again.status, again.header("kv-replayed")), (200, "?1"));
+    assert_eq!(again.body, first.body);
+    assert_eq!(api.request("GET", key, "").await.status, 200);
 }
 
 #[tokio::test(start_paused = true)]

@@ -124,7 +124,7 @@ function agreement() {
   if (check.state === "diverged") return "have different data: this is a bug in Tetrarch, please report it";
   const gone = new Set(state.doc.nodes.filter((node) => !node.reachable).map(({ id }) => id));
   const silent = check.members.filter(({ node, reachable }) => !reachable || gone.has(node)).map(({ node }) => node);
-  const lag = check.state !== "converged" && (check.lags.length > 0 ? `${plural(check.lags.length, "connection")} behind` : "some lack writes");
+  const lag = check.state === "lagging" && (check.lags.length > 0 ? `${plural(check.lags.length, "connection")} behind` : "some lack writes");
   return [lag, silent.length > 0 && `not known for ${nodeNames(silent)}`].filter(Boolean).join(", ") || (isOld() ? "not known" : "all have the same data");
 }
 

@@ -172,7 +172,7 @@ impl Jobs {
             let export = local.export(name, request).await?;
             (export.vector().clone(), streams::export(export, self.service.memory().clone()))
         } else {
-            let ExportRequest { since, is_extended } = request;
+            let ExportRequest { since, is_extended, .. } = request;
             let namespace = name.to_owned();
             let catalog = self.service.catalog();
             let is_known = catalog.is_some_and(|catalog| catalog.allows(Feature::TtlLengths));

@@ -106,7 +106,8 @@ impl Jobs {
             }
             Read::Export { namespace, since } | Read::ExtendedExport { namespace, since } => {
                 let local = self.local_namespace(&namespace, context).await?;
-                let export = local.export(&namespace, ExportRequest { since, is_extended }).await?;
+                let request = ExportRequest { since, is_extended, has_requests: false };
+                let export = local.export(&namespace, request).await?;
                 Ok((
                     export.vector().clone(),
                     streams::export(export, self.service.memory().clone()),

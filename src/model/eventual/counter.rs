@@ -109,6 +109,17 @@ impl Cell {
         Some(i128::from(base) + added)
     }
 
+    /// Returns whether the value includes an addition that this replica has applied: no reset has seen it.
+    pub(super) fn counts(&self, addition: Dot) -> bool {
+        let mut live = self.live.iter();
+        let series =
+            live.find(|(dot, version)| **dot == addition || version.includes(**dot, addition));
+        series.is_some_and(|(dot, version)| {
+            let mut all_seen = self.resets().flat_map(|(_, reset)| reset.seen());
+            !all_seen.any(|seen| seen >= addition && version.includes(*dot, seen))
+        })
+    }
+
     /// Returns the part of a live subtotal that no reset has seen.
     fn added_since_reset(&self, (dot, version): (&Dot, &Version)) -> i128 {
         let all_seen = self.resets().flat_map(|(_, reset)| &reset.subtotals);

@@ -24,3 +24,12 @@ pub const SMALL_MAP_CELLS_MAX: usize = 15;
 
 /// Most sets that the summary of a map names. A change of another one reads all of its elements.
 pub const SUMMARY_SETS_MAX: usize = 32;
+
+/// Most writes that are listed for one idempotency key: an execution by each node, and their take-backs.
+pub const REQUEST_WRITES_MAX: usize = 256;
+
+/// Most bytes with which the record of an idempotency key names the fields or elements that were put.
+pub const EXECUTION_FIELDS_BYTES_MAX: usize = 512;
+
+/// Most cells of a key that are searched for those of a duplicate with more fields or elements than that.
+pub const TAKE_BACK_CELLS_MAX: usize = 100_000;

@@ -16,6 +16,7 @@
 //!
 //! A write: [`local()`] creates an [`OpKind`], [`apply()`] applies it at every replica, [`read()`]
 //! returns the value. A state sync: [`merge_cell`]. Lost writes: [`mod@fate`], [`removal`].
+//! Retries at other nodes: [`TakeBack`].
 
 pub mod apply;
 pub mod cell;
@@ -30,6 +31,7 @@ mod expiry;
 pub mod fate;
 mod hidden;
 pub mod identity;
+mod keyed_request;
 mod late_additions;
 pub mod limits;
 pub mod make_op;
@@ -44,6 +46,7 @@ pub mod removal;
 mod renaming;
 pub mod request;
 pub mod rows;
+mod take_back;
 #[cfg(test)]
 mod tests;
 mod view_builder;
@@ -61,6 +64,7 @@ pub use fate::{
     stable, stable_losses,
 };
 pub use hidden::{Hidden, HiddenFinder};
+pub use keyed_request::{KeyedRequest, RequestWrite, WritePurpose};
 pub use late_additions::ForgottenAddition;
 pub use make_op::local;
 pub use map_summary::MapSummary;
@@ -76,6 +80,7 @@ pub use renaming::Renaming;
 pub use request::{
     DataType, FieldChange, FieldEdit, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection,
 };
+pub use take_back::{Corrector, IsLost, TakeBack};
 pub use tetrarch_types::{dot, text};
 pub use text::{Context, TextError};
 pub use view_builder::{ViewBuilder, ViewSize};

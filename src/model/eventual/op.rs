@@ -78,7 +78,7 @@ pub struct Put {
     /// any version that was seen.
     pub lineage: u64,
     /// For a register, the number of its actor's writes to this cell so far, so that counting the
-    /// write twice makes no difference. Otherwise 0.
+    /// write twice makes no difference. For an addition with an idempotency key, the bits of its amount. Otherwise 0.
     pub write_count: u64,
 }
 

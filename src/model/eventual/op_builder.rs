@@ -263,11 +263,12 @@ impl<'a> OpBuilder<'a> {
         let total = if planted::active(Bug::EventualTotalLost) { 0 } else { total };
         let total = total.checked_add(by).ok_or(OpRejection::Overflow)?;
         self.put(field, cell, Content::Counter(total));
+        let is_keyed = self.write.idempotency_key.is_some();
         if self.origin.records_resets
-            && let Some(series) = series
             && let Some(put) = &mut self.change(field).put
         {
-            put.lineage = series;
+            put.lineage = series.unwrap_or(put.lineage);
+            put.write_count = if is_keyed { by.cast_unsigned() } else { 0 };
         }
         Ok(())
     }

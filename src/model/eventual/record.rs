@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::cell::Cell;
 use super::dot::{Dot, Hlc, Vector};
 use super::fate::{LostRecord, Member, StabilityAck};
+use super::keyed_request::KeyedRequest;
 use super::op::{Field, Op};
 use crate::codec::{self, CodecError};
 
@@ -44,6 +45,8 @@ pub enum Record {
     Gate(WriteFence),
     /// What this replica knows of the time. Written only while the catalog allows TTLs.
     Clock(ClockState),
+    /// A part of a state sync: the idempotency records of writes that come with its rows. Needs catalog format 7.
+    Requests(Vec<KeyedRequest>),
 }
 
 /// The times that a replica keeps over a restart (rule R10), in milliseconds since 1970.
@@ -140,6 +143,7 @@ macro_rules! coded {
 coded!(Record, "a record of an eventual log");
 coded!(Head, "the head of an eventual shard");
 coded!(LostRecord, "a record of a lost write");
+coded!(KeyedRequest, "the writes of an idempotency key");
 coded!(Cell, "a cell");
 coded!(Op, "an operation");
 

@@ -297,7 +297,10 @@ impl EventualNamespace {
 
     /// Returns the hashes of an idempotency key as the shard remembers it; an earlier release kept
     /// its quotes, and not its user.
-    fn hashes(&self, idempotency_key: &IdempotencyKey) -> Result<(u64, u64), ServiceError> {
+    pub(super) fn hashes(
+        &self,
+        idempotency_key: &IdempotencyKey,
+    ) -> Result<(u64, u64), ServiceError> {
         let IdempotencyKey { key, fingerprint, quoted, user } = idempotency_key;
         let (request, _) = fingerprint.split_at(8);
         let request = request.try_into().map(u64::from_le_bytes).unwrap_or_default();

@@ -18,6 +18,7 @@ mod keys;
 mod large_keys;
 mod local_shards;
 mod losses;
+mod range_deletion;
 mod scan;
 mod siblings;
 mod watch;
@@ -43,6 +44,7 @@ pub use local_shards::LocalShards;
 #[cfg(any(test, feature = "testing"))]
 pub use local_shards::NoLocalShards;
 pub use losses::LossPage;
+pub use range_deletion::DeletedRange;
 pub use scan::{EventualScanItem, EventualScanPage, EventualScanRequest};
 pub(crate) use watch::Feeds;
 pub use watch::{EventualChange, EventualEvent, EventualWatch};
@@ -163,6 +165,11 @@ impl EventualNamespace {
     /// Returns its limits on keys and values.
     pub fn limits(&self) -> NamespaceLimits {
         self.limits
+    }
+
+    /// Returns whether every node takes back its duplicate of a request that another one has executed too.
+    pub fn takes_back_duplicates(&self) -> bool {
+        self.shard.settings().syncs_requests
     }
 
     /// Returns the vector of the operations that this node has received.

@@ -22,7 +22,7 @@ use crate::scan::KeyRange;
 use crate::scan::delete::{error_to_report, partial_failure};
 use crate::scan::range::after;
 use tetrarch_eventual::{KeyPage, KeyPageRequest};
-use tetrarch_model::eventual::{KeyChange, KeyContent, KeyView, Vector};
+use tetrarch_model::eventual::{Hlc, KeyChange, KeyContent, KeyView, Vector};
 use tetrarch_model::{NamespaceId, end_of_prefix};
 use tetrarch_runtime::boxed;
 
@@ -235,24 +235,14 @@ impl EventualNamespace {
         }
     }
 
-    /// Deletes all keys of a range that exist on this node; returns their number.
-    ///
-    /// # Errors
-    ///
-    /// When some keys were not deleted.
-    #[boxed]
-    pub async fn delete_range(
+    /// Deletes the keys of a range that exist on this node, or only those with a version from before a time. Returns their
+    /// number.
+    pub(super) async fn delete_keys(
         &self,
         range: KeyRange,
+        before: Option<Hlc>,
         context: &Context,
-    ) -> Result<(u64, Arc<Vector>), ServiceError> {
-        if self.was_switched {
-            self.coordinator.check_deletion_before_switch(self.id, context)?;
-        }
-        // No record of this mode could tell a repetition which keys are newer than the first try.
-        let context =
-            &Context { idempotency_key: None, ..self.coordinator.with_strict_deadline(context)? };
-        self.wait_for_vector(None, context).await?;
+    ) -> Result<u64, ServiceError> {
         let scan = EventualScanRequest { range, keys_only: true, ..EventualScanRequest::default() };
         let mut remaining = self.remaining_range(&scan, None)?;
         let _memory = self.reserve_page(context).await?;
@@ -264,22 +254,37 @@ impl EventualNamespace {
             let Items { items, more, .. } =
                 portion.map_err(|error| partial_failure(deleted, error))?;
             self.check_deadline(context).map_err(|error| partial_failure(deleted, error))?;
-            let writes = items.into_iter().filter_map(|item| match item {
+            let keys = items.into_iter().filter_map(|item| match item {
                 EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => Some(key),
                 EventualScanItem::Folded { .. } => None,
             });
-            let writes =
-                writes.map(|key| self.write(key, EventualWrite::from(KeyChange::Delete), context));
+            let writes = keys.map(|key| self.delete_unless_newer(key, before, context));
             let results = futures_util::future::join_all(writes).await;
-            deleted += results.iter().filter(|results| results.is_ok()).count() as u64;
+            deleted += results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
             let errors = results.into_iter().filter_map(Result::err).collect();
             if let Some(error) = error_to_report(errors) {
                 return Err(partial_failure(deleted, error));
             }
             if !more {
-                return Ok((deleted, self.shard.vector()));
+                return Ok(deleted);
             }
         }
+    }
+
+    /// Returns whether it has deleted the key.
+    async fn delete_unless_newer(
+        &self,
+        key: Bytes,
+        before: Option<Hlc>,
+        context: &Context,
+    ) -> Result<bool, ServiceError> {
+        if let Some(time) = before
+            && !self.shard.has_version_before(&key, time).await.map_err(read_failed)?
+        {
+            return Ok(false);
+        }
+        self.write(key, EventualWrite::from(KeyChange::Delete), context).await?;
+        Ok(true)
     }
 
     pub(super) async fn admit_read(

@@ -8,6 +8,8 @@
 
 mod cutoff;
 
+pub(crate) use cutoff::key_of_count;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 

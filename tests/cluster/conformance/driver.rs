@@ -163,12 +163,11 @@ impl Driver {
         name
     }
 
-    /// Creates a namespace of counters that only nodes 1 and 2 exchange, and only on demand.
+    /// Creates a namespace of counters that three nodes exchange only on demand.
     pub(super) async fn create_unreplicated(&self, suffix: &str) -> String {
         let name = format!("{}-{suffix}", self.name);
-        // A node with only incoming links would be a read replica.
-        let links =
-            [(1, 2), (2, 1)].map(|(from, to)| json!({"from": from, "to": to, "mode": "manual"}));
+        let links = [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)]
+            .map(|(from, to)| json!({"from": from, "to": to, "mode": "manual"}));
         let settings = json!({"name": name, "mode": "eventual", "type": "counter", "topology": {"links": links}});
         self.create_namespace(settings).await;
         name

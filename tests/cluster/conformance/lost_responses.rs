@@ -1,6 +1,6 @@
 //! Scenarios in which a write takes effect and its response never arrives.
 //!
-//! The eventual namespaces do not replicate, so only the node of the first try recognises a retry.
+//! The eventual namespaces replicate only on demand, so another node executes a retry again.
 
 use serde_json::{Value, json};
 use tetrarch::client::ReadMode;
@@ -11,9 +11,6 @@ use super::setup::client;
 use crate::programs::relay::Relays;
 use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
-
-/// The timeout of a call that is retried in vain after its first try has succeeded.
-const UNKNOWN_TIMEOUT_MS: u64 = 4_000;
 
 const PATCH: &str = "PATCH /";
 
@@ -70,25 +67,15 @@ pub(super) async fn lock_is_acquired_once(cluster: &Cluster, driver: &Driver) {
     assert_eq!(driver.admin.lock_state(driver.name, "lost").await.unwrap().holder, None);
 }
 
-pub(super) async fn eventual_add_returns_to_its_node(cluster: &Cluster, driver: &Driver) {
-    let namespace = driver.create_unreplicated("retried").await;
-    let relays = Relays::start(cluster).await;
-    driver.connect(variables(&relays.endpoints(1), &namespace)).await;
-    let add = driver.expect("add", json!({"key": "k", "amount": "1"}), json!("1"));
-    lose_response(&relays, PATCH, add, async {}).await;
-    expect_counted_once(cluster, &namespace, "k").await;
-}
-
-pub(super) async fn eventual_add_is_unknown_without_its_node(cluster: &Cluster, driver: &Driver) {
+pub(super) async fn eventual_add_succeeds_without_its_node(cluster: &Cluster, driver: &Driver) {
     let namespace = driver.create_unreplicated("unreachable").await;
     let mut round = 0_u64;
     wait_until("a lost addition is retried", async || {
         round += 1;
         let mut relays = Relays::start(cluster).await;
-        let variables = variables(&relays.endpoints(1), &namespace);
-        driver.connect_with_timeout(variables, UNKNOWN_TIMEOUT_MS).await;
+        driver.connect(variables(&relays.endpoints(1), &namespace)).await;
         let result = lose_addition(driver, &mut relays, &round.to_string()).await?;
-        assert_eq!(result, "unknown");
+        assert_eq!(result, "1");
         Ok(())
     })
     .await;
@@ -101,12 +88,9 @@ pub(super) async fn eventual_add_counts_once_behind_a_balancer(cluster: &Cluster
     wait_until("a lost addition is retried", async || {
         round += 1;
         let (mut relays, balancer) = Relays::behind_balancer(cluster).await;
-        driver
-            .connect_with_timeout(variables(&balancer.url(), &namespace), UNKNOWN_TIMEOUT_MS)
-            .await;
+        driver.connect(variables(&balancer.url(), &namespace)).await;
         let result = lose_addition(driver, &mut relays, &round.to_string()).await?;
-        // A later try may reach the first node by chance.
-        assert!(result == "unknown" || result == "1", "{result}");
+        assert_eq!(result, "1");
         Ok(())
     })
     .await;
@@ -142,11 +126,23 @@ async fn lose_addition(driver: &Driver, relays: &mut Relays, key: &str) -> Resul
     Ok(result.unwrap_or_else(|error| error["outcome"].clone()))
 }
 
+/// Lets the nodes exchange their writes until each has those of all others, and shows the addition once.
 async fn expect_counted_once(cluster: &Cluster, namespace: &str, key: &str) {
-    let mut counts = Vec::new();
-    for url in cluster.all_urls() {
-        let found = client(vec![url]).get(namespace, key.as_bytes(), ReadMode::Usual).await;
-        counts.extend(found.unwrap().map(|entry| entry.value));
-    }
-    assert_eq!(counts, ["1"], "the counts of the nodes that have the key");
+    let nodes = cluster.ids();
+    wait_until("the addition counts once at all nodes", async || {
+        let mut counts = Vec::new();
+        for to in &nodes {
+            let node = client(vec![cluster.url(*to)]);
+            for from in nodes.iter().filter(|from| *from != to) {
+                node.ask_pass(namespace, *from).await.unwrap();
+            }
+            let duplicates = node.duplicates(namespace, key.as_bytes(), None, None).await.unwrap();
+            let found = node.get(namespace, key.as_bytes(), ReadMode::Usual).await.unwrap();
+            counts
+                .push(found.filter(|_| !duplicates.duplicates.is_empty()).map(|entry| entry.value));
+        }
+        let is_once = counts.iter().all(|count| count.as_ref().is_some_and(|count| count == "1"));
+        if is_once { Ok(()) } else { Err(format!("{counts:?}")) }
+    })
+    .await;
 }

@@ -191,7 +191,7 @@ async fn lose_first_response(node: String) -> FaultProxy {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_response_never_makes_a_silent_second_write() {
+async fn write_that_is_retried_at_another_node_takes_effect_once() {
     let cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let client = |endpoints: Vec<String>| {
@@ -222,22 +222,21 @@ async fn lost_response_never_makes_a_silent_second_write() {
     let options = WriteOptions::default();
     let added =
         failing_over().await.patch_as("e", b"sum", media_type, add, &options).await.unwrap();
-    assert_eq!((added.replayed, added.place.served_by), (true, Some(1)));
+    assert_eq!((added.replayed, added.place.served_by), (false, Some(2)));
     let put = failing_over().await.put("e", b"put", r#"{"a":1}"#.into()).await.unwrap();
     assert_eq!((put.replayed, put.place.served_by), (false, Some(2)));
-    let receipt = put.receipt.unwrap();
-    assert_eq!(reports.try_iter().collect::<Vec<_>>(), [receipt.as_str()]);
+    let receipts = [added.receipt.unwrap(), put.receipt.unwrap()];
+    assert_eq!(reports.try_iter().collect::<Vec<_>>(), receipts);
 
     nodes[1].ask_pass("e", 1).await.unwrap();
-    for node in &nodes {
-        wait_until("the node names the put, and only the put", async || {
+    for (id, node) in (1..).zip(&nodes) {
+        wait_until("the node names both writes, and counts the addition once", async || {
             let found = node.duplicates("e", b"", None, None).await.unwrap().duplicates;
-            match &found[..] {
-                [one] if one.key.as_deref() == Some("put") && one.receipts[1] == receipt => Ok(()),
-                _ => Err(format!("{found:?}")),
-            }
+            let later: Vec<&String> = found.iter().map(|one| &one.receipts[1]).collect();
+            let sum = read(&cluster, id, "e/keys/sum").await.text();
+            let is_right = later.into_iter().eq(&receipts) && sum == r#"{"n":1}"#;
+            if is_right { Ok(()) } else { Err(format!("{found:?}: {sum}")) }
         })
         .await;
     }
-    assert_eq!(read(&cluster, 2, "e/keys/sum").await.text(), r#"{"n":1}"#);
 }

@@ -7,17 +7,18 @@
 //! Promises: operations are `[type key argument]`. Counters have `add` and `read`. Sets have
 //! `insert`, `remove` and `read`; each removal records in `shown` whether its node returned the
 //! element just before. Maps have `field`, a value for the field in the completion's `field`, which
-//! one thread writes at one node; `hit`, an addition to the counter `hits`; and `tag`, an element
-//! for the set `tags`.
+//! one thread writes at one node; `hit`, an addition to the counter `hits`, which is sent again to
+//! two other nodes with its idempotency key; and `tag`, an element for the set `tags`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use async_trait::async_trait;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{Spaces, eventual_requests, node_and_type};
-use crate::api::{Api, ApiError, RepeatPolicy};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::at;
 use crate::checker::eventual::{Agreement, Availability, Merging};
@@ -34,6 +35,8 @@ const KEYS: i64 = 4;
 const POOL: i64 = 24;
 /// The number of recently inserted elements, of which some are removed.
 const RECENT: usize = 40;
+/// The number of other nodes at which an addition to `hits` is retried.
+const RETRIES: usize = 2;
 
 /// The workload.
 #[derive(Debug)]
@@ -83,8 +86,7 @@ impl Workload for Crdt {
         Some(Task { f: f.into(), value })
     }
 
-    // Idempotency keys are known only at the node that executed the write: a repeat elsewhere is
-    // another write.
+    // A node may show an addition twice until its duplicate is taken back. Only `hits` is not read before the end.
     fn repeat_policy(&self) -> RepeatPolicy {
         RepeatPolicy::Never
     }
@@ -128,7 +130,11 @@ impl Workload for Crdt {
             "tag" => json!({ "fields": { "tags": { "set_add": [argument.to_string()] } } }),
             _ => return foreign(node, task),
         };
-        let reply = api.send(node, eventual_requests::operate(&space, &key, &operation)).await;
+        let request = eventual_requests::operate(&space, &key, &operation);
+        let reply = match task.f.as_str() {
+            "hit" => self.send_with_retries(api, node, request).await,
+            _ => api.send(node, request).await,
+        };
         let mut completion = eventual_requests::written(&reply, task.value.clone());
         completion.extra.extend(extra.map(|(name, value)| (name.to_owned(), value)));
         completion
@@ -149,6 +155,19 @@ impl Workload for Crdt {
 }
 
 impl Crdt {
+    /// Sends a write to a node and, as if its response were lost, at once to others. Returns the first reply.
+    async fn send_with_retries(&self, api: &Api, node: u32, request: Request) -> Reply {
+        let request = request.header("idempotency-key", format!("hit-{}", self.fresh()));
+        let reply = api.send(node, request.clone()).await;
+        if reply.outcome == Outcome::Applied {
+            // With this header, a cluster that cannot take duplicates back refuses the retry.
+            let retry = request.header("kv-tried-elsewhere", "?1");
+            let others = api.nodes().into_iter().filter(|other| *other != node).take(RETRIES);
+            join_all(others.map(|other| api.send(other, retry.clone()))).await;
+        }
+        reply
+    }
+
     fn fresh(&self) -> i64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
@@ -190,7 +209,7 @@ fn amount(rng: &mut fastrand::Rng) -> i64 {
 }
 
 /// Returns a counter's sum, a set's elements, or a map's text.
-fn contents(data_type: &str, reply: &crate::api::Reply) -> Value {
+fn contents(data_type: &str, reply: &Reply) -> Value {
     match data_type {
         "counter" if reply.status == 200 => reply.text().parse::<i64>().ok().into(),
         "counter" => Value::Int(0),

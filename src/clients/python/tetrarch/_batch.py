@@ -121,7 +121,7 @@ class _Line:
         if answer.get("siblings"):
             self.fail(TetrarchError("siblings", "the key has several values; read it with `get`", problem=answer))
         else:
-            twice = may_be_duplicate and self.is_unknown and self.op.kind != "patch" and bool(answer.get("receipt"))
+            twice = may_be_duplicate and self.is_unknown and bool(answer.get("receipt"))
             self.result = BatchResult(self.result.key, None, answer.get("etag"), read_bytes(answer, "value"), twice)
         self.is_open = False
 

@@ -111,7 +111,7 @@ class Write:
 
     def _written(self, reply: Reply) -> Written:
         receipt, replayed = reply.headers.get("KV-Receipt"), "KV-Replayed" in reply.headers
-        twice = bool(receipt) and reply.call.kind != "patch" and may_be_duplicate(self.view, reply, replayed)
+        twice = bool(receipt) and may_be_duplicate(self.view, reply, replayed)
         context = reply.headers.get("KV-Context")
         return Written(reply.etag, reply.number("KV-Revision"), context, receipt, replayed, twice)
 

@@ -80,7 +80,7 @@ class Entry(Content):
 
 @dataclass(frozen=True)
 class Written:
-    """An applied write. With `maybe_duplicate`, two nodes of an eventual namespace may each have applied it."""
+    """An applied write. With `maybe_duplicate`, two nodes of an eventual namespace may show it twice until they meet."""
 
     etag: str | None
     revision: int | None

@@ -37,7 +37,7 @@ def _last_try_min(timeout: float) -> float:
 
 
 def may_be_duplicate(view: View, reply: Reply, replayed: bool) -> bool:
-    """Whether another node of an eventual namespace may have applied this put or delete too."""
+    """Whether another node of an eventual namespace may have executed this write too."""
     unknown_at = reply.call.unknown_at
     if not unknown_at or (replayed and len(unknown_at) == 1):
         return False

@@ -58,7 +58,7 @@ class Line {
     const status = Number(fields.status);
     if (status <= 300 || fields.code === "key_not_found") {
       const row: wire.BatchResult = fields;
-      const mayRepeat = this.isUnknown && this.op.kind !== "patch" && row.receipt !== undefined;
+      const mayRepeat = this.isUnknown && row.receipt !== undefined;
       this.result = {
         key: decodeKey(this.op.key),
         error: null,

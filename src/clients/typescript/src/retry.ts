@@ -149,7 +149,7 @@ export class Tries {
     return address === this.#address && this.#shared.addresses.isOneNode(address);
   }
 
-  /** In an eventual namespace, only the node of the first unknown try can tell whether it made a patch. */
+  /** An eventual namespace refuses such a try if it could not take a second execution back. */
   #isTriedElsewhere({ kind }: Call): boolean {
     const [first] = this.unknownAt;
     return first !== undefined && (kind === "deletePrefix" || (kind === "patch" && !this.#isSameNode(first)));

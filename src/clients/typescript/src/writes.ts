@@ -55,7 +55,7 @@ export interface Written {
   readonly receipt: string | null;
   /** Whether an earlier try made the write. */
   readonly replayed: boolean;
-  /** In an eventual namespace: whether a node whose response was lost may have made the write as well. */
+  /** In an eventual namespace: whether a node whose response was lost may have made the write too, until that is taken back. */
   readonly maybeDuplicate: boolean;
 }
 
@@ -170,7 +170,7 @@ async function write(
     context: reply.header("kv-context"),
     receipt,
     replayed,
-    maybeDuplicate: receipt !== null && request.kind !== "patch" && tries.mayBeDuplicate(replayed),
+    maybeDuplicate: receipt !== null && tries.mayBeDuplicate(replayed),
   };
   return { reply, written };
 }

@@ -83,7 +83,7 @@ impl OfflineShard {
     /// Removes the records of lost writes and of idempotency keys, if they are not whole.
     fn remove_records(&self, lost: &[Range<Bytes>], is_head_lost: bool) -> Result<(), ReadError> {
         let losses = rows::all_lost().start..rows::prefix_lost(b"").end;
-        let keys = Bytes::from_static(&[rows::IDEMPOTENCY])..own_rows::all_duplicates().end;
+        let keys = Bytes::from_static(&[rows::IDEMPOTENCY])..own_rows::all_duplicated().end;
         let is_damaged = |range| is_head_lost || within(lost, range).next().is_some();
         let remove: &mut OnRow<'_> = &mut |batch, row, _value| {
             batch.put_row(row.clone(), None);

@@ -1,7 +1,7 @@
 //! Lists the idempotency records of a replica, for a switch to the other mode.
 //!
 //! Promises: every record once, if the replica accepts no writes meanwhile. Only this replica is
-//! read: a state sync brings no records, so other replicas may have more.
+//! read: other replicas may have more.
 
 use bytes::Bytes;
 
@@ -31,10 +31,11 @@ impl Shard {
         let read = move || shard.inner.shard_rows.scan(&range, limit);
         let rows = self.inner.env.tasks.blocking(read).await?;
         let (retention, mut records, mut last) = (self.inner.retention(), Vec::new(), None);
+        let vector = self.vector();
         for (key, row) in &rows {
             let hash = u64::from_be_bytes(*key.last_chunk().expect("the key ends with its hash"));
             let record = IdempotencyRow::decode(row)?;
-            if retention.is_remembered(&record) {
+            if retention.is_remembered(&record) && vector.covers(record.dot) {
                 records.push(InheritedRecord::of_shard(hash, record.body));
             }
             last = Some(hash);

@@ -18,7 +18,12 @@ use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
 pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
-    export_of(world, node, ExportRequest { since: since.clone(), is_extended: false }).await
+    export_of(
+        world,
+        node,
+        ExportRequest { since: since.clone(), is_extended: false, has_requests: false },
+    )
+    .await
 }
 
 /// Exports operations while the log has them, even all of them, as releases up to 0.6.0 do.
@@ -221,7 +226,8 @@ fn mismatched_import_is_refused_before_merging() {
         assert!(!with_ttl.concat().windows(encoded.len()).any(|bytes| bytes == encoded));
 
         // A restore into that release makes the same file from the export of a backup.
-        let request = ExportRequest { since: (*before).clone(), is_extended: true };
+        let request =
+            ExportRequest { since: (*before).clone(), is_extended: true, has_requests: false };
         let with_lengths = export_of(&one, 1, request).await.concat();
         assert_ne!(with_lengths, with_ttl.concat());
         let mut downgrade = export::ExportDowngrade::new(export::CounterCheck::WhileImported);
@@ -294,7 +300,8 @@ fn all_seeds() {
 
 /// Converts an extended export of node 1 for an older cluster.
 async fn downgrade(world: &World) -> Result<Bytes, ExportFormatError> {
-    let request = ExportRequest { since: Vector::default(), is_extended: true };
+    let request =
+        ExportRequest { since: Vector::default(), is_extended: true, has_requests: false };
     let file = export_of(world, 1, request).await.concat();
     export::ExportDowngrade::new(export::CounterCheck::WhileImported).push(&file)
 }
@@ -349,7 +356,11 @@ fn old_format_is_refused_while_a_counter_needs_a_reset() {
 
 /// Exports what the receiver lacks, as a node does.
 async fn export_for(from: &World, receiver: &World) -> Vec<Bytes> {
-    let request = ExportRequest { since: (*receiver.shard(1).vector()).clone(), is_extended: true };
+    let request = ExportRequest {
+        since: (*receiver.shard(1).vector()).clone(),
+        is_extended: true,
+        has_requests: false,
+    };
     written(NamespaceExport::begin(from.shard(1), "space", from.homes(), request)).await
 }
 

@@ -216,7 +216,7 @@ fn convergence_report_names_lagging_and_unreachable() {
         let found = ask(&world).await;
         let silent: Vec<_> =
             found.members.iter().filter(|m| m.vector.is_none()).map(|m| m.node).collect();
-        assert_eq!(silent, [NodeId(3)]);
+        assert_eq!((found.state, silent), (ConvergenceState::Unknown, vec![NodeId(3)]));
         // Both nodes answer queries, but cannot receive each other's writes.
         world.start(3).await;
         world.converge().await;

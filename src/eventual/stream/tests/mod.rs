@@ -12,6 +12,7 @@ mod leaving;
 mod links;
 mod naming;
 mod resets;
+mod retries;
 mod rows;
 mod slow_link;
 mod world;

@@ -38,7 +38,8 @@ async fn carry_with(
     options: ImportOptions,
 ) -> Result<(), ImportErrorKind> {
     let since = (*to.shard(1).vector()).clone();
-    let file = export_of(from, 1, ExportRequest { since, is_extended: true }).await;
+    let file =
+        export_of(from, 1, ExportRequest { since, is_extended: true, has_requests: false }).await;
     import(to, file, options).await
 }
 
@@ -132,7 +133,9 @@ fn clusters_agree_after_a_delete_in_the_old_format() {
     for_seeds(0..1, |seed| async move {
         let (here, there) = delete_beside_addition(seed).await;
         let since = (*there.shard(1).vector()).clone();
-        let old_file = export_of(&here, 1, ExportRequest { since, is_extended: false }).await;
+        let old_file =
+            export_of(&here, 1, ExportRequest { since, is_extended: false, has_requests: false })
+                .await;
         import(&there, old_file, ImportOptions::default()).await.unwrap();
         assert_eq!(there.value(1, "hits").as_deref(), Some("1001"));
 
@@ -140,7 +143,10 @@ fn clusters_agree_after_a_delete_in_the_old_format() {
         here.pass(ACK_TIME).await;
         // The file has the reissued record, but not the addition that uses it.
         let since = (*there.shard(1).vector()).clone();
-        let file = export_of(&here, 1, ExportRequest { since, is_extended: true }).await.concat();
+        let file =
+            export_of(&here, 1, ExportRequest { since, is_extended: true, has_requests: false })
+                .await
+                .concat();
         let without_end = &file[..file.len() - 1];
         let converted = ExportDowngrade::new(CounterCheck::WhileImported).push(without_end);
         assert_eq!(converted, Err(ExportFormatError::NeedsReset("hits".to_owned())));
@@ -185,11 +191,20 @@ fn downgrade_finds_a_delete_and_its_addition_in_different_files() {
                     first.trim(1);
                 }
                 let mut downgrade = ExportDowngrade::new(CounterCheck::BeforeImport);
-                let whole = ExportRequest { since: Vector::default(), is_extended: true };
+                let whole = ExportRequest {
+                    since: Vector::default(),
+                    is_extended: true,
+                    has_requests: false,
+                };
                 downgrade.push(&export_of(first, 1, whole).await.concat()).unwrap();
 
                 let since = (*first.shard(1).vector()).clone();
-                let rest = export_of(second, 1, ExportRequest { since, is_extended: true }).await;
+                let rest = export_of(
+                    second,
+                    1,
+                    ExportRequest { since, is_extended: true, has_requests: false },
+                )
+                .await;
                 downgrade.begin_file();
                 let refused = Err(ExportFormatError::NeedsReset("hits".to_owned()));
                 assert_eq!(downgrade.push(&rest.concat()), refused);

@@ -1,8 +1,8 @@
 //! `GET /v1/ns/{ns}/convergence`: whether the nodes hold the same data, and if not, what is missing
 //! where. `POST` to its `pass`: the request that a link of mode `manual` waits for.
 //!
-//! Promises: a node that does not answer in time is reported as unreachable and not compared. The
-//! node that a link leads to accepts the request for a pass, and responds without waiting for the
+//! Promises: a node that does not answer in time is reported as unreachable, and the state is then never
+//! `converged`. The node that a link leads to accepts the request for a pass, and responds without waiting for the
 //! pass.
 
 use axum::extract::Request;
@@ -81,6 +81,7 @@ fn view(found: ConvergenceReport) -> wire::Convergence {
         ConvergenceState::Converged => "converged",
         ConvergenceState::Lagging => "lagging",
         ConvergenceState::Diverged => "diverged",
+        ConvergenceState::Unknown => "unknown",
     };
     let member = |member: MemberState| ConvergenceMember {
         node: member.node.0,

@@ -20,7 +20,9 @@ use crate::ApiState;
 use crate::limits::{BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
-use crate::request::parameters::query::{DIFFERENT, EXTENDED, NEW, NODE, SAME, SINCE_VECTOR};
+use crate::request::parameters::query::{
+    DIFFERENT, EXTENDED, NEW, NODE, REQUESTS, SAME, SINCE_VECTOR,
+};
 use crate::request::parameters::sets;
 use crate::request::parse::{Query, content_type, namespace_path};
 use tetrarch_eventual::export::{
@@ -68,7 +70,11 @@ pub(crate) async fn export(
     let wanted = ExportRequest {
         since: query.get(&SINCE_VECTOR)?.unwrap_or_default(),
         is_extended: query.flag(&EXTENDED)?,
+        has_requests: query.flag(&REQUESTS)?,
     };
+    if wanted.has_requests && node != state.service.node() {
+        return Err(HttpError::invalid("no node relays requests=1: ask that node itself"));
+    }
     let permit = eventual.state.permits.scan(&request_ctx.access)?;
     let name = namespace_path(parts.uri.path())?;
     let (namespace, context) = ((&*name, &eventual.namespace), request_ctx.context());

@@ -37,7 +37,9 @@ use tetrarch_placement::Right;
 use tetrarch_service::ErrorCode;
 use tetrarch_service::eventual::{EventualRead, EventualWrite, EventualWriteResult};
 use tetrarch_service::memory::{Reservation, view_bytes};
-use tetrarch_wire::{KV_CONTEXT, KV_EXPIRES_IN, KV_RECEIPT, KV_SIBLINGS};
+use tetrarch_wire::{
+    IDEMPOTENCY_KEY, KV_CONTEXT, KV_EXPIRES_IN, KV_RECEIPT, KV_SIBLINGS, KV_TRIED_ELSEWHERE,
+};
 
 /// Reads a key.
 pub(crate) async fn get(eventual: &EventualRequest, parts: &Parts) -> Result<Response, HttpError> {
@@ -87,7 +89,10 @@ pub(crate) async fn get(eventual: &EventualRequest, parts: &Parts) -> Result<Res
 /// Refuses a linearizable write whose context may be from before a mode switch or a restore: it would overwrite
 /// values that its client has not seen. As in older releases, it ignores the context of another, current namespace.
 pub(crate) fn reject_stale_context(state: &ApiState, headers: &HeaderMap) -> Result<(), HttpError> {
-    let Ok(Some(seen)) = parse_header::<Context>(headers, KV_CONTEXT) else { return Ok(()) };
+    if headers.get(KV_CONTEXT).is_some_and(HeaderValue::is_empty) {
+        return Ok(());
+    }
+    let Some(seen) = parse_header::<Context>(headers, KV_CONTEXT)? else { return Ok(()) };
     if state.service.is_current_context(&seen) {
         return Ok(());
     }
@@ -144,13 +149,13 @@ pub(crate) async fn put(
     Ok(eventual.write_response(hold(&eventual.state, response, memory), &result))
 }
 
-/// Patches the value of a key. A patch that was tried elsewhere is replayed if this node has its record, and is
-/// never executed.
+/// Patches the value of a key. If it was tried elsewhere and a duplicate could not be taken back, it is replayed if this
+/// node has its record, and is never executed.
 pub(crate) async fn patch(
     eventual: &EventualRequest,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let undetermined = idempotency::refuse_tried_elsewhere(request.headers()).err();
+    let undetermined = eventual.refuse_lasting_duplicate(request.headers()).err();
     let result = patch_or_replay(eventual, request, undetermined.is_some()).await;
     // Only a replayed error says anything about the first attempt.
     result.map_err(|error| undetermined.filter(|_| !error.kv_headers.replayed).unwrap_or(error))
@@ -231,6 +236,17 @@ fn empty() -> Response {
 }
 
 impl EventualRequest {
+    /// Refuses a write that was tried elsewhere, unless its duplicate would be taken back. That needs an idempotency key,
+    /// and a finalized upgrade from release 0.6.0.
+    pub(crate) fn refuse_lasting_duplicate(&self, headers: &HeaderMap) -> Result<(), HttpError> {
+        if !headers.contains_key(KV_TRIED_ELSEWHERE)
+            || (headers.contains_key(IDEMPOTENCY_KEY) && self.namespace.takes_back_duplicates())
+        {
+            return Ok(());
+        }
+        idempotency::refuse_tried_elsewhere(headers)
+    }
+
     /// Reserves the memory of the key, if the response to the write shows it.
     async fn reserve_view(&self, write: &EventualWrite) -> Result<Option<Reservation>, HttpError> {
         let bytes = if write.return_view { self.namespace.view_bytes_max() } else { 0 };

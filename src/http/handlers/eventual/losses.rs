@@ -119,7 +119,7 @@ pub(crate) async fn totals(
     Ok(eventual.read(json(StatusCode::OK, &totals), &eventual.namespace.vector()))
 }
 
-/// Lists requests with an `Idempotency-Key` that took effect at more than one node.
+/// Lists requests with an `Idempotency-Key` that more than one node has executed.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/conflicts/duplicates", operation_id = "list_duplicates",
     tag = "eventual",
     responses((status = 200, description = "A page of those that this node has found",

@@ -19,6 +19,7 @@ use super::field_types::field_types;
 use super::{EventualRequest, read_query, render};
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use crate::request::error::HttpError;
+use crate::request::idempotency;
 use crate::request::json_text::JsonText;
 use crate::request::key_selection::{range_of, text_or_64};
 use crate::request::memory::hold;
@@ -31,7 +32,9 @@ use crate::request::parse::accept::Accept;
 use crate::request::response_headers::with_origin;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::{DataType, Vector};
-use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
+use tetrarch_service::eventual::{
+    DeletedRange, EventualScanItem, EventualScanPage, EventualScanRequest,
+};
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::overload::STREAM_WAIT_MAX;
 use tetrarch_service::{Session, UserPermit};
@@ -231,12 +234,15 @@ pub(crate) async fn delete(
     parts: &Parts,
 ) -> Result<Response, HttpError> {
     let range = prefix_to_delete(parts)?;
-    crate::request::idempotency::refuse_tried_elsewhere(&parts.headers)?;
-    let key = crate::request::idempotency::key_of(parts, b"")?;
-    let context = eventual.request_ctx.context_with_idempotency(key);
-    let (deleted, vector) = eventual.namespace.delete_range(range, &context).await?;
+    let context = eventual.request_ctx.context_with_idempotency(idempotency::key_of(parts, b"")?);
+    // A deletion cannot be taken back, and the other node may still execute it.
+    if !eventual.namespace.has_begun(&context)? {
+        idempotency::refuse_tried_elsewhere(&parts.headers)?;
+    }
+    let DeletedRange { deleted, vector, replayed } =
+        eventual.namespace.delete_range(range, &context).await?;
     let response = json(StatusCode::OK, &PrefixDeleted { deleted });
-    Ok(eventual.with_vector_headers(response, &vector, &vector, false))
+    Ok(eventual.with_vector_headers(response, &vector, &vector, replayed))
 }
 
 const _: () = assert!(SCAN_LIMIT_DEFAULT <= SCAN_LIMIT_MAX, "a stream's pages are pages");

@@ -31,7 +31,7 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
     .min(1)
     .max(IDEMPOTENCY_KEY_BYTES_MAX as u64);
 pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere").describe(
-    "`?1`: another node may have executed it; eventual namespaces replay a PATCH, or return 504.",
+    "`?1`: another node may have executed it. An eventual namespace that could not take a duplicate back returns 504.",
 );
 pub(super) const BATCH_DEADLINE: Parameter = header("KV-Batch-Deadline")
     .describe("Times of the nodes' monotonic clocks, after which no write enters a log.")

@@ -83,7 +83,7 @@ pub(crate) const SINGLE_GROUP: QueryParameter<bool> = flag("single_group")
 // Scans and watches.
 pub(crate) const REVERSE: QueryParameter<bool> = flag("reverse").describe("`1`: in reverse order.");
 pub(crate) const SNAPSHOT: QueryParameter<bool> = flag("snapshot")
-    .describe("`1`: shows one state of all groups, with each transaction whole or not at all.");
+    .describe("`1`: reads all groups at one instant, which keeps separate writes in their order.");
 pub(crate) const DEADLINES: QueryParameter<bool> = flag("deadlines").describe(
     "`1`: each value with a TTL or lease has `expires_at_ms` and `ttl_ms`. Eventual namespaces always give the first.",
 );
@@ -162,6 +162,9 @@ pub(crate) const SALT: QueryParameter<String> = text("salt")
     .pattern("^[A-Za-z0-9]+$");
 pub(crate) const EXTENDED: QueryParameter<bool> = flag("extended").describe(
     "`1`: the file has the lengths of TTLs and the records of counter resets. Older releases cannot import these.",
+);
+pub(crate) const REQUESTS: QueryParameter<bool> = flag("requests").describe(
+    "`1`: a file of rows has the idempotency records of its writes. Older releases cannot import these.",
 );
 pub(crate) const KNOWN_TIME: QueryParameter<bool> = flag("known_time")
     .describe("`1`: a node that does not know the cluster time responds with 503.");

@@ -154,7 +154,7 @@ sets! {
     CONFLICT_TOTALS for "get_conflict_totals" => [query::PREFIX, query::PREFIX64];
     PASS for "ask_pass" => [query::FROM];
     VECTOR for "get_vector" => [query::NODE];
-    EXPORT for "export_copy" => [query::SINCE_VECTOR, query::NODE, query::EXTENDED];
+    EXPORT for "export_copy" => [query::SINCE_VECTOR, query::NODE, query::EXTENDED, query::REQUESTS];
     IMPORT for "import_copy" => [query::NEW, query::SAME, query::DIFFERENT];
     ROUTE for "get_route" => [query::NAMESPACE, query::KEY.required()];
     CLUSTER for "get_cluster" => [query::LINEARIZABLE];

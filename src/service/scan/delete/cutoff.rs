@@ -43,7 +43,7 @@ struct Notes {
     key: IdempotencyKey,
 }
 
-fn key_of_count(key: &IdempotencyKey) -> IdempotencyKey {
+pub(crate) fn key_of_count(key: &IdempotencyKey) -> IdempotencyKey {
     key.part("deleted", 0)
 }
 

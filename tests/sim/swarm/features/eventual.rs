@@ -1,5 +1,7 @@
-//! Eventual namespaces of all types keep their writes and converge, and a corrected clock stops
-//! mattering.
+//! Eventual namespaces of all types keep their writes and converge, a retry at another node counts once, and a
+//! corrected clock stops mattering.
+
+mod retries;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,6 +10,7 @@ use async_trait::async_trait;
 use serde_json::json;
 use tokio::time::sleep;
 
+use self::retries::Retries;
 use super::{Feature, Step};
 use crate::simulation::call::Call;
 use crate::simulation::faults::isolate;
@@ -21,12 +24,16 @@ const LATER: Duration = Duration::from_millis(1_100);
 /// The key to which all nodes write.
 const CONTESTED: &str = "/v1/ns/contested/keys/key";
 
-struct Eventual(Rc<Ledger>);
+struct Eventual {
+    ledger: Rc<Ledger>,
+    retries: Retries,
+}
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     user.create(&json!({"name": "contested", "mode": "eventual", "type": "lww"})).await?;
     let data_type = *pick(&mut user.rng(), &TYPES);
-    Ok(Rc::new(Eventual(Ledger::eventual(user, data_type, data_type).await?)))
+    let ledger = Ledger::eventual(user, data_type, data_type).await?;
+    Ok(Rc::new(Eventual { ledger, retries: Retries::set_up(user).await? }))
 }
 
 /// Lets a node write while it is cut off, and another one later. All must show the later write.
@@ -74,25 +81,28 @@ impl Feature for Eventual {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let busy_site = user.world.lost_disk.lock().busy_site;
         if let Some((node, _)) = busy_site {
-            return self.0.add(user, node, 1).await;
+            return self.ledger.add(user, node, 1).await;
         }
-        user.send(user.node(), &Call::put(CONTESTED, &user.fresh("value"))).await;
+        let contested = Call::put(CONTESTED, &user.fresh("value"));
+        tokio::join!(user.send(user.node(), &contested), self.retries.step(user));
         match user.rng().u8(0..3) {
-            0 => self.0.add(user, user.node(), 2).await,
-            _ => self.0.write(user).await,
+            0 => self.ledger.add(user, user.node(), 2).await,
+            _ => self.ledger.write(user).await,
         }
     }
 
     async fn check(&self, user: &User) -> Verdict {
-        self.0.rescue(user).await?;
-        self.0.check_everywhere(user, self.0.data_type).await?;
+        self.ledger.rescue(user).await?;
+        self.ledger.check_everywhere(user, self.ledger.data_type).await?;
+        self.retries.check(user).await?;
         let members = user.world.living_members();
         let had_wrong_clock = |id: &&u64| user.world.plan.has_wrong_clock(**id);
         for first in members.iter().filter(had_wrong_clock) {
             let second = members.iter().find(|id| *id != first).unwrap_or(first);
             later_write_wins(user, *first, *second).await?;
         }
-        converges(user, self.0.data_type).await?;
+        converges(user, self.ledger.data_type).await?;
+        converges(user, retries::NAMESPACE).await?;
         converges(user, "contested").await
     }
 }

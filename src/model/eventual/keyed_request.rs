@@ -1,0 +1,163 @@
+//! What a replica of an eventual namespace remembers of a request with an idempotency key: the writes made for it.
+//!
+//! A node cannot recognise the retry of a write that it has not received, so several nodes may *execute* one request.
+//! The later executions are *duplicates*, which a further write [takes back](super::take_back). All these writes
+//! carry the hashes of the idempotency key and of the request, so every replica collects the same list.
+//!
+//! Promises: release 0.6.0 applies and relays these operations unchanged. An addition has its amount in
+//! `Put::write_count`, which no release reads for a counter. A take-back begins with an empty change.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::cell::Content;
+use super::dot::{Dot, Hlc};
+use super::limits::{EXECUTION_FIELDS_BYTES_MAX, REQUEST_WRITES_MAX};
+use super::op::{CellChange, Field, Op, OpKind};
+use crate::codec;
+
+/// The bytes of a field beside those of its names.
+const FIELD_OVERHEAD_BYTES: usize = 8;
+
+/// A request with an idempotency key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyedRequest {
+    /// The hash of the idempotency key.
+    pub hash: u64,
+    /// The hash of the request.
+    pub body: u64,
+    /// The key that it writes.
+    pub key: Bytes,
+    /// Its writes, the oldest first.
+    pub writes: Vec<RequestWrite>,
+}
+
+/// One write for a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestWrite {
+    /// Its id.
+    pub dot: Dot,
+    /// Its timestamp.
+    pub hlc: Hlc,
+    /// What it has added to each counter. Empty for the writes of releases up to 0.6.0.
+    pub additions: Vec<(Field, i64)>,
+    /// Why it was made.
+    pub purpose: WritePurpose,
+}
+
+/// Why a write was made. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WritePurpose {
+    /// It has executed the request.
+    Execution {
+        /// A hash of the cells that it has changed, and of the versions that it has removed from them.
+        footprint: u64,
+        /// The cells in which it has put anything but an addition; `None` if they are too many to list.
+        fields: Option<Vec<Field>>,
+    },
+    /// It has taken back a duplicate.
+    TakeBack {
+        /// The executions of which it has removed versions.
+        removed: Vec<Dot>,
+    },
+}
+
+impl KeyedRequest {
+    /// Returns the request with only this operation, if that has an idempotency key.
+    pub fn of(op: &Op) -> Option<Self> {
+        let OpKind::Write { key, changes, idempotency_key } = &op.kind else { return None };
+        let (hash, body) = (*idempotency_key)?;
+        let additions = changes.iter().filter_map(addition).collect();
+        let purpose = match changes.first() == Some(&CellChange::default()) {
+            true => WritePurpose::TakeBack { removed: removed_values(changes) },
+            false => WritePurpose::Execution {
+                footprint: footprint(changes),
+                fields: fields_with_values(changes),
+            },
+        };
+        let write = RequestWrite { dot: op.dot, hlc: op.hlc, additions, purpose };
+        Some(Self { hash, body, key: key.clone(), writes: vec![write] })
+    }
+
+    /// Adds a write. Returns false if it is known, or if the list is full.
+    pub fn add(&mut self, write: RequestWrite) -> bool {
+        if self.is_full() || self.writes.iter().any(|known| known.dot == write.dot) {
+            return false;
+        }
+        let is_older = |known: &RequestWrite| (known.hlc, known.dot) < (write.hlc, write.dot);
+        self.writes.insert(self.writes.partition_point(is_older), write);
+        true
+    }
+
+    /// Returns whether no further write can be listed.
+    pub(super) const fn is_full(&self) -> bool {
+        self.writes.len() >= REQUEST_WRITES_MAX
+    }
+
+    /// Returns the executions, the oldest first.
+    pub fn executions(&self) -> impl Iterator<Item = &RequestWrite> {
+        self.writes.iter().filter(|write| write.is_execution())
+    }
+
+    /// Returns whether more than one node has executed the request.
+    pub fn has_duplicates(&self) -> bool {
+        self.executions().nth(1).is_some()
+    }
+}
+
+impl RequestWrite {
+    /// Returns whether it has executed the request.
+    pub const fn is_execution(&self) -> bool {
+        matches!(self.purpose, WritePurpose::Execution { .. })
+    }
+
+    /// Returns what it has added to a counter, if it says so.
+    pub(super) fn amount(&self, counter: &Field) -> Option<i64> {
+        self.additions.iter().find(|(field, _)| field == counter).map(|(_, amount)| *amount)
+    }
+
+    /// Returns whether two executions have changed the same cells, and removed the same versions.
+    pub(super) fn is_interchangeable_with(&self, other: &Self) -> bool {
+        let footprint = |write: &Self| match write.purpose {
+            WritePurpose::Execution { footprint, .. } => Some(footprint),
+            WritePurpose::TakeBack { .. } => None,
+        };
+        footprint(self) == footprint(other)
+    }
+}
+
+fn addition(change: &CellChange) -> Option<(Field, i64)> {
+    let put = change.put.as_ref().filter(|put| matches!(put.content, Content::Counter(_)))?;
+    (put.write_count != 0).then(|| (change.field.clone(), put.write_count.cast_signed()))
+}
+
+fn removed_values(changes: &[CellChange]) -> Vec<Dot> {
+    let removals = changes.iter().filter(|change| change.put.is_none());
+    let removed = removals.flat_map(|change| &change.removes);
+    let mut dots: Vec<Dot> = removed.map(|removed| removed.dot).collect();
+    dots.sort_unstable();
+    dots.dedup();
+    dots
+}
+
+fn footprint(changes: &[CellChange]) -> u64 {
+    let mut hash = Xxh3::new();
+    // Subtotals differ between nodes, and are taken back by their amounts.
+    for change in changes.iter().filter(|change| addition(change).is_none()) {
+        hash.update(&codec::encode_whole(&(&change.field, &change.removes), 64));
+    }
+    hash.digest()
+}
+
+fn fields_with_values(changes: &[CellChange]) -> Option<Vec<Field>> {
+    let puts_value = |change: &&CellChange| {
+        let content = change.put.as_ref().map(|put| &put.content);
+        content.is_some_and(|content| content.is_value() || *content == Content::Element)
+    };
+    let fields = changes.iter().filter(puts_value).map(|change| &change.field);
+    let bytes_of =
+        |field: &Field| FIELD_OVERHEAD_BYTES + field.path.iter().map(Bytes::len).sum::<usize>();
+    let bytes: usize = fields.clone().map(bytes_of).sum();
+    (bytes <= EXECUTION_FIELDS_BYTES_MAX).then(|| fields.cloned().collect())
+}
