@@ -236,7 +236,8 @@ impl EtcdCopy<'_> {
         if self.copied.later_revisions == 0 {
             return Ok(());
         }
-        let (mut now, mut pages) = (Versions::new(), pin!(read::key_pages(self.source, revision)));
+        // With the values: a server may answer `keys_only` from an index that lacks the leases.
+        let (mut now, mut pages) = (Versions::new(), pin!(read::pages(self.source, revision)));
         while let Some(keys) = pages.try_next().await? {
             add_versions(&mut now, &keys);
         }

@@ -85,22 +85,11 @@ pub(super) fn pages(
     etcd: &EtcdClient,
     revision: u64,
 ) -> impl Stream<Item = Result<Vec<KeyValue>, Status>> {
-    pages_of(etcd, RangeRequest { revision: revision.cast_signed(), ..all_keys() })
-}
-
-/// Returns all keys of a revision, without their values.
-pub(super) fn key_pages(
-    etcd: &EtcdClient,
-    revision: u64,
-) -> impl Stream<Item = Result<Vec<KeyValue>, Status>> {
-    pages_of(etcd, RangeRequest { revision: revision.cast_signed(), keys_only: true, ..all_keys() })
-}
-
-fn pages_of(
-    etcd: &EtcdClient,
-    range: RangeRequest,
-) -> impl Stream<Item = Result<Vec<KeyValue>, Status>> {
-    let first = RangeRequest { limit: *ETCD_PAGE_KEYS.start(), ..range };
+    let first = RangeRequest {
+        limit: *ETCD_PAGE_KEYS.start(),
+        revision: revision.cast_signed(),
+        ..all_keys()
+    };
     stream::try_unfold(Some(first), move |request| async move {
         let Some(request) = request else { return Ok(None) };
         let page = call(etcd, &request).await?;
