@@ -88,6 +88,9 @@ pub const COMMAND_REST_MAX: Duration = Duration::from_secs(1);
 /// How long a command may take to reset the terminal before Ctrl-Z stops it anyway.
 pub const COMMAND_SUSPEND_MAX: Duration = Duration::from_millis(500);
 
+/// How long before the end of its lock a command is killed, at most. Less with a lease of under 5 s.
+pub const COMMAND_KILL_MARGIN_MAX: Duration = Duration::from_millis(250);
+
 /// How long killed processes may take to end before they are reported to the user. The lock is held
 /// until they have ended, however long that takes: no other client may begin beside them.
 pub const COMMAND_KILL_NOTE_AFTER: Duration = Duration::from_secs(5);

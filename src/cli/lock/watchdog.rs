@@ -37,12 +37,9 @@ const CLOCK: SystemClock = SystemClock::SHARED;
 /// The divisor of the lease's time to live that limits [`kill_margin`].
 const MARGIN_PART: u32 = 20;
 
-/// The most of that margin.
-const MARGIN_MAX: Duration = Duration::from_millis(250);
-
 /// Returns how long before the end of the lock the watchdog kills: finding and ending the processes takes time.
 pub(super) fn kill_margin(guard: &LockGuard) -> Duration {
-    MARGIN_MAX.min(guard.ttl() / MARGIN_PART)
+    limits::COMMAND_KILL_MARGIN_MAX.min(guard.ttl() / MARGIN_PART)
 }
 
 /// All that the watchdog knows. `lock` sends it as a line of JSON after each change.
