@@ -485,3 +485,9 @@ fn scenarios_find(detections: &[Detection]) {
     }
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
+
+#[test]
+fn swarm_finds_falling_tokens_and_lost_settings() {
+    plans_find("successors", "successor-lacks-floor", |_| true, "the fencing token");
+    plans_find("switches", "switch-drops-settings", |_| true, "a setting is lost");
+}

@@ -26,6 +26,7 @@ const DRAWN_LAST: &[&str] = &[
     features::feeds::NAME,
     features::siblings::NAME,
     features::late_batches::NAME,
+    features::successors::NAME,
     features::DRAINS,
     features::OVERLOAD,
     features::COPIES,
@@ -183,6 +184,7 @@ fn add_companions(plan: &mut Plan) {
     for (feature, companion) in [
         ("verify", features::DRAINS),
         ("locks", features::OVERLOAD),
+        ("locks", features::successors::NAME),
         ("exports", features::COPIES),
         ("switches", features::QUOTAS),
         ("scans", features::HISTORY),

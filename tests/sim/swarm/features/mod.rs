@@ -25,6 +25,7 @@ mod resharding;
 mod scans;
 pub mod siblings;
 mod sites;
+pub mod successors;
 mod switches;
 mod transactions;
 mod ttls;
@@ -119,7 +120,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     copy_oracle,
     quotas,
     homes,
-    late_batches
+    late_batches,
+    successors
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

@@ -1,5 +1,5 @@
 //! Switches of the mode end, keep every acknowledged write, and let no repeated one count twice. No
-//! linearizable write accepts a context from before a switch.
+//! linearizable write accepts a context from before a switch. The settings stay, and fencing tokens rise.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,7 +9,8 @@ use async_trait::async_trait;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{Feature, REFUSED_CONTEXTS, Step};
+use super::successors::LastToken;
+use super::{Feature, HOMES, REFUSED_CONTEXTS, Step};
 use crate::simulation::call::Call;
 use crate::simulation::plan::pick;
 use crate::simulation::request::RequestOutcome;
@@ -18,8 +19,12 @@ use crate::simulation::swarm::user::{RETRY, User, Verdict, ensure};
 
 const NAME: &str = "switched";
 const PATH: &str = "/v1/namespaces/switched";
+const HISTORY: &str = "7m";
+const QUOTA: u64 = 1 << 30;
 
 struct Switches {
+    layout: &'static str,
+    token: LastToken,
     ledger: Rc<Ledger>,
     /// The last context that a scan has returned. That of an `lww` key names a version, that of a counter none.
     context: RefCell<Option<String>>,
@@ -28,14 +33,25 @@ struct Switches {
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     // The writes of these types are the same requests in both modes.
     let data_type = *pick(&mut user.rng(), &["lww", "counter"]);
-    let ledger = Ledger::create(user, json!({"name": NAME, "layout": "spread"}), data_type).await?;
-    Ok(Rc::new(Switches { ledger, context: RefCell::default() }))
+    // An ordered namespace would get a home, which cannot switch.
+    let can_be_ordered = !user.world.plan.features.contains(&HOMES);
+    let layout = if can_be_ordered && user.rng().bool() { "ordered" } else { "spread" };
+    let settings = json!({"name": NAME, "layout": layout, "history": HISTORY, "quota": QUOTA});
+    let ledger = Ledger::create(user, settings, data_type).await?;
+    Ok(Rc::new(Switches {
+        layout,
+        token: LastToken::default(),
+        ledger,
+        context: RefCell::default(),
+    }))
 }
 
 impl Switches {
     async fn switch(&self, user: &User) -> Verdict<Step> {
         sleep(Duration::from_millis(user.rng().u64(300..3_000))).await;
-        let order = match user.decide(&Call::get(PATH)).await?.json()["mode"].as_str() {
+        let namespace = user.decide(&Call::get(PATH)).await?.json();
+        ensure!(namespace["quota"] == QUOTA, "a setting is lost: {namespace}");
+        let order = match namespace["mode"].as_str() {
             Some("eventual") => {
                 let scan = Call::get(&format!("/v1/ns/{NAME}/keys?limit=1"));
                 let page = user.try_at(user.node(), &scan).await.map(|page| page.json());
@@ -44,7 +60,12 @@ impl Switches {
                 }
                 json!({"to": "linearizable"})
             }
-            _ => json!({"to": "eventual", "type": self.ledger.data_type}),
+            _ => {
+                let is_kept = namespace["layout"] == self.layout && namespace["history"] == HISTORY;
+                ensure!(is_kept, "a setting is lost: {namespace}");
+                self.token.take_next(user, NAME).await?;
+                json!({"to": "eventual", "type": self.ledger.data_type})
+            }
         };
         let path = format!("{PATH}/switch");
         let job = match user.try_at(user.node(), &Call::post(&path, &order)).await {
