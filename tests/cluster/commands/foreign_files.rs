@@ -49,6 +49,9 @@ const OTHER_NAMES: &[&str] = &[
 /// What programs add to the name of a file, for a temporary or an older one.
 const SUFFIXES: [&str; 5] = ["part", "new", "tmp", "html.new", "bak"];
 
+/// What a founder prints in place of running, for as long as its backup location is a file.
+const UNUSABLE_LOCATION: &str = "creates no cluster before it can use the backup location";
+
 /// The runs of one argument.
 struct Trial<'a> {
     subject: &'a Subject,
@@ -176,7 +179,9 @@ impl Trial<'_> {
             created.extend(list(watched).difference(&before).cloned());
             let is_far_enough = match until {
                 Until::Exit => false,
-                Until::Prints(text) => output().contains(text),
+                Until::Prints(text) => {
+                    output().contains(text) || output().contains(UNUSABLE_LOCATION)
+                }
                 Until::NodeRuns => created.iter().any(|entry| entry.ends_with("identity")),
             };
             if status.is_some() || is_far_enough { Ok(status) } else { Err(output()) }
