@@ -51,6 +51,7 @@ use tetrarch_runtime::{CollectBTree, Instant, boxed};
 pub use delete::RangeDeleted;
 pub use range::KeyRange;
 pub use short_cursor::CursorCapacity;
+pub(crate) use start::ScanOpener;
 pub use stream::ScanStream;
 
 /// A scan: its keys, and the form of the result.
@@ -177,8 +178,8 @@ impl Service {
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
-            let OpenScan { mut merge, mut memory, view_ms } =
-                self.open_scan(&scan, limit, cursor, context).await?;
+            let opener = ScanOpener { service: self, scan: &scan, hint: limit, context };
+            let OpenScan { mut merge, mut memory, view_ms } = opener.open(cursor).await?;
             let (mut items, is_whole) = merge.take_buffered(limit);
             if !is_whole {
                 let bytes = merge.bytes_max(limit, SCAN_PAGE_BYTES_MAX);
@@ -234,7 +235,8 @@ impl Service {
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
-            let OpenScan { merge, memory, .. } = self.open_scan(&scan, 0, None, context).await?;
+            let opener = ScanOpener { service: self, scan: &scan, hint: 0, context };
+            let OpenScan { merge, memory, .. } = opener.open(None).await?;
             drop(memory);
             let (start, is_fixed) =
                 (merge.cut(), merge.has_view() && request.read == ReadMode::Linearizable);

@@ -50,88 +50,96 @@ impl OpenScan {
     }
 }
 
-impl Service {
-    /// Opens a scan from its first key or from a cursor.
-    pub(super) async fn open_scan(
-        &self,
-        scan: &Scan<'_>,
-        hint: usize,
-        cursor: Option<&str>,
-        context: &Context,
-    ) -> Result<OpenScan, ServiceError> {
-        let now_ms = self.env().clock.wall_ms();
+/// Opens a scan for a request.
+#[derive(Clone, Copy)]
+pub(crate) struct ScanOpener<'a> {
+    pub(crate) service: &'a Service,
+    pub(crate) scan: &'a Scan<'a>,
+    /// The approximate number of requested items.
+    pub(crate) hint: usize,
+    pub(crate) context: &'a Context,
+}
+
+impl ScanOpener<'_> {
+    /// Opens the scan from its first key or from a cursor.
+    pub(super) async fn open(self, cursor: Option<&str>) -> Result<OpenScan, ServiceError> {
+        let Self { service, scan, hint, context } = self;
+        let now_ms = service.env().clock.wall_ms();
         let (merge, view_ms) = if let Some(text) = cursor {
             scan.resume(text, hint, context.deadline).boxed().await?
         } else if scan.request.snapshot {
             let range = scan.request.range.row_bounds(scan.namespace.id);
-            let view = self.snapshot(scan.namespace, &range, context).boxed().await?;
+            let view = service.snapshot(scan.namespace, &range, context).boxed().await?;
             (scan.merge_of_cut(&view.into(), hint), now_ms)
         } else if scan.request.read == ReadMode::Linearizable {
-            return self.open_linearizable(scan, &scan.groups(), hint, context).await;
+            return self.open_linearizable(&scan.groups()).await;
         } else {
             (scan.merge(ScanStart::Now(scan.seen(&scan.groups(), context)), hint), now_ms)
         };
-        self.open_merge(merge, view_ms, context).await
+        self.open_merge(merge, view_ms).await
     }
 
     /// Reads the first pages of a merge that needs no read index.
-    async fn open_merge(
-        &self,
-        merge: MergeScan,
-        view_ms: u64,
-        context: &Context,
-    ) -> Result<OpenScan, ServiceError> {
-        let memory = self.reserve_for_scan(FIRST_PAGES_BYTES_MAX, context).await?;
+    async fn open_merge(self, merge: MergeScan, view_ms: u64) -> Result<OpenScan, ServiceError> {
+        let Self { service, context, .. } = self;
+        let memory = service.reserve_for_scan(FIRST_PAGES_BYTES_MAX, context).await?;
         let open = OpenScan { merge, memory, view_ms };
         let Some(query) = open.merge.first_query() else { return Ok(open) };
-        Ok(open.begin_with(self.coordinator.first_pages(query, false, context.deadline).await))
+        Ok(open.begin_with(service.coordinator.first_pages(query, false, context.deadline).await))
     }
 
-    /// Opens a scan of one group, or of all groups of its namespace, in a linearizable view.
+    /// Opens the scan of one group, or of all groups of its namespace, in a linearizable view.
     pub(crate) async fn open_linearizable(
-        &self,
-        scan: &Scan<'_>,
+        self,
         groups: &[GroupId],
-        hint: usize,
-        context: &Context,
     ) -> Result<OpenScan, ServiceError> {
-        let view_ms = self.env().clock.wall_ms();
+        let Self { service, scan, hint, context } = self;
+        let memory = service.reserve_for_scan(FIRST_PAGES_BYTES_MAX, context).await?;
+        let view_ms = service.env().clock.wall_ms();
         let mut committed = scan.seen(groups, context);
         for (group, index) in &mut committed {
             *index = self.known_commit(*group).max(*index);
         }
+        let open = OpenScan { merge: scan.linearizable_merge(committed, hint), memory, view_ms };
         let may_tear = groups.len() > 1
             && scan.namespace.is_always_recorded
             && !planted::active(Bug::ScanTearsTransactions);
         // The replicas of an older release do not look for transactions.
-        let is_local = |group: &GroupId| self.coordinator.groups.hosts(*group);
+        let is_local = |group: &GroupId| service.coordinator.groups.hosts(*group);
         if !may_tear || scan.allows(Feature::WholeScans) || groups.iter().all(is_local) {
-            let memory = self.reserve_for_scan(FIRST_PAGES_BYTES_MAX, context).await?;
-            let mut open =
-                OpenScan { merge: scan.linearizable_merge(committed, hint), memory, view_ms };
             let Some(query) = open.merge.first_query() else { return Ok(open) };
-            let pages = self.coordinator.first_pages(query, true, context.deadline).await;
+            let pages = service.coordinator.first_pages(query, true, context.deadline).await;
             if pages.len() == groups.len() {
                 return Ok(open.begin_with(pages));
             }
             if !may_tear {
-                let answered: SnapshotPosition =
-                    pages.into_iter().map(|(group, page)| (group, page.at)).collect_btree();
-                open.memory.resize(0);
-                let mut others = open.merge.view();
-                others.retain(|group, _| !answered.contains_key(group));
-                open.merge.require(&answered);
-                open.merge.require(&scan.read_indexes(others, context).boxed().await?);
-                return Ok(open);
+                return self.open_each_group(open, pages).boxed().await;
             }
         }
-        let cut = self.cut_for_scan(scan, context).boxed().await?;
-        self.open_merge(scan.merge_of_cut(&cut, hint), view_ms, context).boxed().await
+        drop(open);
+        let cut = self.whole_view().boxed().await?;
+        self.open_merge(scan.merge_of_cut(&cut, hint), view_ms).boxed().await
+    }
+
+    /// Lets a merge read each group by itself, after only some have sent their linearizable pages.
+    async fn open_each_group(
+        self,
+        mut open: OpenScan,
+        pages: FirstPages,
+    ) -> Result<OpenScan, ServiceError> {
+        let answered: SnapshotPosition =
+            pages.into_iter().map(|(group, page)| (group, page.at)).collect_btree();
+        open.memory.resize(0);
+        let mut others = open.merge.view();
+        others.retain(|group, _| !answered.contains_key(group));
+        open.merge.require(&answered);
+        open.merge.require(&self.scan.read_indexes(others, self.context).await?);
+        Ok(open)
     }
 
     /// Returns an index that a group has committed, without a request.
-    fn known_commit(&self, group: GroupId) -> u64 {
-        let groups = &self.coordinator.groups;
+    fn known_commit(self, group: GroupId) -> u64 {
+        let groups = &self.service.coordinator.groups;
         if groups.hosts(group) {
             return *groups.applied_watch(group).borrow();
         }
@@ -139,19 +147,16 @@ impl Service {
     }
 
     /// Returns a view of all groups with whole transactions, and with all that has committed.
-    async fn cut_for_scan(
-        &self,
-        scan: &Scan<'_>,
-        context: &Context,
-    ) -> Result<CausalCut, ServiceError> {
+    async fn whole_view(self) -> Result<CausalCut, ServiceError> {
+        let Self { service, scan, context, .. } = self;
         let namespace = scan.namespace;
-        let catalog = self.query_context.catalog_at(namespace.epoch, context.deadline).await?;
+        let catalog = service.query_context.catalog_at(namespace.epoch, context.deadline).await?;
         if catalog.last_unmarked(namespace.id).is_some() {
-            let mut from = self.indexes(&namespace.groups, context).await?;
+            let mut from = service.indexes(&namespace.groups, context).await?;
             for (group, seen) in scan.seen(&namespace.groups, context) {
                 from.entry(group).and_modify(|index| *index = seen.max(*index));
             }
-            let cut = self.causal_cut(namespace, from, context).await?;
+            let cut = service.causal_cut(namespace, from, context).await?;
             if !namespace.covers(&cut.at) {
                 return Err(ErrorKind::Resharded.into());
             }
@@ -163,7 +168,7 @@ impl Service {
         }
         // A snapshot needs neither control records nor late finishes, but may hold back the writes for a moment.
         let range = scan.request.range.row_bounds(namespace.id);
-        Ok(self.snapshot_of_rows(namespace, &range, context).await?.into())
+        Ok(service.snapshot_of_rows(namespace, &range, context).await?.into())
     }
 }
 

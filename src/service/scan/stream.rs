@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::merge::{MergeScan, edge_of};
-use super::start::OpenScan;
+use super::start::{OpenScan, ScanOpener};
 use super::{Item, Scan, ScanRequest, item};
 use crate::error::{ErrorKind, ServiceError};
 use crate::history::deadlines::Deadlines;
@@ -58,8 +58,8 @@ impl Service {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let query_context = Arc::clone(&self.query_context);
             let scan = Scan { query_context: &query_context, namespace: &namespace, request };
-            let OpenScan { merge, memory, view_ms } =
-                self.open_scan(&scan, usize::MAX, None, context).await?;
+            let opener = ScanOpener { service: self, scan: &scan, hint: usize::MAX, context };
+            let OpenScan { merge, memory, view_ms } = opener.open(None).await?;
             let budget = self.memory().clone();
             let mut stream = ScanStream {
                 query_context,

@@ -18,7 +18,7 @@ use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{ChangesQuery, ReplicaReadError, RowFields, read_changes, scan_error};
 use crate::scan::merge::MergeScan;
-use crate::scan::{Scan, ScanRequest};
+use crate::scan::{Scan, ScanOpener, ScanRequest};
 use crate::{Context, Service};
 
 /// The position of a new watch, the scan of its initial state, and the memory of the rows that the
@@ -139,7 +139,8 @@ impl WatchStart<'_> {
         let Self { service, namespace, context, .. } = *self;
         let keys = ScanRequest { fields: RowFields::Keys, ..scan_of(&self.request.range) };
         let scan = Scan { query_context: &service.query_context, namespace, request: &keys };
-        let open = Box::pin(service.open_linearizable(&scan, &namespace.groups, 0, context)).await;
+        let opener = ScanOpener { service, scan: &scan, hint: 0, context };
+        let open = Box::pin(opener.open_linearizable(&namespace.groups)).await;
         let merge = open.map_err(lost_view)?.merge;
         Ok((Position::after(merge.cut()), merge.epoch()))
     }

@@ -11,6 +11,7 @@ mod merged;
 mod released_at_home;
 mod successors;
 mod ttls;
+mod whole_scans;
 
 use std::path::{Path, PathBuf};
 
@@ -158,6 +159,7 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
             run_commands_in_mixed_cluster(&cluster, node, to.is_none()).await;
         }
     }
+    whole_scans::assert_total_before_finalization(&cluster, total).await;
     successors::assert_switch_is_refused(&cluster).await;
     finalize_and_drain(&cluster, lacks_drains).await;
     successors::assert_settings_stay_and_tokens_rise(&cluster).await;

@@ -119,7 +119,7 @@ impl Follower<'_> {
         loop {
             let (is_busy, is_late) = (self.poll(0).await?, Instant::now() >= until);
             if !is_busy {
-                let stored = super::scan(self.api, self.node, self.keys).await;
+                let stored = super::scans::snapshot(self.api, self.node, self.keys).await;
                 if stored.outcome != OperationOutcome::Ok {
                     return Err("no-scan".to_owned());
                 } else if is_late || stored.value == self.mirror.balances() {
