@@ -381,6 +381,11 @@ fn swarm_finds_an_expiry_by_one_wrong_clock() {
 }
 
 #[test]
+fn swarm_finds_a_scan_with_half_a_transfer() {
+    feature_finds("transactions", "scan-tears-transactions", |_| true, "half a transfer");
+}
+
+#[test]
 fn swarm_finds_a_key_that_expires_early() {
     feature_finds("ttls", "ttl-indexed-early", |_| true, "ended before");
 }
