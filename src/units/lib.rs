@@ -46,7 +46,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
 
 /// Refuses a plain number other than zero, and returns any other text for [`parse_duration`] to judge.
 ///
-/// It guards each duration after which data is deleted: whoever means days by `7` must not get seconds.
+/// It guards each duration after which data is deleted: a user who means days by `7` must not get seconds.
 pub fn require_unit(text: &str) -> Result<&str, UnitError> {
     match one_unit(text, SECOND) {
         Some(_) if text.contains(|digit| matches!(digit, '1'..='9')) => Err(UnitError::NoUnit),

@@ -279,8 +279,8 @@ pub struct NamespaceDetails {
     /// The number of groups that hold it; 0 for an eventual namespace, which nodes hold without
     /// groups.
     pub groups: u64,
-    /// In the layouts `etcd` and `home-etcd`: the revision at which its last copy, restore or recovery began; 0 if it
-    /// had none.
+    /// In the layouts `etcd` and `home-etcd`: the revision at which it began after a deletion of its name, or at which
+    /// its last copy, restore or recovery began; otherwise 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub revision_floor: Option<u64>,
