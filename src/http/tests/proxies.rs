@@ -175,6 +175,30 @@ async fn eventual_patch_tried_elsewhere_with_a_key_is_made_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn patch_tried_elsewhere_is_only_replayed_before_finalization() {
+    let api = TestApi::of_both();
+    api.world.edit_catalog(|catalog| catalog.placement = None);
+    let (op, merge) = ("application/kv-op+json", "application/merge-patch+json");
+    for (name, media_type, patch) in [
+        ("counter", op, r#"{"add":1}"#),
+        ("set", op, r#"{"set_add":["a"]}"#),
+        ("map", merge, r#"{"a":1}"#),
+    ] {
+        let namespace = format!(r#"{{"name":"{name}","mode":"eventual","type":"{name}"}}"#);
+        assert_eq!(api.request("POST", "/v1/namespaces", namespace).await.status, 201);
+        let key = format!("/v1/ns/{name}/keys/k");
+        let retry =
+            [("content-type", media_type), ("idempotency-key", "i"), ("kv-tried-elsewhere", "?1")];
+        assert_eq!(api.with("PATCH", &key, &retry, patch).await.status, 504, "{name}");
+        assert_eq!(api.request("GET", &key, "").await.status, 404, "{name}");
+        let first = api.with("PATCH", &key, &retry[..2], patch).await;
+        let again = api.with("PATCH", &key, &retry, patch).await;
+        assert_eq!((again.status, again.header("kv-replayed")), (200, "?1"), "{name}");
+        assert_eq!(again.body, first.body);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn eventual_prefix_tried_elsewhere_is_only_replayed() {
     let api = both_modes().await;
     let (prefix, key) = ("/v1/ns/e/keys?prefix=p", "/v1/ns/e/keys/p1");
