@@ -199,6 +199,10 @@ impl<R: BufRead> Records<R> {
             return false;
         }
         let Some(header) = table::Header::parse(text) else { return false };
+        // The key `[key]` with the value `value` looks like a header too.
+        if self.table.as_ref().is_some_and(|first| !first.has_columns_of(&header)) {
+            return false;
+        }
         self.table = Some(header);
         true
     }

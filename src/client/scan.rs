@@ -260,7 +260,10 @@ impl Client {
                 } else if line.end {
                     break line.count.unwrap_or(seen);
                 } else {
-                    let item = Item::try_from(line.fields).map_err(|why| lines.cut_off(why))?;
+                    let mut item = Item::try_from(line.fields).map_err(|why| lines.cut_off(why))?;
+                    if let Item::Row(row) = &mut item && row.lease.is_none() {
+                        row.expires_at_ms = line.expires_at_ms;
+                    }
                     seen += 1;
                     yield (item, ItemExpiry { deadline_ms: line.expires_at_ms, ttl_ms: line.ttl_ms });
                 }

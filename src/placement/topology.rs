@@ -58,7 +58,11 @@ pub enum LinkMode {
 
 impl Topology {
     /// Checks the topology against the nodes of the cluster; the error says what to change.
-    pub(super) fn check(&self, nodes: &BTreeMap<NodeId, NodeEntry>) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// When it names another node, or its links are invalid.
+    pub fn check(&self, nodes: &BTreeMap<NodeId, NodeEntry>) -> Result<(), String> {
         let known = |node: &NodeId| match nodes.contains_key(node) {
             true => Ok(()),
             false => Err(format!("the topology names node {node}, which there is not")),

@@ -87,6 +87,7 @@ async fn saved_map_keeps_its_types_and_digits() {
     for (text, message) in [
         (r#"{"a":{"logins":5.5}}"#, "the field a.logins is a counter"),
         (r#"{"friends":[1]}"#, "the field friends is a set"),
+        (r#"{"friends":[]}"#, "keeps no empty set"),
         (r#"{"id":1,"id":2}"#, "the same name twice"),
     ] {
         save(&browser, text, message).await;

@@ -140,6 +140,11 @@ impl Header {
         is_header.then_some(Self { names, has_marks })
     }
 
+    /// Returns whether two headers name the same columns.
+    pub(crate) fn has_columns_of(&self, other: &Self) -> bool {
+        self.names == other.names
+    }
+
     /// Reads a row. Empty cells at its end may be left out, unless it lacks a line end too.
     pub(crate) fn row(&self, line: &[u8], has_line_end: bool) -> Result<Row, String> {
         let misquoted = "its quotation marks are misplaced or not closed";

@@ -362,3 +362,12 @@ async fn page_with_a_row_that_cannot_be_decoded_fails() {
         assert!(matches!(page, Err(ClientError::Strange { .. })), "{fields}: {page:?}");
     }
 }
+
+#[tokio::test]
+async fn streamed_row_has_the_expiry_of_an_eventual_value() {
+    let lines = [r#"{"key":"a","value":"v","expires_at_ms":7}"#, r#"{"end":true,"count":1}"#];
+    let (url, _script) = serve(vec![Step::Lines(lines.map(str::to_owned).into(), false)]).await;
+    let items = client(&[&url], 60_000).scan_stream("default", ScanRequest::default());
+    let items: Vec<Item> = items.try_collect().await.unwrap();
+    assert!(matches!(&items[..], [Item::Row(row)] if row.expires_at_ms == Some(7)), "{items:?}");
+}

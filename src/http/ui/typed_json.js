@@ -86,6 +86,7 @@ function* fieldChanges(before, after, types, parents = []) {
     const path = [...parents, name];
     const field = JSON.stringify(path);
     if (JSON.stringify(typed) === JSON.stringify(old)) continue;
+    if (type === "set" && JSON.stringify(typed) === "[]") throw `not saved: a map keeps no empty set. Leave the field ${path.join(".")} out`;
     if (typed === undefined) yield [field, { delete: true }];
     else if (type === "counter") yield [field, counterChange(old, typed, `the field ${path.join(".")}`)];
     else if (type === "set") yield [field, setChange(old, typed, `the field ${path.join(".")}`)];

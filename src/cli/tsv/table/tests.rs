@@ -83,10 +83,19 @@ fn damaged_rows_and_headers_are_refused() {
     }
 }
 
+#[test]
+fn record_that_looks_like_a_header_comes_back() {
+    let records = [("[key]", "value"), ("a", "=1+1")].map(|(key, value)| Record {
+        key: key.into(),
+        value: value.into(),
+        ..Record::default()
+    });
+    assert_eq!(import(export(&records).as_bytes(), InputFormat::Tsv).unwrap(), records);
+}
+
 /// Generates bytes with a meaning in this format or in a spreadsheet.
 fn tricky() -> impl Strategy<Value = Vec<u8>> {
-    let pieces =
-        "('|\"|=|\\+|-|@|\t|\n|\r| |,|;|%|41|0|1|a|é|\u{feff}|percent:|key|value|true){0,5}";
+    let pieces = "('|\"|=|\\+|-|@|\t|\n|\r| |,|;|%|41|0|1|a|é|\u{feff}|percent:|key|\\[key\\]|value|true){0,5}";
     prop_oneof![4 => pieces.prop_map(String::into_bytes), 1 => prop::collection::vec(any::<u8>(), 0..12)]
 }
 

@@ -141,6 +141,13 @@ async fn parse_switch(
     let topology = topology.map(topology::from_wire).transpose()?;
     let routes = state.service.newest_routes(&request_ctx.context()).await?;
     let earlier = routes.catalog.settings_for_switch(name, mode);
+    if topology.is_none()
+        && let Err(reason) = earlier.topology.check(&routes.catalog.nodes)
+    {
+        return Err(HttpError::invalid(format!(
+            "the namespace cannot get its earlier topology back ({reason}): name another one, such as mesh"
+        )));
+    }
     Ok(ModeSwitchTarget {
         mode,
         layout: layout.unwrap_or(earlier.layout),
