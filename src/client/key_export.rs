@@ -98,7 +98,8 @@ impl Client {
         Ok(newer)
     }
 
-    /// Reads keys of a linearizable namespace in one transaction, and returns them in the given order.
+    /// Reads keys of a linearizable namespace in one transaction, and returns them in the given order. Returns `None`
+    /// if one has left its lease before its deadline was read; [`Client::export`] still finds that in the history.
     ///
     /// # Errors
     ///
@@ -107,32 +108,31 @@ impl Client {
         &self,
         ns: &str,
         keys: &[Bytes],
-    ) -> Result<Vec<ExportedWithTtl>, ClientError> {
+    ) -> Result<Option<Vec<ExportedWithTtl>>, ClientError> {
         let names: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
         let rows = self.read_together(None, ns, &names).await?;
         let complete = async |key: &Bytes| match rows.get(key).cloned().flatten() {
-            None => Ok(Exported::Missing(key.clone()).into()),
-            Some(row) if row.lease.is_none() => Ok(Exported::Value(row, None).into()),
+            None => Ok(Some(Exported::Missing(key.clone()).into())),
+            Some(row) if row.lease.is_none() => Ok(Some(Exported::Value(row, None).into())),
             Some(row) => self.with_present_expiry(ns, row).await,
         };
-        try_join_all(keys.iter().map(complete)).await
+        Ok(try_join_all(keys.iter().map(complete)).await?.into_iter().collect())
     }
 
-    /// Adds the deadline of its key to a row. If the key has left the row's lease, returns its present value instead.
+    /// Adds the deadline of its key to a row; `None` if the key has left the row's lease.
     async fn with_present_expiry(
         &self,
         ns: &str,
         row: Row,
-    ) -> Result<ExportedWithTtl, ClientError> {
-        let mut present = self.export_key_with_ttl(ns, row.key.clone()).await?;
-        present.exported = match present.exported {
+    ) -> Result<Option<ExportedWithTtl>, ClientError> {
+        let ExportedWithTtl { exported, ttl_ms } =
+            self.export_key_with_ttl(ns, row.key.clone()).await?;
+        Ok(match exported {
             Exported::Value(now, deadline_ms) if now.lease == row.lease => {
-                Exported::Value(row, deadline_ms)
+                Some(ExportedWithTtl { exported: Exported::Value(row, deadline_ms), ttl_ms })
             }
-            Exported::Value(now, deadline_ms) => Exported::Newer(now, deadline_ms),
-            other => other,
-        };
-        Ok(present)
+            _ => None,
+        })
     }
 
     /// Reads the present value of a key with its deadline.

@@ -1,7 +1,8 @@
 //! `tetrarch kv export --keys` in a linearizable namespace: reads the listed keys from one state.
 //!
-//! Promises: the keys have each transaction whole or not at all. A list that fits into a transaction is written in its
-//! own order. A longer one is picked from a scan of its range, so it is written in byte order, each key once.
+//! Promises: the keys have each transaction whole or not at all, and are in the order of the list if one transaction
+//! can read them. If they are too many or too long, or their TTLs change meanwhile, they are picked from a scan of their
+//! range, and written in byte order, each key once.
 
 use std::collections::BTreeSet;
 
@@ -37,12 +38,13 @@ impl Source<'_> {
     ) -> Result<(), CommandError> {
         if keys.len() <= EXPORT_TXN_KEYS_MAX {
             match self.client.export_together(&self.args.ns, &keys).await {
-                Ok(exported) => {
+                Ok(Some(exported)) => {
                     for key in exported {
                         self.add(key, output).await?;
                     }
                     return Ok(());
                 }
+                Ok(None) => {}
                 Err(error) if error.code().is_some_and(|code| NEEDS_SCAN.contains(&code)) => {}
                 Err(error) => return Err(CommandError::read(&error)),
             }

@@ -166,7 +166,10 @@ impl Service {
                 return Err(ErrorKind::Resharded.into());
             }
             let txn = self.coordinator.txn_of(routes, namespace, request)?;
-            let action = Action::Txn(self.coordinator.namespace_spec(routes, entry), txn);
+            let mut space = self.coordinator.namespace_spec(routes, entry);
+            // A scan needs the replaced rows to leave out the whole transaction, also without a history.
+            space.recorded |= request.then.len().max(request.or_else.len()) > 1;
+            let action = Action::Txn(space, txn);
             let target = Target::Slot(slot);
             let routed =
                 self.coordinator.proposal(routes, target, entry.id, action, key.as_ref())?;

@@ -27,9 +27,8 @@ pub struct NamespaceGroups {
     pub recorded: bool,
     /// The epoch since which all changes are recorded, if they are.
     pub recorded_since: u64,
-    /// Whether the changes of the last minute are recorded even without a history, as in the layout `spread`. No other
-    /// layout has transactions across groups.
-    pub is_always_recorded: bool,
+    /// Whether the layout and the catalog allow transactions across groups. Their changes are always recorded.
+    pub has_txns_across_groups: bool,
     /// Whether a transaction may have keys of several of the groups.
     pub has_intents: bool,
     /// The only slot of an ordered namespace, or of a tag.
@@ -62,7 +61,7 @@ impl NamespaceGroups {
         let restored =
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {
-            is_always_recorded: entry.layout == Layout::Spread
+            has_txns_across_groups: entry.layout == Layout::Spread
                 && catalog.allows(Feature::Transactions),
             has_intents,
             slot: entry.layout.has_one_slot().then(|| slot_of(entry.id, entry.layout, b"")),

@@ -8,8 +8,8 @@
 //! Promises: every page of a cursor, and all of a stream, are of one view: for each group the state at one index. A
 //! linearizable view has all that was acknowledged before the scan began, and each transaction whole or not at all
 //! (`start`). The indexes of two groups are of a common instant only in a snapshot. A trimmed view is an error, never a
-//! mixture. Without a history, only a linearizable scan of a spread namespace has a view, which moves on past writes of
-//! single keys (`renewal`). In other scans each page then shows the current rows.
+//! mixture. Without a history, only a linearizable scan has a view, which moves on past writes of single keys
+//! (`renewal`). In other scans each page then shows the current rows.
 
 mod count;
 pub mod delete;

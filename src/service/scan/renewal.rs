@@ -12,6 +12,8 @@
 //! changes one, in a transaction across groups    stays before it
 //! ```
 //!
+//! In a layout with one group, only transactions are recorded. Other writes show at once, and never hold the view back.
+//!
 //! Invariant: no page shows a write of a transaction that the first view lacks, unless that is its only one in the
 //! range. A view that stays for a minute is lost, and the scan fails.
 

@@ -22,7 +22,7 @@ use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::Scan;
-use super::merge::{MergeScan, ScanStart};
+use super::merge::{MergePlan, MergeScan, ScanStart};
 use crate::causal_cut::CausalCut;
 use crate::cursor::SnapshotPosition;
 use crate::error::{ErrorKind, ServiceError};
@@ -102,7 +102,7 @@ impl ScanOpener<'_> {
         }
         let open = OpenScan { merge: scan.linearizable_merge(committed, hint), memory, view_ms };
         let may_tear = groups.len() > 1
-            && scan.namespace.is_always_recorded
+            && scan.namespace.has_txns_across_groups
             && !planted::active(Bug::ScanTearsTransactions);
         // The replicas of an older release do not look for transactions.
         let is_local = |group: &GroupId| service.coordinator.groups.hosts(*group);
@@ -173,10 +173,9 @@ impl ScanOpener<'_> {
 }
 
 impl Scan<'_> {
-    /// Returns a merge of the current state, which has a view wherever the changes are recorded.
+    /// Returns a merge of the current state, which has a view: the changes of transactions are always recorded.
     fn linearizable_merge(&self, at_least: SnapshotPosition, hint: usize) -> MergeScan {
-        let mut plan = self.plan(hint);
-        plan.views |= self.namespace.is_always_recorded;
+        let plan = MergePlan { views: true, ..self.plan(hint) };
         MergeScan::new(Arc::clone(&self.query_context.reader), plan, ScanStart::Now(at_least))
     }
 

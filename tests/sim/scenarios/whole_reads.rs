@@ -26,8 +26,8 @@ const WRITERS: u64 = 3;
 const SCAN_OF_CUT: u8 = 0x12;
 const WATCH_WITH_FINISHES: u8 = 0x23;
 
-async fn create_bank(cluster: &Cluster, history: &str) {
-    let settings = json!({"name": "bank", "history": history});
+async fn create_bank(cluster: &Cluster, layout: &str, history: &str) {
+    let settings = json!({"name": "bank", "layout": layout, "history": history});
     cluster.expect(201, &Call::post("/v1/namespaces", &settings)).await;
     let accounts = (0..ACCOUNTS).map(|account| format!("a{account}"));
     let keys = accounts.chain((0..WRITERS).map(|writer| moving_key(writer, 0)));
@@ -130,7 +130,7 @@ async fn check_watch(cluster: &Cluster) -> bool {
 fn default_reads_have_whole_transfers() {
     // No node has all groups.
     run_with(Plan { nodes: 5, groups: 5, ..plan() }, async |cluster| {
-        create_bank(cluster, "1h").await;
+        create_bank(cluster, "spread", "1h").await;
         let reads = async {
             let (mut scans_of_cuts, mut watches_of_cuts) = (0, 0);
             while scans_of_cuts < 5 || watches_of_cuts < 3 {
@@ -165,8 +165,17 @@ fn a_transfer_between_two_first_pages_is_whole() {
 
 #[test]
 fn scans_without_a_history_have_whole_transfers_across_a_split() {
+    scan_without_a_history_across_a_split("spread");
+}
+
+#[test]
+fn ordered_scans_without_a_history_have_whole_transfers() {
+    scan_without_a_history_across_a_split("ordered");
+}
+
+fn scan_without_a_history_across_a_split(layout: &str) {
     run(async |cluster| {
-        create_bank(cluster, "0s").await;
+        create_bank(cluster, layout, "0s").await;
         let is_split = Cell::new(false);
         let split = async {
             order(cluster, 4).await;
@@ -187,8 +196,17 @@ fn scans_without_a_history_have_whole_transfers_across_a_split() {
 
 #[test]
 fn a_long_scan_without_a_history_outlasts_only_single_writes() {
+    scan_slowly_without_a_history("spread");
+}
+
+#[test]
+fn a_long_ordered_scan_without_a_history_outlasts_only_single_writes() {
+    scan_slowly_without_a_history("ordered");
+}
+
+fn scan_slowly_without_a_history(layout: &str) {
     run(async |cluster| {
-        create_bank(cluster, "0s").await;
+        create_bank(cluster, layout, "0s").await;
         let pause = Duration::from_secs(25);
         let touch = async || loop {
             let path = format!("{KEYS}/a{}", cluster.world.random_below(ACCOUNTS));

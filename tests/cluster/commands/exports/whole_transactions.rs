@@ -55,3 +55,38 @@ async fn listed_keys_keep_their_total_beside_transfers() {
     let errors = String::from_utf8_lossy(&ran.stderr);
     assert!(!ran.status.success() && errors.contains("\"a0001\" does not exist"), "{ran:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listed_keys_are_whole_while_their_ttls_change() {
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    // One of the two keys has a TTL, and each transaction moves it to the other.
+    let write = async |round: usize| {
+        let (expiring, permanent) = if round.is_multiple_of(2) { ("a", "b") } else { ("b", "a") };
+        let value = round.to_string();
+        let steps = json!([{"put": expiring, "value": value, "ttl": "1h"}, {"put": permanent, "value": value}]);
+        let request = cluster.api.request(Method::POST, &format!("{url}/v1/ns/default/txn"));
+        let request = request.body(json!({"then": steps}).to_string());
+        assert_eq!(cluster.api.send_surely(request).await.status, 200);
+    };
+    write(0).await;
+    let writes = async {
+        for round in 1..usize::MAX {
+            write(round).await;
+        }
+    };
+    let exports = async {
+        for _ in 0..3 * EXPORTS {
+            let output = done(&url, "kv export --keys -", b"a\nb").await;
+            let records = serde_json::Deserializer::from_slice(&output).into_iter::<Value>();
+            let values: Vec<Value> =
+                records.map(|record| record.unwrap()["value"].clone()).collect();
+            assert!(values.len() == 2 && values[0] == values[1], "half a transaction: {values:?}");
+        }
+    };
+    tokio::select! {
+        () = writes => unreachable!("the writes never end"),
+        () = exports => {}
+    }
+}
