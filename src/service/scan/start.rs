@@ -100,10 +100,9 @@ impl ScanOpener<'_> {
         for (group, index) in &mut committed {
             *index = self.known_commit(*group).max(*index);
         }
-        let open = OpenScan { merge: scan.linearizable_merge(committed, hint), memory, view_ms };
-        let may_tear = groups.len() > 1
-            && scan.namespace.has_txns_across_groups
-            && !planted::active(Bug::ScanTearsTransactions);
+        let mut open =
+            OpenScan { merge: scan.linearizable_merge(committed, hint), memory, view_ms };
+        let may_tear = groups.len() > 1 && scan.namespace.has_txns_across_groups;
         // The replicas of an older release do not look for transactions.
         let is_local = |group: &GroupId| service.coordinator.groups.hosts(*group);
         if !may_tear || scan.allows(Feature::WholeScans) || groups.iter().all(is_local) {
@@ -111,6 +110,11 @@ impl ScanOpener<'_> {
             let pages = service.coordinator.first_pages(query, true, context.deadline).await;
             if pages.len() == groups.len() {
                 return Ok(open.begin_with(pages));
+            }
+            if planted::active(Bug::ScanTearsTransactions) {
+                // The groups that have answered stay at their pages, while the others finish their intents.
+                open.merge.begin_with(pages);
+                return self.open_each_group(open, Vec::new()).boxed().await;
             }
             if !may_tear {
                 return self.open_each_group(open, pages).boxed().await;
