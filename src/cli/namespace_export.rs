@@ -89,13 +89,13 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
             let (ns, file) = operands.get();
             let client = cluster.connection.client(env)?;
             let chunks = chunks(&file).await?;
-            let is_extended = client.has_extended_exports().await;
-            let is_extended = is_extended.map_err(|error| CommandError::write(&error))?;
+            let downgrade = downgrade_for(&client).await;
             let damage = Arc::new(OnceLock::new());
-            let chunks = if is_extended {
-                chunks.left_stream()
-            } else {
-                downgraded(chunks, Arc::clone(&damage)).right_stream()
+            let chunks = match downgrade.map_err(|error| CommandError::write(&error))? {
+                None => chunks.left_stream(),
+                Some(downgrade) => {
+                    downgraded(chunks, downgrade, Arc::clone(&damage)).right_stream()
+                }
             };
             let imported = match as_new {
                 true => client.import_copy_as_new(&ns, chunks).await,
@@ -123,7 +123,7 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
 async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.cluster.connection;
     let (ns, target) = args.operands.get();
-    let (mut receiver_takes_extended, mut receiver_takes_requests) = (!args.old_format, false);
+    let (mut receiver_takes_extended, mut receiver_takes_requests) = (!args.old_format, true);
     let since = match (args.since, &args.since_of) {
         (None, Some(endpoint)) => {
             let clients = args.other.clients(connection, std::slice::from_ref(endpoint), env)?;
@@ -184,13 +184,25 @@ pub(super) async fn begin_export(
     }
 }
 
-/// Converts a file for a cluster that cannot decode an extended one. A damaged file ends at the damage, which is
+/// Returns the conversion that a file needs for a cluster whose upgrade is not finalized.
+async fn downgrade_for(client: &Client) -> Result<Option<ExportDowngrade>, ClientError> {
+    if client.exports_requests().await? {
+        Ok(None)
+    } else if client.has_extended_exports().await? {
+        Ok(Some(ExportDowngrade::without_requests()))
+    } else {
+        Ok(Some(ExportDowngrade::new(CounterCheck::WhileImported)))
+    }
+}
+
+/// Converts a file for a cluster that cannot decode all of it. A damaged file ends at the damage, which is
 /// stored in `damage`. The node then refuses it as cut off, and says whether it has applied a part.
 fn downgraded(
     chunks: impl Stream<Item = std::io::Result<Bytes>>,
+    downgrade: ExportDowngrade,
     damage: Arc<OnceLock<ExportFormatError>>,
 ) -> impl Stream<Item = std::io::Result<Bytes>> {
-    chunks.scan(ExportDowngrade::new(CounterCheck::WhileImported), move |downgrade, chunk| {
+    chunks.scan(downgrade, move |downgrade, chunk| {
         let converted = match chunk.map(|chunk| downgrade.push(&chunk)) {
             Ok(Ok(converted)) => Some(Ok(converted)),
             Ok(Err(error)) => {

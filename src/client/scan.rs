@@ -288,8 +288,8 @@ impl Client {
 
     /// Deletes all keys that begin with `prefix` and returns their number. Each group deletes its
     /// own keys: after an error some keys may be deleted and others not. The request is retried, and the number is
-    /// then that of the last try. In an eventual namespace it is not retried after a try without a response, since
-    /// that node may still execute it: the outcome is then unknown.
+    /// then that of the last try. In an eventual namespace, the retry of a try without a response is executed only
+    /// by a node that has received that try; at other nodes the outcome is unknown.
     ///
     /// # Errors
     ///

@@ -130,6 +130,9 @@ pub const UNCONFIRMED_ADDITIONS_MAX: u64 = 5_000_000;
 /// Requests with duplicates that one step checks for a take-back.
 pub const TAKE_BACK_STEP_REQUESTS: usize = 256;
 
+/// Most requests with duplicates of one key that are searched for a version that a client has removed.
+pub const REMOVAL_SEARCH_REQUESTS_MAX: usize = 4_096;
+
 /// Duplicates that a shard lists. Beyond that each new one displaces the oldest.
 pub const DUPLICATES_MAX: u64 = 10_000;
 

@@ -28,7 +28,7 @@ use crate::limits::{
 use tetrarch_model::eventual::{DataType, Member, Members};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
-use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeEntry, NodeState};
+use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeState};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::{CollectBTree, Env, Instant, boxed};
 use tetrarch_storage::budget::DiskPressure;
@@ -83,7 +83,7 @@ pub(crate) fn lasting_nodes(catalog: &Catalog) -> BTreeSet<NodeId> {
 }
 
 /// Returns the settings of a namespace's shard.
-fn shard_settings(
+pub(crate) fn shard_settings(
     catalog: &Catalog,
     entry: &NamespaceEntry,
     me: NodeId,
@@ -93,17 +93,24 @@ fn shard_settings(
     let lasting = lasting_nodes(catalog);
     let topology = catalog.topology_of(entry);
     let readers = readers(&topology, &holders(&catalog.nodes));
-    let member = |node, known: &NodeEntry| {
-        let directory = Member { node, short_incarnation: short_incarnation(known.incarnation) };
+    let member = |node: NodeId, incarnation| {
+        let directory = Member { node: node.0, short_incarnation: short_incarnation(incarnation) };
         member_in(catalog, entry.id, directory)
     };
-    let all: BTreeSet<Member> = present
-        .filter(|(node, _)| !readers.contains(node))
-        .map(|(node, known)| member(node.0, known))
-        .collect_btree();
+    let (mut all, mut read_only) = (BTreeSet::new(), BTreeSet::new());
+    for (node, known) in present {
+        if !readers.contains(&node) {
+            all.insert(member(node, known.incarnation));
+        } else if catalog.allows(Feature::SyncedRequests) {
+            // If it accepts writes again, it must have the records of what was taken back for it.
+            read_only.insert(member(node, known.incarnation));
+        }
+    }
     let gone = catalog.nodes.iter().filter(|(_, known)| known.state == NodeState::Removed);
     let removed = gone
-        .map(|(node, known)| member(node.0, known))
+        .map(|(node, known)| (*node, known.incarnation))
+        .chain(catalog.former_directories.iter().copied())
+        .map(|(node, incarnation)| member(node, incarnation))
         .filter(|member| !all.contains(member))
         .collect_btree();
     let mut hash = Xxh3::new();
@@ -120,6 +127,7 @@ fn shard_settings(
         nodes: Arc::new(nodes.filter(|node| lasting.contains(node)).collect()),
         lasting: Arc::new(lasting),
         removed: Arc::new(removed),
+        readers: Arc::new(read_only),
         connects_all: connects_all(&topology, &holders(&catalog.nodes)),
         members,
         is_reader: readers.contains(&me),

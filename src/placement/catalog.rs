@@ -97,6 +97,9 @@ pub struct Catalog {
     /// The settings that each namespace had before its last mode switch, by name. Empty before format 7.
     #[serde(skip)]
     pub settings_before_switch: BTreeMap<String, ModeSettings>,
+    /// The data directories that the survivors of recoveries had before. Empty before format 7.
+    #[serde(skip)]
+    pub former_directories: BTreeSet<(NodeId, Incarnation)>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -270,6 +273,7 @@ impl Catalog {
             homes: BTreeMap::new(),
             highest_number: HighestNumber::default(),
             settings_before_switch: BTreeMap::new(),
+            former_directories: BTreeSet::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }

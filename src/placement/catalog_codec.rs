@@ -25,7 +25,7 @@ use super::resharding::Resharding;
 use super::restore::{FinishedRuns, Restores};
 use super::successor_floors::HighestNumber;
 use tetrarch_model::codec::{self, CodecError};
-use tetrarch_model::{NamespaceId, NodeId, Slot};
+use tetrarch_model::{Incarnation, NamespaceId, NodeId, Slot};
 
 const WHAT: &str = "catalog";
 
@@ -80,6 +80,7 @@ struct Format7 {
     format_6: Format6,
     highest_number: HighestNumber,
     settings_before_switch: BTreeMap<String, ModeSettings>,
+    former_directories: BTreeSet<(NodeId, Incarnation)>,
 }
 
 impl Format2 {
@@ -174,13 +175,19 @@ impl Format7 {
         Self {
             highest_number: catalog.highest_number,
             settings_before_switch: std::mem::take(&mut catalog.settings_before_switch),
+            former_directories: std::mem::take(&mut catalog.former_directories),
             format_6: Format6::of(catalog),
         }
     }
 
     fn into_catalog(self) -> Catalog {
-        let Self { format_6, highest_number, settings_before_switch } = self;
-        Catalog { highest_number, settings_before_switch, ..format_6.into_catalog() }
+        let Self { format_6, highest_number, settings_before_switch, former_directories } = self;
+        Catalog {
+            highest_number,
+            settings_before_switch,
+            former_directories,
+            ..format_6.into_catalog()
+        }
     }
 }
 

@@ -84,7 +84,10 @@ impl Catalog {
             next.begin_generation(entry.id);
         }
         let OnlyNode { node, address, incarnation } = only;
-        next.nodes.insert(node, NodeEntry { address, incarnation, state: NodeState::Active });
+        let survivor = NodeEntry { address, incarnation, state: NodeState::Active };
+        if let Some(former) = next.nodes.insert(node, survivor) {
+            next.former_directories.insert((node, former.incarnation));
+        }
         for entry in next.groups.values_mut() {
             let ranges = std::mem::take(&mut entry.ranges);
             *entry =

@@ -6,17 +6,19 @@
 //!
 //! Promises: writes that this replica has already are never refused, so an import can be repeated. A section with only
 //! deletions passes the limits and the quota. Only registers and counters need the permission to delete: the permission to write is enough to
-//! empty a set or a map.
+//! empty a set or a map, and to take back a duplicate: a further *execution* of a request with an idempotency key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::reader::ImportErrorKind;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
-use crate::shard::types::{ShardStopped, SnapshotPage};
-use tetrarch_model::eventual::{Cell, Content, DataType, Op, OpKind, merge_cell, rows};
+use crate::shard::types::{ReadError, ShardStopped, SnapshotPage};
+use tetrarch_model::eventual::{
+    Cell, CellChange, Content, DataType, Dot, FieldKind, Op, OpKind, merge_cell, rows,
+};
 
 /// What the client of an import may do.
 #[derive(Clone, Copy, Debug)]
@@ -29,17 +31,31 @@ pub struct ImportRules {
 
 impl ImportRules {
     /// Checks operations. Their dots must already be those under which this replica would store them.
-    pub(super) fn check_ops(self, shard: &Shard, ops: &[Op]) -> Result<(), ImportErrorKind> {
+    pub(crate) fn check_ops(self, shard: &Shard, ops: &[Op]) -> Result<(), ImportErrorKind> {
         let vector = shard.vector();
+        let mut executions = BTreeSet::new();
         for op in ops.iter().filter(|op| !vector.covers(op.dot)) {
-            let OpKind::Write { key, changes, .. } = &op.kind else { continue };
-            for change in changes {
-                match change.put.as_ref().filter(|_| change.adds_version()) {
-                    Some(put) => self.check_version(shard, key, &put.content)?,
-                    None if change.removes.is_empty() || self.allows_removals(shard) => {}
-                    None => return Err(ImportErrorKind::Deletes),
+            let OpKind::Write { key, changes, idempotency_key } = &op.kind else { continue };
+            let hash = idempotency_key.map(|(hash, _)| hash);
+            let taken_back = hash.filter(|_| changes.first().is_some_and(CellChange::only_waits));
+            let is_execution = |dot: Dot| -> Result<bool, ShardStopped> {
+                let Some(hash) = taken_back else { return Ok(false) };
+                let stopped = |error: ReadError| ShardStopped { reason: error.reason };
+                Ok(executions.contains(&(hash, dot))
+                    || shard.executions(hash).map_err(stopped)?.contains(&dot))
+            };
+            for change in changes.iter().filter(|change| !change.only_waits()) {
+                if let Some(put) = change.put.as_ref().filter(|_| change.adds_version()) {
+                    self.check_version(shard, key, &put.content)?;
+                } else if !self.allows_removals(shard) {
+                    for removed in &change.removes {
+                        if change.field.kind == FieldKind::Counter || !is_execution(removed.dot)? {
+                            return Err(ImportErrorKind::Deletes);
+                        }
+                    }
                 }
             }
+            executions.extend(hash.map(|hash| (hash, op.dot)));
         }
         Ok(())
     }

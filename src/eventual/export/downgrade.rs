@@ -39,6 +39,8 @@ pub struct ExportDowngrade {
     /// `None` before the header and after the end.
     writer: Option<ExportWriter>,
     check: CounterCheck,
+    /// Whether only the idempotency records are left out.
+    stays_extended: bool,
     /// The counters as the sections so far leave them.
     counters: BTreeMap<(Bytes, Field), Cell>,
 }
@@ -52,7 +54,13 @@ impl std::fmt::Debug for ExportDowngrade {
 impl ExportDowngrade {
     /// Creates a conversion that expects the start of a file.
     pub fn new(check: CounterCheck) -> Self {
-        Self { reader: ExportReader::new(), writer: None, check, counters: BTreeMap::new() }
+        let (reader, counters) = (ExportReader::new(), BTreeMap::new());
+        Self { reader, writer: None, check, stays_extended: false, counters }
+    }
+
+    /// Creates a conversion for release 0.6.0, which leaves out only the idempotency records.
+    pub fn without_requests() -> Self {
+        Self { stays_extended: true, ..Self::new(CounterCheck::Done) }
     }
 
     /// Expects the start of another file, which is imported after the earlier ones.
@@ -71,7 +79,9 @@ impl ExportDowngrade {
         let mut converted = Vec::new();
         while let Some(mut section) = self.reader.next()? {
             self.check_counters(&section)?;
-            section.downgrade();
+            if !self.stays_extended {
+                section.downgrade();
+            }
             converted.extend_from_slice(&self.write(section)?);
         }
         Ok(converted.into())

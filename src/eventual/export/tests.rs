@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 
+use super::ExportDowngrade;
 use super::format::{
     COPY_VERSION, ExportFormatError, ExportHeader, ExportReader, ExportSection, ExportWriter,
     NamespaceOrigin,
 };
 use crate::shard::types::SnapshotPage;
 use tetrarch_model::eventual::{
-    Actor, CellChange, DataType, Dot, Field, Hlc, Op, OpKind, Removed, Vector, encode_op,
+    Actor, CellChange, Content, DataType, Dot, Field, Hlc, Op, OpKind, Put, Removed, Vector,
+    encode_op,
 };
 
 const A: Actor = Actor { node: 3, short_incarnation: 9, run: 1 };
@@ -21,8 +23,8 @@ fn op(counter: u64) -> Op {
     Op { dot: Dot { actor: A, counter }, hlc: Hlc(7), kind }
 }
 
-fn copy() -> Vec<Bytes> {
-    let head = ExportHeader {
+fn header() -> ExportHeader {
+    ExportHeader {
         namespace: "notes".to_owned(),
         origin: NamespaceOrigin::default(),
         data_type: DataType::Set,
@@ -30,7 +32,11 @@ fn copy() -> Vec<Bytes> {
         since: Vector::default(),
         vector: Vector([(A, 3)].into()),
         rows: None,
-    };
+    }
+}
+
+fn copy() -> Vec<Bytes> {
+    let head = header();
     let page = SnapshotPage {
         vector: head.vector.clone(),
         from: Bytes::from_static(b"\x10"),
@@ -134,4 +140,22 @@ fn check_counts_operations_beyond_the_header_and_needs_the_end() {
     };
     assert_eq!(check(&pieces), Ok(Vector([(A, 2)].into())));
     assert_eq!(check(&pieces[..2]), Err(ExportFormatError::Cut));
+}
+
+#[test]
+fn conversion_for_release_0_6_leaves_out_only_the_records() {
+    let value = Bytes::from_static(b"v");
+    let content = Content::ExpiringWithTtl { value, content_type: None, deadline_ms: 9, ttl_ms: 5 };
+    let put = Some(Put { content, lineage: 1, write_count: 1 });
+    let changes = vec![CellChange { put, ..CellChange::default() }];
+    let kind = OpKind::Write { key: Bytes::from_static(b"key"), changes, idempotency_key: None };
+    let ops = [encode_op(&Op { kind, ..op(1) })];
+    let file = |has_requests: bool| {
+        let (mut writer, begin) = ExportWriter::begin(header());
+        let mut sections = vec![begin, writer.ops(&ops)];
+        sections.extend(has_requests.then(|| writer.requests(Vec::new())));
+        sections.push(writer.end());
+        sections.concat()
+    };
+    assert_eq!(ExportDowngrade::without_requests().push(&file(true)).unwrap(), file(false));
 }

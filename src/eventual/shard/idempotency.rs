@@ -74,6 +74,16 @@ impl Shard {
         Ok(record.map(|record| record.body))
     }
 
+    /// Returns the executions that the record of an idempotency key names.
+    pub(crate) fn executions(&self, hash: u64) -> Result<Vec<Dot>, ReadError> {
+        let stored = self.stored();
+        let mut executions = Vec::from_iter(stored.idempotency_record(hash)?.map(|row| row.dot));
+        if let Some(request) = stored.keyed_request(hash)? {
+            executions.extend(request.executions().map(|execution| execution.dot));
+        }
+        Ok(executions)
+    }
+
     /// Returns the number of idempotency records.
     pub fn idempotency_count(&self) -> u64 {
         self.inner.live.read().local_head.idempotency_records
@@ -161,10 +171,21 @@ impl WriteBatch {
 
     /// Stores those writes of a request that are not applied yet.
     pub(super) fn store_idempotency(&mut self, mut request: KeyedRequest) -> Result<(), ReadError> {
+        // The operations behind the notes of another replica may be missing here.
+        request.removed_by_clients.clear();
         for write in std::mem::take(&mut request.writes) {
             if !self.head.vector.covers(write.dot) {
                 self.store_write(&request, write)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Stores the changed notes of a request that has a record.
+    pub(super) fn store_notes(&mut self, request: &KeyedRequest) -> Result<(), ReadError> {
+        if let Some(record) = self.idempotency_record(request.hash)? {
+            let age_row = own_rows::idempotency_age_key(record.hlc, request.hash);
+            self.put_row(age_row, Some(request.encode()));
         }
         Ok(())
     }

@@ -83,6 +83,8 @@ pub struct ShardSettings {
     pub lasting: Arc<BTreeSet<NodeId>>,
     /// The members that were removed from the cluster. They send nothing more.
     pub removed: Arc<BTreeSet<Member>>,
+    /// The read replicas whose duplicates the first member takes back.
+    pub readers: Arc<BTreeSet<Member>>,
     /// Whether the links bring the writes of every node to every other one at any time.
     pub connects_all: bool,
     /// Whether this node accepts no client writes.

@@ -1,9 +1,9 @@
 //! Decides when a shard checks its requests with duplicates, and writes the take-backs that are due (rule R12).
 //!
 //! A *duplicate* is a further execution of a request with an idempotency key, and a *take-back* is the write that undoes
-//! it; see `model::eventual::TakeBack`. A request is checked with the operation that adds a write to it or resets its
-//! counter, so that both become visible together. A *pass* over all such requests follows a start, a state sync, a change
-//! of the members, and any check that had to be put off.
+//! it; see `model::eventual::TakeBack`. A request is checked with the operation that adds a write to it, removes one of its
+//! versions or resets its counter, so that both become visible together. A *pass* over all such requests follows a start, a
+//! state sync, a change of the members, and any check that had to be put off.
 //!
 //! Promises: no check is lost in a crash, since the requests are rows and each start begins a pass. A step of a pass
 //! reads a limited number of them.
@@ -17,13 +17,16 @@ use super::rows::{after, all_duplicated, duplicated_of, hash_of_duplicated};
 use super::types::ReadError;
 use super::worker::{ShardCommand, ShardWorker};
 use super::write_batch::WriteBatch;
-use crate::limits::TAKE_BACK_STEP_REQUESTS;
-use tetrarch_model::eventual::{Corrector, Dot, Field, Record, TakeBack};
+use super::{Shard, ShardSettings};
+use crate::limits::{REMOVAL_SEARCH_REQUESTS_MAX, TAKE_BACK_STEP_REQUESTS};
+use tetrarch_model::eventual::{
+    CellChange, Corrector, Dot, Field, KeyedRequest, Member, Record, TakeBack,
+};
 
 /// What may have made a take-back due, in one batch.
 #[derive(Debug, Default)]
 pub(crate) struct Unchecked {
-    /// The hashes of the requests with duplicates that have a new write.
+    /// The hashes of the requests with duplicates that have a new write or note.
     pub(super) requests: BTreeSet<u64>,
     /// The keys in which another node has reset a counter.
     pub(super) reset_keys: BTreeSet<Bytes>,
@@ -34,8 +37,16 @@ pub(crate) struct Unchecked {
 pub(super) struct Passes {
     /// The row at which the running one continues.
     next: Option<Bytes>,
-    /// The version of the members and the number of removed ones when the last one began; `None` if another is needed.
-    began_with: Option<(u64, usize)>,
+    /// The conditions when the last one began; `None` if another is needed.
+    began_with: Option<Conditions>,
+}
+
+/// What decides, beside a request and its key, whether a take-back is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Conditions {
+    members_version: u64,
+    removed_and_readers: usize,
+    is_syncing: bool,
 }
 
 impl Passes {
@@ -56,6 +67,90 @@ impl WriteBatch {
             }
         }
         Ok(())
+    }
+
+    /// Notes the executions whose versions an operation has removed from cells in which other versions stay. A take-back
+    /// may have removed them before, so the cells do not show it.
+    pub(super) fn note_removals(
+        &mut self,
+        key: &[u8],
+        idempotency_key: Option<(u64, u64)>,
+        changes: &[&CellChange],
+    ) -> Result<(), ReadError> {
+        for (row, _) in self.scan(&duplicated_of(key), REMOVAL_SEARCH_REQUESTS_MAX)? {
+            let Some(mut request) = self.keyed_request(hash_of_duplicated(&row))? else { continue };
+            if idempotency_key == Some((request.hash, request.body)) {
+                continue;
+            }
+            let mut is_new = false;
+            for change in changes {
+                is_new |= request.note_removals(change);
+            }
+            if is_new {
+                self.store_notes(&request)?;
+                self.unchecked.requests.insert(request.hash);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns what a member has to write for a request, if it has these rows.
+    fn due_from<'a>(
+        &self,
+        member: Member,
+        request: &'a KeyedRequest,
+        settings: &ShardSettings,
+    ) -> Result<Option<TakeBack<'a>>, ReadError> {
+        let corrector = Corrector {
+            me: member,
+            members: &settings.members,
+            removed: &settings.removed,
+            readers: &settings.readers,
+            vector: &self.head.vector,
+            is_syncing: self.is_syncing(),
+        };
+        let is_lost = |field: &Field, dot| Ok(self.find_loss(&request.key, field, dot)?.is_some());
+        TakeBack::due(self.shard_rows.data_type, self, request, corrector, &is_lost)
+    }
+
+    /// Returns the first key for which a take-back is due from any member.
+    fn key_with_due_take_back(&self, settings: &ShardSettings) -> Result<Option<Bytes>, ReadError> {
+        let mut remaining = all_duplicated();
+        loop {
+            let rows = self.scan(&remaining, TAKE_BACK_STEP_REQUESTS)?;
+            let Some((last, _)) = rows.last() else { return Ok(None) };
+            remaining.start = after(last);
+            for (row, _) in &rows {
+                let Some(request) = self.keyed_request(hash_of_duplicated(row))? else { continue };
+                for member in &settings.members.all {
+                    if self.due_from(*member, &request, settings)?.is_some() {
+                        return Ok(Some(request.key));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Shard {
+    /// Returns the visible rows as a batch, which is only read.
+    pub(super) fn stored(&self) -> WriteBatch {
+        let live = self.inner.live.read();
+        WriteBatch::new(self.inner.shard_rows.clone(), live.head.clone(), live.local_head.clone())
+    }
+
+    /// Returns a key with a duplicate that a member will take back when it may write. Returns `None` while a member may
+    /// be of release 0.6.0, which never would.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub async fn key_with_due_take_back(&self) -> Result<Option<Bytes>, ReadError> {
+        let (stored, settings) = (self.stored(), self.settings());
+        if !settings.syncs_requests {
+            return Ok(None);
+        }
+        self.inner.env.tasks.blocking(move || stored.key_with_due_take_back(&settings)).await
     }
 }
 
@@ -93,13 +188,17 @@ impl ShardWorker {
 
     /// Makes the next step of a pass, if one is pending.
     pub(super) fn continue_pass(&mut self, batch: &mut CommitBatch) -> Result<(), ReadError> {
-        let membership = {
+        let conditions = {
             let settings = self.inner.settings.read();
-            (settings.members.version, settings.removed.len())
+            Conditions {
+                members_version: settings.members.version,
+                removed_and_readers: settings.removed.len() + settings.readers.len(),
+                is_syncing: batch.writes.is_syncing(),
+            }
         };
         let all = all_duplicated();
-        if self.passes.next.is_none() && self.passes.began_with != Some(membership) {
-            self.passes = Passes { next: Some(all.start), began_with: Some(membership) };
+        if self.passes.next.is_none() && self.passes.began_with != Some(conditions) {
+            self.passes = Passes { next: Some(all.start), began_with: Some(conditions) };
             batch.writes.retention.has_unchecked_duplicates = true;
         }
         let Some(from) = self.passes.next.clone() else { return Ok(()) };
@@ -112,7 +211,7 @@ impl ShardWorker {
         }
         let last = rows.last().filter(|_| rows.len() >= TAKE_BACK_STEP_REQUESTS);
         self.passes.next = last.map(|(row, _)| after(row));
-        self.passes.began_with.take_if(|began_with| *began_with != membership);
+        self.passes.began_with.take_if(|began_with| *began_with != conditions);
         if self.passes.next.is_some() {
             // A full queue has other work; the next tick comes soon.
             drop(self.inner.queue.try_send(ShardCommand::Tick));
@@ -135,16 +234,7 @@ impl ShardWorker {
         if settings.is_reader || !settings.records_resets {
             return Ok(());
         }
-        let corrector = Corrector {
-            me: writes.shard_rows.member,
-            members: &settings.members,
-            removed: &settings.removed,
-            vector: &writes.head.vector,
-        };
-        let is_lost =
-            |field: &Field, dot| Ok(writes.find_loss(&request.key, field, dot)?.is_some());
-        let due =
-            TakeBack::due(writes.shard_rows.data_type, writes, &request, corrector, &is_lost)?;
+        let due = writes.due_from(writes.shard_rows.member, &request, &settings)?;
         drop(settings);
         let Some(due) = due else { return Ok(()) };
         let Some(kind) = due.into_op(self.origin(batch)) else {

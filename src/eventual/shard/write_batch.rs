@@ -251,16 +251,26 @@ impl WriteBatch {
     fn apply_op(&mut self, op: &Op) -> Result<(), ReadError> {
         let is_own = Member::from(op.dot.actor) == self.shard_rows.member;
         match &op.kind {
-            OpKind::Write { key, changes, .. } => {
+            OpKind::Write { key, changes, idempotency_key } => {
+                let mut partial_removals = Vec::new();
                 for delta in changes {
                     let row = rows::cell_key(key, &delta.field);
                     let before = self.get(&row)?;
                     let cell = before.as_ref().map(Cell::decode).transpose()?;
                     let cell = apply(cell, op.dot, op.hlc, delta);
+                    let mut live = cell.iter().flat_map(|cell| cell.live.keys());
+                    let removes_values =
+                        delta.field.kind != FieldKind::Counter && !delta.removes.is_empty();
+                    if removes_values && live.any(|dot| *dot != op.dot) {
+                        partial_removals.push(delta);
+                    }
                     self.put_cell((key, &delta.field), before.as_ref(), cell)?;
                     if delta.field.kind == FieldKind::Counter && !delta.adds_version() && !is_own {
                         self.unchecked.reset_keys.insert(key.clone());
                     }
+                }
+                if !partial_removals.is_empty() {
+                    self.note_removals(key, *idempotency_key, &partial_removals)?;
                 }
                 if let Some(request) = KeyedRequest::of(op) {
                     self.store_idempotency(request)?;

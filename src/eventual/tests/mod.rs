@@ -57,6 +57,7 @@ thread_local! {
 #[derive(Clone)]
 struct TestNode {
     node: u64,
+    short_incarnation: u32,
     disk: SimDisk,
     clock: Arc<TestClock>,
     data_type: DataType,
@@ -112,6 +113,7 @@ fn settings(nodes: u64) -> ShardSettings {
         nodes: Arc::new((1..=nodes).map(NodeId).collect()),
         lasting: Arc::new((1..=nodes).map(NodeId).collect()),
         removed: Arc::default(),
+        readers: Arc::default(),
         connects_all: true,
         is_reader: false,
         limits: NamespaceLimits::default(),
@@ -131,7 +133,15 @@ impl TestNode {
     fn new(node: u64, data_type: DataType, nodes: u64) -> Self {
         let clock = Arc::new(TestClock::default());
         clock.advance(START);
-        Self { node, disk: SimDisk::new(), clock, data_type, nodes, has_older_peer: true }
+        Self {
+            node,
+            short_incarnation: 7,
+            disk: SimDisk::new(),
+            clock,
+            data_type,
+            nodes,
+            has_older_peer: true,
+        }
     }
 
     fn env(&self) -> Env {
@@ -167,7 +177,7 @@ impl TestNode {
         let shard_config = ShardConfig {
             namespace: NamespaceId(5),
             data_type: self.data_type,
-            member: Member { node: self.node, short_incarnation: 7 },
+            member: Member { node: self.node, short_incarnation: self.short_incarnation },
             log: log.clone(),
             state: state.clone(),
             env: env.clone(),
@@ -285,6 +295,13 @@ impl Replica {
             }
             None => assert!(self.sync_to(other, usize::MAX, None).await),
         }
+    }
+
+    /// Sends the operations of this node alone, as a stream in a mesh does. Those that must wait are dropped.
+    async fn send_own_to(&self, other: &Self) {
+        let mut ops = self.ops_for(other).unwrap_or_default();
+        ops.retain(|op| op.dot.actor.node == self.host.node);
+        other.shard.receive(ops).await.unwrap();
     }
 
     /// Sends a state sync of at most `pages` pages; returns whether it was completed.

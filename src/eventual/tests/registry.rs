@@ -4,9 +4,13 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::metrics::ShardCollector;
-use crate::{Shards, ShardsConfig, storage_group_id};
-use tetrarch_model::Incarnation;
-use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, NodeEntry, NodeState};
+use crate::shards::shard_settings;
+use crate::{ReplicaState, Shards, ShardsConfig, storage_group_id};
+use tetrarch_model::{ClusterId, Incarnation};
+use tetrarch_placement::{
+    CATALOG_FORMAT, Catalog, CatalogCommand, Layout, LinkMode, Mode, NamespaceEntry, NodeEntry,
+    NodeState, OnlyNode, SiteLink, Topology,
+};
 
 const ID: NamespaceId = NamespaceId(5);
 
@@ -29,7 +33,7 @@ fn catalog(has: bool) -> Catalog {
             epoch: 1,
             recorded_since: 0,
             data_type: Some(DataType::Counter),
-            topology: tetrarch_placement::Topology::Mesh,
+            topology: Topology::Mesh,
             switch: None,
         };
         catalog.namespaces.insert("n".to_owned(), entry);
@@ -168,4 +172,66 @@ async fn slow_answer_of_a_peer_does_not_hide_a_clock_lead() {
     hear(0, host.clock.now());
     assert_eq!(run.shards.clock_lead_ms(), 0);
     run.driver.cancel();
+}
+
+/// Returns the catalog of three nodes, and their replicas, of which the last two have executed one addition.
+async fn cluster_with_duplicate() -> (Catalog, Vec<Replica>) {
+    let mut catalog = Catalog::default();
+    let node = |id: u64| (NodeId(id), format!("node{id}:1"), Incarnation((id << 32) + 7));
+    let nodes = (1..=3).map(node).collect();
+    catalog.apply(&CatalogCommand::Found { cluster: ClusterId(1), nodes, groups: 1, replicas: 3 });
+    catalog.apply(&CatalogCommand::Finalize { format: CATALOG_FORMAT });
+    let replicas: Vec<_> =
+        (1..=3).map(|node| TestNode::new(node, DataType::Counter, 3).open()).collect();
+    for replica in &replicas[1..] {
+        replica.host.clock.advance(Duration::from_millis(replica.host.node));
+        replica.write_as(1, "k", KeyChange::Add(5)).await;
+    }
+    (catalog, replicas)
+}
+
+fn follow(replica: &Replica, cluster: &Catalog, topology: Topology) {
+    // The replicas of these tests write under the names of their directories.
+    let cluster = Catalog { own_members_from: None, ..cluster.clone() };
+    let entry = NamespaceEntry { topology, ..catalog(true).namespaces["n"].clone() };
+    let node = NodeId(replica.host.node);
+    replica.shard.set_settings(shard_settings(&cluster, &entry, node, ReplicaState::Complete));
+}
+
+#[tokio::test(start_paused = true)]
+async fn survivor_of_a_recovery_takes_back_its_earlier_duplicate() {
+    let (catalog, replicas) = cluster_with_duplicate().await;
+    let only =
+        OnlyNode { node: NodeId(3), address: "node3:1".to_owned(), incarnation: Incarnation(8) };
+    let recovered = catalog.recovered(ClusterId(2), 1, only, &Default::default()).unwrap();
+    let recovered = Catalog::decode(&recovered.encode()).unwrap();
+    let survivor =
+        TestNode { short_incarnation: 8, ..TestNode::new(3, DataType::Counter, 3) }.open();
+    follow(&survivor, &recovered, Topology::Mesh);
+    replicas[2].send_to(&survivor).await;
+    assert!(replicas[1].sync_to(&survivor, usize::MAX, None).await);
+    assert_eq!(survivor.value("k").unwrap(), "5");
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_member_takes_back_the_duplicate_of_a_read_replica() {
+    let (catalog, replicas) = cluster_with_duplicate().await;
+    replicas[2].send_to(&replicas[0]).await;
+    let link = |(from, to)| SiteLink {
+        from: NodeId(from),
+        to: NodeId(to),
+        mode: LinkMode::Push,
+        bytes_per_s: None,
+        hours: None,
+    };
+    let links = Topology::Links([(1, 2), (2, 1), (1, 3)].map(link).into());
+    for topology in [links, Topology::Mesh] {
+        for replica in &replicas {
+            follow(replica, &catalog, topology.clone());
+        }
+        heal(&replicas).await;
+        for replica in &replicas {
+            assert_eq!(replica.value("k").unwrap(), "5", "{topology:?}");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Requests that several nodes have executed take effect once, in every type.
 
 use super::*;
+use crate::export::ImportRules;
 use crate::limits::{EVENTUAL_IDEMPOTENCY_MAX, TAKE_BACK_STEP_REQUESTS};
 use tetrarch_model::eventual::OpKind;
 
@@ -221,4 +222,90 @@ async fn duplicate_stays_if_it_has_replaced_the_successor_of_the_first() {
     replicas[1].send_to(&replicas[0]).await;
     replicas[0].tick().await;
     assert_eq!(replicas[0].value("k").unwrap(), "x", "the key must not vanish");
+}
+
+#[tokio::test(start_paused = true)]
+async fn take_back_waits_for_the_execution_that_stays() {
+    let add = KeyChange::Add(5);
+    for (data_type, change) in [(DataType::Lww, put("5")), (DataType::Counter, add)] {
+        let replicas = cluster(data_type, 3);
+        execute_everywhere(&replicas[..2], 1, &change).await;
+        replicas[0].send_to(&replicas[1]).await;
+        replicas[1].send_own_to(&replicas[2]).await;
+        assert_eq!(replicas[2].value("k").as_deref(), Some("5"), "{data_type:?}");
+        assert_heals_to(&replicas, Some("5")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_has_seen_only_the_duplicate_holds_beside_a_take_back() {
+    for (data_type, retried, successor, expected) in writes_and_successors() {
+        // The node of either execution may learn of the write from rows, which do not say what it has seen.
+        for synced in 0..2 {
+            println!("{data_type:?}, {successor:?}, by rows to {synced}");
+            let replicas = cluster(data_type, 3);
+            execute_everywhere(&replicas[..2], 1, &retried).await;
+            replicas[1].send_to(&replicas[2]).await;
+            replicas[2].write("k", successor.clone()).await.unwrap();
+            replicas[0].send_to(&replicas[1]).await;
+            replicas[1].send_to(&replicas[0]).await;
+            replicas[2].send_to(&replicas[1 - synced]).await;
+            assert!(replicas[2].sync_to(&replicas[synced], usize::MAX, None).await);
+            assert_heals_to(&replicas, expected).await;
+            assert_eq!(replicas[0].shard.stats().lost, 0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn successor_of_a_duplicate_arrives_before_the_first_execution_goes() {
+    let replicas = cluster(DataType::Mv, 3);
+    replicas[0].write_as(1, "k", put("x")).await;
+    let duplicate = replicas[1].write_as(1, "k", put("x")).await.dot;
+    replicas[1].send_to(&replicas[2]).await;
+    let request =
+        WriteRequest { context: Some(vec![duplicate]), ..replicas[2].request("k", put("y")) };
+    replicas[2].shard.write(request).await.unwrap();
+    replicas[0].send_to(&replicas[1]).await;
+    replicas[2].send_to(&replicas[1]).await;
+    replicas[1].send_own_to(&replicas[0]).await;
+    assert_eq!(replicas[0].value("k").as_deref(), Some("x"));
+    assert_heals_to(&replicas, Some("y")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_retried_puts_do_not_take_each_other_back() {
+    let replicas = cluster(DataType::Lww, 3);
+    replicas[0].write_as(1, "k", put("x")).await;
+    replicas[0].write_as(2, "k", put("y")).await;
+    replicas[1].write_as(2, "k", put("y")).await;
+    replicas[1].send_to(&replicas[2]).await;
+    replicas[2].write_as(1, "k", put("x")).await;
+    replicas[2].send_to(&replicas[1]).await;
+    replicas[0].send_to(&replicas[1]).await;
+    replicas[0].send_to(&replicas[2]).await;
+    assert_heals_to(&replicas, Some("y")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_of_a_take_back_needs_no_permission_to_delete() {
+    let rules = ImportRules { may_delete: false, quota: None };
+    for (data_type, change) in [(DataType::Mv, put("x")), (DataType::Counter, KeyChange::Add(5))] {
+        let replicas = cluster(data_type, 3);
+        let importer = &replicas[2];
+        let unrelated = importer.write("k", change.clone()).await.unwrap().dot;
+        execute_everywhere(&replicas[..2], 1, &change).await;
+        replicas[0].send_to(&replicas[1]).await;
+        let mut ops = replicas[1].ops_for(importer).unwrap();
+        rules.check_ops(&importer.shard, &ops).unwrap();
+
+        let mut take_back = ops.split_off(2);
+        importer.shard.receive(ops).await.unwrap();
+        rules.check_ops(&importer.shard, &take_back).unwrap();
+
+        let OpKind::Write { changes, .. } = &mut take_back[0].kind else { panic!("no write") };
+        changes[1].put = None;
+        changes[1].removes[0].dot = unrelated;
+        rules.check_ops(&importer.shard, &take_back).unwrap_err();
+    }
 }

@@ -145,9 +145,13 @@ impl SwitchJob<'_> {
                 _ => switch.job,
             };
             let sealed = switch.is_sealed();
-            Freeze { coordinator, catalog: &routes.catalog, from, epoch, sealed }.close().await?;
+            let freeze = Freeze { coordinator, catalog: &routes.catalog, from, epoch, sealed };
+            freeze.close().await?;
             let step = match switch.phase {
-                ModeSwitchPhase::Freezing => ModeSwitchStep::Copy,
+                ModeSwitchPhase::Freezing => {
+                    freeze.check_duplicates().await?;
+                    ModeSwitchStep::Copy
+                }
                 ModeSwitchPhase::Copying => copy_job.run().await?,
                 ModeSwitchPhase::Sealing => {
                     self.seal(&copy_job, switch).await?;

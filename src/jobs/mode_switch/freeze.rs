@@ -61,6 +61,22 @@ impl Freeze<'_> {
             "node {here} has not received {missing} writes of other nodes yet"
         )))
     }
+
+    /// Stops the switch if the closed namespace has a write twice: no node can take the duplicate back while it is closed.
+    pub(super) async fn check_duplicates(&self) -> Result<(), JobError> {
+        if self.from.mode == Mode::Linearizable {
+            return Ok(());
+        }
+        let found = shard(self.coordinator, self.from.id)?.key_with_due_take_back().await;
+        let Some(key) = found.map_err(|error| JobError::Wait(error.to_string()))? else {
+            return Ok(());
+        };
+        Err(JobError::Blocked(format!(
+            "two nodes have executed a retried write of the key {:?}, and its duplicate is not taken back yet: \
+             start the switch again when the namespace has converged",
+            String::from_utf8_lossy(&key)
+        )))
+    }
 }
 
 /// Waits until every node has all operations of the vector.

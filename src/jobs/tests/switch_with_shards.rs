@@ -27,12 +27,15 @@ const WRITES_BEFORE_SWITCH: u64 = 31;
 
 /// Creates a cluster with a namespace.
 async fn cluster(data_type: Option<DataType>) -> (Arc<World>, [Jobs; 3]) {
-    cluster_in(World::inline(), data_type).await
+    cluster_in(World::inline(), &MemoryNetwork::new(7), data_type).await
 }
 
-async fn cluster_in(world: Arc<World>, data_type: Option<DataType>) -> (Arc<World>, [Jobs; 3]) {
-    let network = MemoryNetwork::new(7);
-    let services = [1, 2, 3].map(|node| jobs(&world, world.service_of_both(node, &network)));
+async fn cluster_in(
+    world: Arc<World>,
+    network: &MemoryNetwork,
+    data_type: Option<DataType>,
+) -> (Arc<World>, [Jobs; 3]) {
+    let services = [1, 2, 3].map(|node| jobs(&world, world.service_of_both(node, network)));
     let request = NamespaceRequest {
         name: NAME.into(),
         mode: if data_type.is_some() { Mode::Eventual } else { Mode::Linearizable },

@@ -5,20 +5,41 @@
 //! carry the hashes of the idempotency key and of the request, so every replica collects the same list.
 //!
 //! Promises: release 0.6.0 applies and relays these operations unchanged. An addition has its amount in
-//! `Put::write_count`, which no release reads for a counter. A take-back begins with an empty change.
+//! `Put::write_count`, which no release reads for a counter. A take-back begins with a change of a cell
+//! that no key has. That change "removes" the writes which its node had received, so every replica waits for those.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::cell::Content;
-use super::dot::{Dot, Hlc};
+use super::dot::{Dot, Hlc, Vector};
 use super::limits::{EXECUTION_FIELDS_BYTES_MAX, REQUEST_WRITES_MAX};
-use super::op::{CellChange, Field, Op, OpKind};
+use super::op::{CellChange, Field, FieldKind, Op, OpKind, Removed};
 use crate::codec;
 
 /// The bytes of a field beside those of its names.
 const FIELD_OVERHEAD_BYTES: usize = 8;
+
+/// The cell of the first change of a take-back. No element has an empty path.
+const UNUSED_CELL: Field = Field { path: Vec::new(), kind: FieldKind::Element };
+
+impl CellChange {
+    /// Returns the first change of a take-back. It has no effect, but replicas apply it only after the vector's writes.
+    pub(super) fn waiting_for(vector: &Vector) -> Self {
+        let latest =
+            vector.0.iter().map(|(actor, counter)| Dot { actor: *actor, counter: *counter });
+        let removes = latest.filter(|dot| dot.counter > 0).map(|dot| Removed { dot, seen: true });
+        Self { field: UNUSED_CELL, removes: removes.collect(), put: None }
+    }
+
+    /// Returns whether it is the first change of a take-back.
+    pub fn only_waits(&self) -> bool {
+        self.field == UNUSED_CELL && self.put.is_none() && !self.is_tracked()
+    }
+}
 
 /// A request with an idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +52,8 @@ pub struct KeyedRequest {
     pub key: Bytes,
     /// Its writes, the oldest first.
     pub writes: Vec<RequestWrite>,
+    /// The versions of executions that a client has removed, by the hash of their cell, as far as this replica has noted.
+    pub removed_by_clients: BTreeSet<(u64, Dot)>,
 }
 
 /// One write for a request.
@@ -69,7 +92,7 @@ impl KeyedRequest {
         let OpKind::Write { key, changes, idempotency_key } = &op.kind else { return None };
         let (hash, body) = (*idempotency_key)?;
         let additions = changes.iter().filter_map(addition).collect();
-        let purpose = match changes.first() == Some(&CellChange::default()) {
+        let purpose = match changes.first().is_some_and(CellChange::only_waits) {
             true => WritePurpose::TakeBack { removed: removed_values(changes) },
             false => WritePurpose::Execution {
                 footprint: footprint(changes),
@@ -77,7 +100,24 @@ impl KeyedRequest {
             },
         };
         let write = RequestWrite { dot: op.dot, hlc: op.hlc, additions, purpose };
-        Some(Self { hash, body, key: key.clone(), writes: vec![write] })
+        let removed_by_clients = BTreeSet::new();
+        Some(Self { hash, body, key: key.clone(), writes: vec![write], removed_by_clients })
+    }
+
+    /// Notes the executions whose versions a change of another request has seen and removed. Returns whether that is new.
+    pub fn note_removals(&mut self, change: &CellChange) -> bool {
+        let mut is_new = false;
+        for removed in change.removes.iter().filter(|removed| removed.seen) {
+            if self.executions().any(|execution| execution.dot == removed.dot) {
+                is_new |= self.removed_by_clients.insert((hash_of(&change.field), removed.dot));
+            }
+        }
+        is_new
+    }
+
+    /// Returns whether it is noted that a client has removed the version of an execution from a cell.
+    pub(super) fn has_noted_removal(&self, field: &Field, execution: Dot) -> bool {
+        self.removed_by_clients.contains(&(hash_of(field), execution))
     }
 
     /// Adds a write. Returns false if it is known, or if the list is full.
@@ -127,13 +167,17 @@ impl RequestWrite {
     }
 }
 
+fn hash_of(field: &Field) -> u64 {
+    xxh3_64(&codec::encode_whole(field, 64))
+}
+
 fn addition(change: &CellChange) -> Option<(Field, i64)> {
     let put = change.put.as_ref().filter(|put| matches!(put.content, Content::Counter(_)))?;
     (put.write_count != 0).then(|| (change.field.clone(), put.write_count.cast_signed()))
 }
 
 fn removed_values(changes: &[CellChange]) -> Vec<Dot> {
-    let removals = changes.iter().filter(|change| change.put.is_none());
+    let removals = changes.iter().filter(|change| change.put.is_none() && !change.only_waits());
     let removed = removals.flat_map(|change| &change.removes);
     let mut dots: Vec<Dot> = removed.map(|removed| removed.dot).collect();
     dots.sort_unstable();

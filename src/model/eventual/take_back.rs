@@ -1,17 +1,19 @@
 //! Takes back the duplicates of a request that several nodes have executed (rule R12 in `docs/internals/replication.md`).
 //!
 //! Each write of a [`KeyedRequest`] has one *corrector*: the data directory that made it, or the first member once that
-//! directory is removed from the cluster. A corrector compares the cells with what its own writes should leave there,
-//! and makes an ordinary write of the difference. So no two nodes take back the same thing, and none waits for another.
+//! directory is removed from the cluster or is a read replica. A corrector compares the cells with what its own writes
+//! should leave there, and makes an ordinary write of the difference. So no two nodes subtract the same amount, and none
+//! waits for another. Other replicas apply that write only after all that its node had received.
 //!
 //! * In a counter, the writes of the first execution's corrector must sum to the amount of the request, and those of
 //!   others to zero. Once a reset has seen any execution, all must sum to zero. A reset that is concurrent with a
 //!   take-back changes these sums, and another take-back follows.
 //! * Of a value or an element, the version of the first execution stays. If a client has replaced or removed that of
-//!   either execution, the other goes too, unless that could lose a write which only it has replaced.
+//!   either execution, the other goes too, unless that could lose a write which only it has replaced. Removing a
+//!   version twice does no harm, so any node that has noted the client's removal does this.
 //!
 //! Promises: the result depends on the arguments alone, and is empty once the take-back is applied and listed. Relies
-//! on its caller to ask again when the request gets another write, a counter is reset, or a state sync ends.
+//! on its caller to ask again when the request gets another write or note, a counter is reset, or a state sync ends.
 
 use std::collections::BTreeSet;
 
@@ -36,8 +38,12 @@ pub struct Corrector<'a> {
     pub members: &'a Members,
     /// The former members of its cluster.
     pub removed: &'a BTreeSet<Member>,
+    /// The read replicas of its cluster.
+    pub readers: &'a BTreeSet<Member>,
     /// The operations that it has applied.
     pub vector: &'a Vector,
+    /// Whether its cells show operations beyond that vector.
+    pub is_syncing: bool,
 }
 
 impl Corrector<'_> {
@@ -46,7 +52,8 @@ impl Corrector<'_> {
     }
 
     fn corrects(&self, write: &RequestWrite) -> bool {
-        let is_orphaned = self.removed.contains(&write.dot.actor.into());
+        let origin = Member::from(write.dot.actor);
+        let is_orphaned = self.removed.contains(&origin) || self.readers.contains(&origin);
         self.has_made(write) || (is_orphaned && self.members.all.first() == Some(&self.me))
     }
 }
@@ -78,7 +85,8 @@ impl<'a> TakeBack<'a> {
         let is_applied = |write: &&RequestWrite| corrector.vector.covers(write.dot);
         let writes: Vec<&RequestWrite> = request.writes.iter().filter(is_applied).collect();
         let executions: Vec<_> = request.executions().filter(is_applied).collect();
-        let is_concerned = writes.iter().any(|write| corrector.corrects(write));
+        let is_concerned = writes.iter().any(|write| corrector.corrects(write))
+            || !request.removed_by_clients.is_empty();
         // A take-back that cannot be listed would be made again and again.
         if executions.len() < 2 || !is_concerned || request.is_full() {
             return Ok(None);
@@ -86,7 +94,7 @@ impl<'a> TakeBack<'a> {
         if planted::active(Bug::DuplicateKept) {
             return Ok(None);
         }
-        let applied = AppliedWrites { ty, corrector, writes, executions };
+        let applied = AppliedWrites { ty, request, corrector, writes, executions };
         let additions = applied.additions(view, &request.key)?;
         let mut removals = Vec::new();
         for (field, cell) in applied.cells_with_versions(view, &request.key)? {
@@ -123,7 +131,7 @@ impl<'a> TakeBack<'a> {
             return None;
         }
         let with_field = |(field, change)| CellChange { field, ..change };
-        let mut changes = vec![CellChange::default()];
+        let mut changes = vec![CellChange::waiting_for(origin.vector)];
         changes.extend(builder.changes.into_iter().map(with_field));
         Some(OpKind::Write { key: key.clone(), changes, idempotency_key: write.idempotency_key })
     }
@@ -132,6 +140,7 @@ impl<'a> TakeBack<'a> {
 /// The writes of a request that a replica has applied, the oldest first.
 struct AppliedWrites<'a> {
     ty: DataType,
+    request: &'a KeyedRequest,
     corrector: Corrector<'a>,
     writes: Vec<&'a RequestWrite>,
     executions: Vec<&'a RequestWrite>,
@@ -237,12 +246,14 @@ impl AppliedWrites<'_> {
         let is_register = field.kind == FieldKind::Register;
         let is_ranked = is_register && self.ty.ranks();
         let is_live = |write: &RequestWrite| cell.live.contains_key(&write.dot);
-        // Whether the removal of one execution's version counts for that of another.
-        let ends_too = |gone: &RequestWrite, live: &RequestWrite| -> Result<bool, E> {
-            let mut others = cell.live.iter().filter(|(dot, _)| !self.is_execution(**dot));
-            let has_successor = is_ranked && others.any(|(_, other)| other.hlc > gone.hlc);
+        // Whether a client has seen a missing version. During a state sync, a take-back could not wait for its remover.
+        let was_seen = |gone: &RequestWrite| -> Result<bool, E> {
             let was_lost = cell.removed_unseen.contains_key(&gone.dot) || is_lost(field, gone.dot)?;
-            Ok(!was_lost && (has_successor || gone.is_interchangeable_with(live)))
+            Ok(!was_lost && !self.corrector.is_syncing)
+        };
+        let has_successor = |gone: &RequestWrite| {
+            let mut others = cell.live.iter().filter(|(dot, _)| !self.is_execution(**dot));
+            is_ranked && others.any(|(_, other)| other.hlc > gone.hlc)
         };
         // The loss of a version that another write outranks may be final already.
         let is_outranked =
@@ -250,17 +261,20 @@ impl AppliedWrites<'_> {
         let mut needless = BTreeSet::new();
         for (position, duplicate) in self.executions.iter().enumerate() {
             for earlier in self.executions.iter().take(position) {
+                let are_alike = earlier.is_interchangeable_with(duplicate);
                 if is_live(duplicate) && self.corrector.corrects(duplicate) && !is_outranked {
                     let is_covered = match is_live(earlier) {
                         // An element may stand for a concurrent addition that it has replaced.
-                        true => is_register || earlier.is_interchangeable_with(duplicate),
-                        false => ends_too(earlier, duplicate)?,
+                        true => is_register || are_alike,
+                        false => (are_alike || has_successor(earlier)) && was_seen(earlier)?,
                     };
                     needless.extend(is_covered.then_some(duplicate.dot));
                 } else if !is_live(duplicate)
                     && is_live(earlier)
-                    && self.is_removed_by_client(duplicate)
-                    && ends_too(duplicate, earlier)?
+                    // A successor is not enough: it may be a duplicate that goes because this version stays.
+                    && are_alike
+                    && self.is_removed_by_client(field, duplicate)
+                    && was_seen(duplicate)?
                 {
                     needless.insert(earlier.dot);
                 }
@@ -269,12 +283,14 @@ impl AppliedWrites<'_> {
         Ok(needless.into_iter().collect())
     }
 
-    /// Returns whether a missing version of an execution was not taken back. Only its own node knows that for sure.
-    fn is_removed_by_client(&self, execution: &RequestWrite) -> bool {
+    /// Returns whether a client has removed the missing version of an execution. Without a note, only its own node can
+    /// tell that it was not taken back.
+    fn is_removed_by_client(&self, field: &Field, execution: &RequestWrite) -> bool {
         let has_removed = |write: &&RequestWrite| match &write.purpose {
             WritePurpose::TakeBack { removed } => removed.contains(&execution.dot),
             WritePurpose::Execution { .. } => false,
         };
-        self.corrector.has_made(execution) && !self.writes.iter().any(has_removed)
+        self.request.has_noted_removal(field, execution.dot)
+            || (self.corrector.has_made(execution) && !self.writes.iter().any(has_removed))
     }
 }

@@ -177,6 +177,26 @@ async fn bridges_and_export_files_keep_the_lengths_of_ttls() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn addition_at_two_clusters_counts_once_after_plain_exports() {
+    let shape = Shape { groups: Some(1), ..Shape::one_node() };
+    let (one, other) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
+    for cluster in [&one, &other] {
+        create(cluster, r#"{"name":"hits","mode":"eventual","type":"counter"}"#.to_owned()).await;
+        change_with_key(cluster, 1, "hits", r#"{"add":5}"#, "retried").await;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("hits.copy");
+    let file = file.to_str().unwrap();
+    for (from, to) in [(&one, &other), (&other, &one)] {
+        for (command, cluster) in [("export", from), ("import", to)] {
+            let ran = tetrarch(&["ns", command, "hits", file, "--endpoint", &cluster.url(1)]).await;
+            assert!(ran.success, "{ran:?}");
+        }
+        assert_eq!(read(to, 1, "hits").await, "5");
+    }
+}
+
 /// Transfers the missing changes of the counters from one cluster to the other in a file.
 async fn by_file(from: &Cluster, to: &Cluster) {
     let url = from.url(2);
@@ -210,13 +230,17 @@ pub(crate) async fn create(cluster: &Cluster, body: String) {
 pub(crate) async fn change(cluster: &Cluster, node: u64, space: &str, op: &str) {
     static NEXT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     let once = NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
+    change_with_key(cluster, node, space, op, &once).await;
+}
+
+async fn change_with_key(cluster: &Cluster, node: u64, space: &str, op: &str, once: &str) {
     wait_until("a write is made", async || {
         let url = format!("{}/v1/ns/{space}/keys/all", cluster.url(node));
         let request = cluster
             .api
             .request(Method::PATCH, &url)
             .header("content-type", "application/kv-op+json")
-            .header("idempotency-key", &once)
+            .header("idempotency-key", once)
             .body(op.to_owned());
         match cluster.api.send(request).await {
             Ok(answer) if answer.status < 300 => Ok(()),

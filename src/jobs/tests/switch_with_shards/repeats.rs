@@ -174,7 +174,7 @@ async fn inherited_records_are_removed_after_their_time() {
 async fn switch_copies_no_records_until_the_upgrade_is_finalized() {
     let world = World::inline();
     world.edit_catalog(|catalog| catalog.placement = None);
-    let (world, services) = cluster_in(world, None).await;
+    let (world, services) = cluster_in(world, &MemoryNetwork::new(7), None).await;
     // Only a namespace with default settings can switch before that.
     world.edit_catalog(|catalog| {
         let entry = catalog.namespaces.get_mut(NAME).unwrap();
@@ -198,4 +198,41 @@ async fn deletion_of_a_range_is_not_executed_again_after_a_switch() {
     assert_eq!(Err(refusal(&refused)), EXECUTED);
     switch_over(&world, &services).await;
     assert_eq!(Err(refusal(&delete().await.unwrap_err())), EXECUTED);
+}
+
+#[tokio::test(start_paused = true)]
+async fn switch_stops_at_a_duplicate_that_is_found_during_the_freeze() {
+    let network = MemoryNetwork::new(7);
+    let (world, services) = cluster_in(World::inline(), &network, Some(DataType::Counter)).await;
+    for (from, to) in [(1, 3), (3, 1), (2, 3), (3, 2)] {
+        network.cut(NodeId(from), NodeId(to));
+    }
+    for service in &services[1..] {
+        let context = keyed(service, "once", 1);
+        let namespace = service.eventual(NAME, &context).await.unwrap().unwrap();
+        namespace.write(KEY, KeyChange::Add(5).into(), &context).await.unwrap();
+    }
+    let (first, target) = (&services[0], || to(Mode::Linearizable, None));
+    first.switch_namespace(NAME, target(), within(first, 20_000)).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    network.heal_all();
+    let mut catalog = world.catalog.subscribe();
+    let ended = async {
+        let has_ended = |catalog: &Option<Arc<tetrarch_placement::Catalog>>| {
+            catalog.as_ref().unwrap().namespace(NAME).unwrap().active_switch().is_none()
+        };
+        let catalog = catalog.wait_for(has_ended).await.unwrap().clone().unwrap();
+        catalog.namespace(NAME).unwrap().switch.clone().unwrap().phase
+    };
+    let phase = tokio::select! {
+        () = driver::run(first.clone()) => unreachable!("the driver never ends"),
+        phase = tokio::time::timeout(Duration::from_secs(120), ended) => phase.unwrap(),
+    };
+    let ModeSwitchPhase::Stopped { reason } = phase else { panic!("it has ended as {phase:?}") };
+    assert!(reason.contains("retried write of the key \"k\""), "{reason}");
+
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    switch(&world, &services, target()).await;
+    let read = first.get(NAME, KEY, ReadMode::Linearizable, within(first, 5_000)).await.unwrap();
+    assert_eq!(read.row.unwrap().value, "5");
 }

@@ -74,6 +74,10 @@ impl Switches {
         };
         user.until_ok(async || {
             let view = user.try_at(user.node(), &Call::get(&path)).await?.json();
+            let reason = view["reason"].as_str().unwrap_or_default();
+            if view["job"].as_u64() >= job && reason.contains("its duplicate is not taken back") {
+                return Ok(Step::Failed(reason.to_owned()));
+            }
             ensure!(
                 view["job"].as_u64() >= job && view["phase"] == "done",
                 "it does not end: {view}"
