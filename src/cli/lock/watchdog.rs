@@ -9,7 +9,7 @@
 //!
 //! Promises: the watchdog has a session of its own before the command starts, so no signal to the process group of
 //! `lock` or from its terminal reaches it. It ignores the signals that ask for an end. A watchdog that was killed is
-//! replaced at the next renewal. Relies on [`leftovers`](super::leftovers) to find the processes.
+//! replaced at once. Relies on [`leftovers`](super::leftovers) to find the processes.
 
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
@@ -21,6 +21,7 @@ use rustix::process::{Pid, Signal, getpgrp};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe;
+use tokio::signal::unix::{self, SignalKind};
 
 use super::leftovers::{CommandIds, Leftovers};
 use super::signals::Signals;
@@ -56,13 +57,16 @@ struct Orders {
 pub(super) struct Watchdog {
     process: Mutex<Child>,
     orders: Mutex<Orders>,
+    /// Tells that a child of `lock` has ended, which may be the watchdog.
+    child_signals: tokio::sync::Mutex<unix::Signal>,
 }
 
 impl Watchdog {
     /// Starts a watchdog without a command.
     pub(super) fn start(grace: Duration) -> io::Result<Self> {
         let orders = Orders { grace, ..Orders::default() };
-        Ok(Self { process: Mutex::new(spawn()?), orders: Mutex::new(orders) })
+        let child_signals = unix::signal(SignalKind::child())?.into();
+        Ok(Self { process: Mutex::new(spawn()?), orders: Mutex::new(orders), child_signals })
     }
 
     /// Names the lock, and the end of its lease as of now.
@@ -85,13 +89,18 @@ impl Watchdog {
         });
     }
 
-    /// Passes each renewal on.
+    /// Passes each renewal on, and replaces a watchdog that has ended.
     pub(super) async fn follow(&self, guard: &LockGuard, env: &Env) -> Infallible {
         let mut states = guard.states();
+        let mut child_signals = self.child_signals.lock().await;
         loop {
             self.note_lock(guard, env);
-            if states.changed().await.is_err() {
-                std::future::pending::<()>().await;
+            // A new watchdog that fails at once ends as a child too, so only a renewal tries again then.
+            let is_running = matches!(self.process.lock().try_wait(), Ok(None));
+            tokio::select! {
+                Ok(()) = states.changed() => {}
+                Some(()) = child_signals.recv(), if is_running => {}
+                else => std::future::pending().await,
             }
         }
     }

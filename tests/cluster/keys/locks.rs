@@ -442,3 +442,17 @@ async fn slow_ps_still_finds_the_newest_processes() {
         assert!(!locked.end("SIGTERM").await.success());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_watchdog_is_replaced_before_the_next_renewal() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let locked = Locked::start(&cluster, WAIT, &["--ttl", "1h"]).await;
+    let first = watchdog_of(&locked).unwrap();
+    kill_process(pid(first), Signal::KILL).unwrap();
+    wait_until("another watchdog runs", async || {
+        watchdog_of(&locked).filter(|next| *next != first).ok_or("not yet".to_owned())
+    })
+    .await;
+    locked.signal(Signal::TERM);
+    locked.end("SIGTERM").await;
+}
