@@ -80,13 +80,7 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
         None => source.export_all(&mut output).await?,
     }
     output.begin(&args);
-    let ExportOutput { newer, missing, .. } = output;
-    if newer > 0 {
-        print::note(format!(
-            "{newer} keys got another TTL or lease during the export, and have their newer value: the deadline of \
-             the older one was no longer known"
-        ));
-    }
+    let missing = output.missing;
     if missing > 0 && args.keys.is_none() {
         print::note(format!(
             "{missing} keys were left out, since they expired or were deleted during the export"
@@ -118,9 +112,9 @@ struct ExportOutput {
 }
 
 impl ExportOutput {
-    /// Fails if records were left out, or lack something that an import needs.
+    /// Fails if records were left out, are of another state, or lack something that an import needs.
     fn check_complete(&self) -> Result<(), CommandError> {
-        let Self { omitted, expiring, unread, untyped_maps, .. } = *self;
+        let Self { omitted, expiring, newer, unread, untyped_maps, .. } = *self;
         let mut faults = Vec::new();
         if omitted > 0 {
             faults.push(format!(
@@ -132,6 +126,12 @@ impl ExportOutput {
             faults.push(format!(
                 "{expiring} keys were left out, since they expire: export without --raw, or as permanent keys \
                  with --drop-expiry"
+            ));
+        }
+        if newer > 0 {
+            faults.push(format!(
+                "{newer} keys have a newer value than the others, since the deadline of the older one was no longer \
+                 known. So the export may have a part of a transaction: run it again, in a namespace with a history"
             ));
         }
         if unread > 0 {

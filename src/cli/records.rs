@@ -174,6 +174,9 @@ impl<R: BufRead> Records<R> {
                     let record = json::attributes(&row.fields, first, &mut self.omissions)?;
                     Ok(Record { key: row.key, value: row.value, is_doubtful, ..record })
                 }),
+                (Format::Tsv, None) if !self.is_exact && table::is_row(self.lines.text(&line)) => {
+                    Err("it is a row of `kv export`: put the export's first line, its header, above it".to_owned())
+                }
                 (Format::Tsv, None) if quoted => tsv::split_quoted(text).map(pair),
                 (Format::Tsv, None) => tsv::split(text).map(pair),
                 (_, None) => json::ndjson(text, first, &mut self.omissions),

@@ -12,7 +12,7 @@ use futures_util::TryStreamExt;
 use super::{ExportOutput, Source};
 use crate::CommandError;
 use crate::limits::EXPORT_TXN_KEYS_MAX;
-use tetrarch_client::{Exported, ScanRequest};
+use tetrarch_client::{ClientError, Exported, ScanRequest};
 
 /// The refusals of a transaction that do not apply to a scan.
 const NEEDS_SCAN: [&str; 5] =
@@ -69,7 +69,16 @@ impl Source<'_> {
         };
         let mut scan =
             std::pin::pin!(self.client.export_with_ttls(&self.args.ns, range, self.concurrency()));
-        while let Some(found) = scan.try_next().await.map_err(|error| CommandError::read(&error))? {
+        let failed = |error: ClientError| {
+            let failure = CommandError::read(&error);
+            let text = format!(
+                "{}\nkeys that one transaction cannot read, such as more than {EXPORT_TXN_KEYS_MAX}, are picked from a \
+                 scan of their common prefix",
+                failure.text
+            );
+            CommandError { text, ..failure }
+        };
+        while let Some(found) = scan.try_next().await.map_err(failed)? {
             let key = match &found.exported {
                 Exported::Value(row, _) | Exported::Newer(row, _) => row.key.clone(),
                 Exported::Missing(key) | Exported::Unread(key) => key.clone(),

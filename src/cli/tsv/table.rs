@@ -59,6 +59,23 @@ pub(crate) fn row(record: &Record) -> String {
     cells.join("\t") + "\n"
 }
 
+/// Returns whether a line is one of [`row`] that would be misread without its header.
+pub(crate) fn is_row(line: &[u8]) -> bool {
+    let Ok(line) = std::str::from_utf8(line) else { return false };
+    let cells: Vec<&str> = line.splitn(7, '\t').map(|cell| cell.trim_start_matches('"')).collect();
+    let [_key, _value, content_type, expires_at_ms, ttl_ms, field_types] = cells[..] else {
+        return false;
+    };
+    let is_time =
+        |cell: &str| cell.trim_start_matches(TEXT_MARK).bytes().all(|byte| byte.is_ascii_digit());
+    let has_attributes = (content_type.is_empty() || content_type.contains('/'))
+        && is_time(expires_at_ms)
+        && is_time(ttl_ms)
+        && (field_types.is_empty() || field_types.starts_with(TEXT_MARK));
+    let is_escaped = |cell: &&str| cell.starts_with(TEXT_MARK) || cell.starts_with(ENCODED);
+    has_attributes && (!content_type.is_empty() || cells.iter().any(is_escaped))
+}
+
 fn cell(bytes: &[u8]) -> String {
     let text = printable(bytes);
     let mark = if needs_mark(&text) { TEXT_MARK } else { "" };

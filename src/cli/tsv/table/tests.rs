@@ -76,6 +76,9 @@ fn damaged_rows_and_headers_are_refused() {
         (format!("{HEADER}a\t1\t\t1.9E+12\t\t\n"), "not a whole number"),
         (format!("Keys\n{HEADER}a\t1\t\t\t\t\n"), "line 2: it is the header"),
         (format!("# From\tA\t\n# To\n{HEADER}a\t1\t\t\t\t\n"), "line 3: it is the header"),
+        ("a\t1\t\t'1799535472254\t3600000\t\n".to_owned(), "its header, above it"),
+        ("a\t\"'=1 2\"\t\t\t\t\n".to_owned(), "its header, above it"),
+        ("a\tb\ttext/plain\t\t\t\n".to_owned(), "its header, above it"),
         ("Name\tValue\na\t1\n".to_owned(), "use --header to skip it"),
     ] {
         let error = import(text.as_bytes(), InputFormat::Tsv).unwrap_err();
