@@ -144,9 +144,12 @@ async fn a_copy_fails_for_a_write_meanwhile_but_not_for_an_ended_lease() {
     etcd.call(PutRequest { lease: 5, ..put("leased", "") }).await;
     etcd.put("plain", "first").await;
     for (name, is_written) in [("expired", false), ("written", true)] {
-        let change = async || match is_written {
-            true => drop(etcd.call(put("plain", "second")).await),
-            false => drop(etcd.call(LeaseRevokeRequest { id: 5 }).await),
+        let change = async || {
+            if is_written {
+                etcd.call(put("plain", "second")).await;
+            } else {
+                etcd.call(LeaseRevokeRequest { id: 5 }).await;
+            }
         };
         let progress = |_: u64, what: &str| {
             if what == "comparing" {
@@ -158,7 +161,7 @@ async fn a_copy_fails_for_a_write_meanwhile_but_not_for_an_ended_lease() {
         match copy_etcd(&etcd.0, &client, &namespace, &progress, std::future::pending()).await {
             Ok(copied) => assert!(!is_written && copied.later_revisions > 0, "{copied:?}"),
             Err(error) => {
-                assert!(is_written && matches!(error, EtcdCopyError::Written(_)), "{error}")
+                assert!(is_written && matches!(error, EtcdCopyError::Written(_)), "{error}");
             }
         }
         assert_eq!(client.namespace(name).await.is_err(), is_written);

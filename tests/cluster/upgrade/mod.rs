@@ -160,9 +160,7 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
         }
     }
     whole_scans::assert_total_before_finalization(&cluster, total).await;
-    successors::assert_switch_is_refused(&cluster).await;
     finalize_and_drain(&cluster, lacks_drains).await;
-    successors::assert_settings_stay_and_tokens_rise(&cluster).await;
     crate::membership::resharding::reshard(&cluster, 3).await;
     additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;
@@ -171,7 +169,12 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
 }
 
 /// Checks that what needs a newer format is refused after `node` was upgraded or downgraded.
-async fn refuse_newer_commands(cluster: &Cluster, node: u64, is_upgraded: bool, lacks_drains: bool) {
+async fn refuse_newer_commands(
+    cluster: &Cluster,
+    node: u64,
+    is_upgraded: bool,
+    lacks_drains: bool,
+) {
     if is_upgraded && node < 3 {
         refused(cluster, &["finalize"], "an older release").await;
     }
@@ -190,14 +193,16 @@ async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded
     }
 }
 
-/// Finalizes the upgrade, which a drain needs.
+/// Finalizes the upgrade, which a drain needs, and a mode switch that keeps settings.
 async fn finalize_and_drain(cluster: &Cluster, lacks_drains: bool) {
     if lacks_drains {
         refused(cluster, &["drain", "2"], "is not finalized").await;
     }
+    successors::assert_switch_is_refused(cluster).await;
     accepted(cluster, &["finalize"]).await;
     wait_upgrade(cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
     accepted(cluster, &["drain", "2"]).await;
+    successors::assert_settings_stay_and_tokens_rise(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
