@@ -249,7 +249,7 @@ impl BackupReader<'_> {
                 {
                     change.index = change.index.min(until);
                 }
-                if (change.index > until && !is_looked_up) || self.is_unrecorded(&change.key) {
+                if (change.index > until && !is_looked_up) || self.skips_changes_of(&change.key) {
                     continue;
                 }
                 if let Some(value) = &change.value {

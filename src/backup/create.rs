@@ -13,6 +13,7 @@ mod exports;
 mod homes;
 mod namespaces;
 mod nodes;
+mod partial;
 mod reader;
 mod rows;
 
@@ -34,6 +35,7 @@ use tetrarch_runtime::Env;
 use tetrarch_wire::NamespaceDetails;
 
 pub(crate) use homes::{Listing, has_majority, is_shared};
+pub(crate) use partial::PartialBackup;
 pub(crate) use reader::BackupReader;
 
 /// The group whose rows describe the cluster itself: a restored cluster is a new one.
@@ -175,6 +177,7 @@ async fn read_all(
         earlier_home_copies: BTreeMap::new(),
         copied_ms: BTreeMap::new(),
         earlier_exports: Vec::new(),
+        partial_backups: Vec::new(),
         placement: HomePlacement::AsSaved,
     })
 }

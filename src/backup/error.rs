@@ -191,6 +191,9 @@ pub enum BackupError {
          read. Read faster (--limit), or keep changes longer (`tetrarch ns set NAME --history 1h`)"
     )]
     Gone(Vec<u64>),
+    /// No restore point can follow the last one.
+    #[error("a full backup is needed, since {0}")]
+    NeedsFullBackup(String),
     /// The rows of a group did not arrive whole.
     #[error("the rows of group {group} did not arrive completely: run the command again")]
     Rows {

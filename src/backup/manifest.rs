@@ -12,6 +12,7 @@ use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
 use super::copies::Copies;
+use super::create::PartialBackup;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::homes::{HomeCopy, HomePlacement, SavedHome};
@@ -85,9 +86,12 @@ pub struct Manifest {
     /// When each namespace was read whose copy is from a restore point, by its id, in milliseconds since 1970.
     #[serde(skip)]
     pub(crate) copied_ms: BTreeMap<u64, RangeInclusive<u64>>,
-    /// The exports that only earlier restore points need, since their namespaces were deleted.
+    /// The exports that only earlier restore points need, since their namespaces were deleted or copied again.
     #[serde(skip)]
     pub(crate) earlier_exports: Vec<EventualExport>,
+    /// The keys of the namespaces without a history that have joined with a restore point.
+    #[serde(skip)]
+    pub(crate) partial_backups: Vec<PartialBackup>,
     /// Where a restore puts the namespaces.
     #[serde(skip)]
     pub(crate) placement: HomePlacement,
@@ -140,7 +144,7 @@ pub(super) struct Point {
     /// As [`Manifest::homes`]; `None` if the client is of a release up to 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub homes: Option<Vec<SavedHome>>,
-    /// The data of the homes and eventual namespaces that the backup and its earlier points lack.
+    /// The data of the namespaces that the backup and its earlier points lack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<Copies>,
 }
@@ -226,7 +230,8 @@ impl Manifest {
     pub fn chunks(&self) -> impl Iterator<Item = &Chunk> {
         let rows = self.groups.iter().flat_map(|group| group.keys.iter().chain(&group.leases));
         let changes = self.changes.iter().flat_map(|changes| &changes.chunks);
-        rows.chain(changes).chain(self.export_parts())
+        let partial = self.partial_backups.iter().flat_map(PartialBackup::chunks);
+        rows.chain(changes).chain(self.export_parts()).chain(partial)
     }
 
     /// Returns the chunks of the exports, also of those that only earlier restore points need.

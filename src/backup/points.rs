@@ -12,26 +12,26 @@
 //! (`restore_points`) up to date. A point may lack homes (`homes`). A namespace that the backup lacks, because it is new
 //! or was missing, joins the next point (`copies`).
 
+mod continuity;
 mod parts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::access::SavedAccess;
-use super::choice::{Candidates, Wanted, present_end_ms};
-use super::copies::{Copies, eventual_only_in};
+use super::choice::{Candidates, Wanted};
+use super::copies::{Copies, Uncopied, with_gaps};
 use super::create::{BackupReader, CutPolicy, Listing, Source, create};
 use super::error::{BackupError, failed};
 use super::homes::{SavedHome, check_none_missing, format_with, missing_names};
 use super::id::{is_of_future, time_of};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
-use super::manifest::{FORMAT_WITH_COPIES, Manifest, Point, is_recorded, settings};
+use super::manifest::{FORMAT_WITH_COPIES, GroupRows, Manifest, Point, settings};
 use super::members::Members;
-use super::position::Position;
 use super::repository::{Repository, damaged};
+use continuity::needs_full_backup_if;
 use parts::Parts;
-use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, causes};
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
@@ -55,6 +55,10 @@ pub struct Archive {
     access: Option<SavedAccess>,
     /// Whether its changes include those of leases.
     has_lease_log: bool,
+    /// The ids of the eventual namespaces whose copies may lack the writes of a node.
+    with_gaps: BTreeSet<u64>,
+    /// Why the last step has made a full backup in place of a point.
+    full_backup_reason: Option<String>,
     parts: Parts,
 }
 
@@ -76,6 +80,7 @@ impl Archive {
         let mut parts = Parts::default();
         parts.add_chunks(backup.chunks());
         let has_lease_log = backup.has_lease_log();
+        let with_gaps = with_gaps(&backup.namespaces, &backup.gaps);
         let Manifest { cluster, lineage, members, id, namespaces, homes, access, .. } = backup;
         Some(Self {
             cluster,
@@ -89,6 +94,8 @@ impl Archive {
             homes,
             access,
             has_lease_log,
+            with_gaps,
+            full_backup_reason: None,
             parts,
         })
     }
@@ -101,6 +108,11 @@ impl Archive {
     /// Returns whether the last point has a lineage.
     pub const fn has_lineage(&self) -> bool {
         self.lineage.is_some()
+    }
+
+    /// Returns why the last step has made a full backup in place of a point, as the words that follow "since".
+    pub fn full_backup_reason(&self) -> Option<&str> {
+        self.full_backup_reason.as_deref()
     }
 
     /// Returns the names of the homes that the last point lacks.
@@ -158,16 +170,23 @@ impl Archive {
                 Self::newest(repository, cluster.cluster.as_deref(), now_ms, source.warn).await?
             }
         };
-        if let Some(known) = known {
+        let reason = if let Some(known) = known {
             let mut reader = BackupReader::open(repository, source.clone(), env).await?;
             let added = known.add_point(repository, &mut reader, env).await;
             reader.drain_uploads().await;
             match added {
-                Err(BackupError::Gone(_)) => {}
+                Err(BackupError::NeedsFullBackup(reason)) => reason,
+                Err(BackupError::Gone(groups)) => format!(
+                    "the nodes do not have all changes of the groups {groups:?} after the last restore point: a \
+                     `history` was off or too short, a namespace was restored, or the groups were resharded"
+                ),
                 added => return added,
             }
-        }
-        Self::begin(repository, source, env).await
+        } else {
+            "the location has no backup of this cluster that can be continued".to_owned()
+        };
+        let (archive, archived) = Self::begin(repository, source, env).await?;
+        Ok((Self { full_backup_reason: Some(reason), ..archive }, archived))
     }
 
     /// Returns whether the backup is still there with its parts, and no other process has added a point.
@@ -296,20 +315,6 @@ impl Archive {
         }
     }
 
-    /// Returns whether the history of the cluster continues that of the last point.
-    fn is_continued(&self, reader: &BackupReader<'_>) -> Result<bool, BackupError> {
-        Ok(match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
-            _ if planted::active(Bug::ArchiveIgnoresLineage) => true,
-            (Some(now), Some(last)) => last.is_current && now.continues(last),
-            (None, None) => {
-                let position = |members| Position::default().with_members(members);
-                position(reader.nodes.first.clone())
-                    .continues(&position(self.members.clone().unwrap_or_default()))
-            }
-            _ => false,
-        })
-    }
-
     async fn add_point(
         mut self,
         repository: &Repository,
@@ -317,10 +322,8 @@ impl Archive {
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
         let members = reader.nodes.first.clone();
-        let is_upgraded = reader.has_lease_log && !self.has_lease_log;
-        if !self.is_continued(reader)? || reader.nodes.view.cluster != self.cluster || is_upgraded {
-            return Err(BackupError::Gone(Vec::new()));
-        }
+        self.check_cluster(reader)?;
+        self.full_backup_reason = None;
         // The endpoint may not know yet that the upgrade is finalized.
         reader.has_lease_log = self.has_lease_log;
         reader.note_earlier_homes(&self.homes);
@@ -328,18 +331,9 @@ impl Archive {
         let (moment, mut groups) = reader.moment(self.indexes.clone()).await?;
         let Listing { namespaces, homes } = reader.mark_missing(moment.listing);
         groups.retain(|rows| reader.is_needed(rows.group, &homes));
-        let eventual = eventual_only_in(&namespaces, &self.namespaces);
-        // After a point from a clock that was ahead, all further points would be dated in the future.
-        let is_of_future = self.last_ms() > present_end_ms(moment.wall_ms);
-        // Without a lineage, only a node that has run since the last point shows that the disks did not go back.
-        let uptime_ms = reader.nodes.view.nodes.iter().filter_map(|node| node.uptime_ms).max();
-        let may_be_rolled_back = self.lineage.is_none()
-            && uptime_ms.is_none_or(|ms| moment.wall_ms.saturating_sub(ms) > self.last_ms());
-        let can_join = eventual.is_empty() || reader.allows_copies;
-        if is_of_future || may_be_rolled_back || !can_join || !self.leads_to(&namespaces) {
-            return Err(BackupError::Gone(Vec::new()));
-        }
-        let copies = reader.copies(groups, &eventual, began_ms).await?;
+        self.check_time(reader, moment.wall_ms)?;
+        self.check_histories(&namespaces)?;
+        let copies = self.copy(reader, groups, &namespaces, began_ms).await?;
         let access = SavedAccess::read_for_backup(reader.client(), env)
             .await?
             .filter(|new| self.access.as_ref() != Some(new));
@@ -375,25 +369,29 @@ impl Archive {
         Ok((self, Archived::Changes(bytes)))
     }
 
-    /// Returns whether a point can lead from the namespaces of the last one to these.
-    ///
-    /// Points have no writes of a namespace without history. One that is new has no keys until the next full backup,
-    /// just as an older one keeps those of the last.
-    fn leads_to(&self, namespaces: &[NamespaceDetails]) -> bool {
-        namespaces.iter().all(|new| {
-            if let Some(old) = self.namespaces.iter().find(|old| old.id == new.id) {
-                return old.mode == new.mode && is_recorded(old) == is_recorded(new);
-            }
-            // A mode switch gives the keys of a name to a new namespace, which only an export or a history has.
-            if let Some(old) = self.namespaces.iter().find(|old| old.name == new.name) {
-                return new.mode == "eventual" || (old.mode == new.mode && is_recorded(new));
-            }
-            // A home that is back may have had its history turned off.
-            let is_back = |home: &SavedHome| {
-                home.namespace == new.id && self.indexes.contains_key(&home.group)
-            };
-            is_recorded(new) || !self.homes.iter().any(is_back)
-        })
+    /// Stores the copies that a point with these namespaces needs. `homes` are the rows of its new homes.
+    async fn copy(
+        &mut self,
+        reader: &mut BackupReader<'_>,
+        homes: Vec<GroupRows>,
+        namespaces: &[NamespaceDetails],
+        began_ms: u64,
+    ) -> Result<Option<Copies>, BackupError> {
+        // A copy without one node must not replace a copy that has its writes.
+        let can_fill_gaps =
+            reader.allows_copies && reader.nodes.members().all(|node| node.reachable);
+        let again =
+            if can_fill_gaps { std::mem::take(&mut self.with_gaps) } else { BTreeSet::new() };
+        let uncopied = Uncopied::new(namespaces, &self.namespaces, &again);
+        needs_full_backup_if(
+            !uncopied.is_empty() && !reader.allows_copies,
+            "a new namespace cannot join a restore point until `tetrarch cluster finalize`",
+        )?;
+        let copies = reader.copies(homes, &uncopied, began_ms).await?;
+        if let Some(copies) = &copies {
+            self.with_gaps.extend(with_gaps(namespaces, &copies.gaps));
+        }
+        Ok(copies)
     }
 }
 

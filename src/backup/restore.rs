@@ -71,7 +71,8 @@ pub async fn verify(
         namespaces: u64::try_from(manifest.namespaces.len()).unwrap_or(u64::MAX),
         ..Counts::default()
     };
-    for group in &manifest.groups {
+    let partial_groups = manifest.partial_backups.iter().flat_map(|partial| &partial.groups);
+    for group in manifest.groups.iter().chain(partial_groups) {
         let mut totals = RowTotals::default();
         let chunks = stream::iter(group.keys.iter().chain(&group.leases));
         let mut read = chunks
@@ -93,6 +94,9 @@ pub async fn verify(
         }
     }
     counts.changes = verify_changes(repository, &manifest.changes).await?;
+    for partial in &manifest.partial_backups {
+        counts.changes += verify_changes(repository, &partial.changes).await?;
+    }
     for chunk in manifest.export_parts() {
         repository.chunk(chunk).await?;
         counts.bytes += chunk.bytes;

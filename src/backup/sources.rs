@@ -4,6 +4,7 @@
 //! has newer ones. Memory holds the manifests of the sources only.
 
 mod homes;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -129,17 +130,14 @@ impl Choice {
         parts.filter(|part| !part.selection.is_empty()).collect()
     }
 
-    /// Returns whether all linearizable namespaces have their keys of the same moment.
-    pub fn is_one_moment(&self) -> bool {
-        !self.namespaces.iter().any(|source| source.is_home) && self.is_one_moment_without_homes()
-    }
-
-    /// Returns whether that holds for those without a home.
-    pub fn is_one_moment_without_homes(&self) -> bool {
-        let mut shared =
-            self.namespaces.iter().filter(|source| !source.is_eventual && !source.is_home);
-        let first = shared.clone().next().map(|first| first.manifest);
-        shared.all(|source| source.is_one_moment && Some(source.manifest) == first)
+    /// Returns the index of the manifest that has the keys of a namespace: the given one, or that of its partial backup.
+    fn with_keys_of(&mut self, namespace: u64, manifest: usize) -> usize {
+        let partial = self.manifests.get(manifest).and_then(|own| own.of_partial_backup(namespace));
+        let Some(partial) = partial else { return manifest };
+        self.manifests.iter().position(|known| *known == partial).unwrap_or_else(|| {
+            self.manifests.push(partial);
+            self.manifests.len() - 1
+        })
     }
 
     fn has(&self, name: &str) -> bool {
@@ -176,6 +174,7 @@ impl Choice {
             }
             (None, None) => (backup.began_ms, backup.end_ms()),
         };
+        let manifest = self.with_keys_of(namespace.id, manifest);
         self.namespaces.push(NamespaceSource {
             name: namespace.name.clone(),
             target: target.to_owned(),
@@ -449,11 +448,11 @@ fn warnings(choice: &Choice, candidates: &Candidates<'_>, wanted: &Wanted) -> Ve
     warnings.extend(gap_warnings(choice));
     let newest_ms = choice.namespaces.iter().map(|source| source.until_ms).max();
     let Some(time_ms) = wanted.until_ms.or(choice.moment_ms).or(newest_ms) else { return warnings };
-    for NamespaceSource { name, until_ms, is_eventual, .. } in &choice.namespaces {
+    for NamespaceSource { name, until_ms, .. } in &choice.namespaces {
         let (own, time) = (time_text(*until_ms), time_text(time_ms));
         if time_ms.saturating_sub(*until_ms) > AT_GAP_QUIET_MAX_MS {
             warnings.push(format!("namespace {name} lacks the writes between {own} and {time}"));
-        } else if *is_eventual && wanted.until_ms.is_some() && *until_ms > time_ms {
+        } else if wanted.until_ms.is_some() && *until_ms > time_ms {
             warnings.push(format!("namespace {name} may have writes after {time}, up to {own}"));
         }
     }

@@ -125,7 +125,7 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
         match error {
             // A process that was killed keeps a bucket locked for some minutes.
             Some(error) if !(has_worked || error.is_locked()) => return Err(failed(error)),
-            Some(error) => print::note(format!("error: {}", causes(&error))),
+            Some(error) => print::note(format!("error: {}", for_a_service(&causes(&error)))),
             None => has_worked = true,
         }
         tokio::select! {
@@ -133,6 +133,13 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
             () = &mut stop => return Ok(()),
         }
     }
+}
+
+/// Rewords the advice in a message of the backup or of a node, which is written for a command that ends.
+fn for_a_service(message: &str) -> String {
+    message
+        .replace("run the command again", "`archive` tries again")
+        .replace("make another backup", "`archive` catches up")
 }
 
 /// Stores the present moment.
@@ -147,7 +154,7 @@ async fn step(
         bytes_per_second: None,
         cut_policy: CutPolicy::Required,
         progress: &|_bytes, _what| {},
-        warn: &super::connection::print_warning,
+        warn: &|text| super::connection::print_warning(&for_a_service(text)),
     };
     let now = env.clock.now();
     let is_old = progress.backup_due.is_some_and(|due| now >= due);
@@ -157,6 +164,8 @@ async fn step(
     };
     let (archive, archived) = result?;
     if matches!(archived, Archived::Backup(_)) {
+        let reason = archive.full_backup_reason().unwrap_or("one was due (--backup-every)");
+        print::note(format!("made a full backup, since {reason}"));
         progress.backup_due = Some(now + args.backup_every);
     } else if progress.backup_due.is_none() {
         // A restart must not put off the next backup: eventual namespaces are as old as the last one.
@@ -190,5 +199,19 @@ fn print_archived(args: &ArchiveArgs, archived: &Archived) {
         Archived::Changes(bytes) if args.cluster.json => print::json(&json!({ "changes": bytes })),
         Archived::Changes(bytes) => print::note(format!("changes: {}", HumanBytes(*bytes))),
         Archived::Nothing => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_is_not_told_to_run_again() {
+        let (name, finalized) = ("carts".to_owned(), BackupError::Finalized);
+        for error in [BackupError::Changing, BackupError::Switched(name), finalized] {
+            let message = for_a_service(&causes(&error));
+            assert!(message.ends_with("meanwhile: `archive` tries again"), "{message}");
+        }
     }
 }

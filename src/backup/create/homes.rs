@@ -105,6 +105,9 @@ impl BackupReader<'_> {
         if !self.is_home(group) {
             return true;
         }
+        if self.only.is_some() {
+            return false;
+        }
         while !self.is_given_up(group) && !has_majority(&self.nodes.view, group) {
             let has_time = self.homes.budget.pause().await;
             // Even without time left, refresh a view of the cluster that lacks the group: the home may be newer.

@@ -60,6 +60,8 @@ pub(crate) struct BackupReader<'a> {
     known: BTreeSet<LeaseId>,
     /// The namespaces whose changes the nodes do not record.
     unrecorded: BTreeSet<u64>,
+    /// During a partial backup, the only namespaces whose keys are stored.
+    pub(super) only: Option<BTreeSet<u64>>,
     /// Whether the cluster took transactions across groups when the backup began.
     pub(crate) has_transactions: bool,
     /// Whether the cluster recorded the changes of leases when the backup began.
@@ -96,6 +98,7 @@ impl<'a> BackupReader<'a> {
             used: BTreeSet::new(),
             known: BTreeSet::new(),
             unrecorded: BTreeSet::new(),
+            only: None,
             has_transactions: false,
             key_counts: BTreeMap::new(),
             gaps: Vec::new(),
@@ -149,10 +152,19 @@ impl<'a> BackupReader<'a> {
         self.unrecorded = without.map(|namespace| namespace.id).collect_btree();
     }
 
-    /// Returns whether a key belongs to a namespace without history.
-    pub(crate) fn is_unrecorded(&self, row_key: &[u8]) -> bool {
+    /// Returns whether the changes of a key are not stored: its namespace has no history, or is not wanted.
+    pub(crate) fn skips_changes_of(&self, row_key: &[u8]) -> bool {
         let namespace = split_data_key(row_key).map(|(namespace, _)| namespace.0);
         namespace.is_some_and(|namespace| self.unrecorded.contains(&namespace))
+            || self.is_unwanted(row_key)
+    }
+
+    /// Returns whether a key belongs to a namespace that a partial backup leaves out.
+    fn is_unwanted(&self, row_key: &[u8]) -> bool {
+        match (&self.only, split_data_key(row_key)) {
+            (Some(only), Some((namespace, _))) => !only.contains(&namespace.0),
+            _ => false,
+        }
     }
 
     /// Returns the leases of keys whose own group was read before they were granted. There are none if the backup has
@@ -177,10 +189,10 @@ impl<'a> BackupReader<'a> {
         Ok(late)
     }
 
-    /// Notes the lease of a key, or a lease. Returns `false` for a row that serves only this cluster.
+    /// Notes the lease of a key, or a lease. Returns `false` for a row that is unwanted, or serves only this cluster.
     pub(crate) fn note(&mut self, key: &[u8], value: &Bytes) -> Result<bool, CodecError> {
         match key.first() {
-            Some(&DATA) => {
+            Some(&DATA) if !self.is_unwanted(key) => {
                 let lease = Row::decode(value)?.lease;
                 self.used.extend(lease.filter(|lease| !lease.is_own() && !lease.is_of_home()));
             }

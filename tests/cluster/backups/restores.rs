@@ -28,7 +28,7 @@ use crate::support::wait::wait_until;
 
 const KEYS: u64 = 24;
 
-fn client(url: &str) -> Client {
+pub(super) fn client(url: &str) -> Client {
     let (endpoints, timeout) = (vec![url.to_owned()], Duration::from_secs(30));
     Client::new(ClientOptions { endpoints, timeout, pinned: true }, &Env::system()).unwrap()
 }

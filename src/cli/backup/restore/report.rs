@@ -44,19 +44,27 @@ pub(super) fn text(choice: &Choice, restored: &Restored) -> String {
         vec![format!("{namespaces} namespaces restored{state}: {contents}, {changes} changes")];
     lines.extend(sources.iter().map(line));
     if sources.iter().any(|source| !source.is_eventual) {
-        lines.push(match choice.is_one_moment() {
-            true => "the linearizable namespaces are a consistent snapshot".to_owned(),
-            false if choice.is_one_moment_without_homes() => {
-                "each home is a consistent snapshot, and so are the other linearizable namespaces together"
-                    .to_owned()
-            }
-            false => "the linearizable namespaces are not a consistent snapshot".to_owned(),
-        });
+        lines.push(consistency(choice));
     }
     if !restored.continued.is_empty() {
         lines
             .push(format!("an interrupted restore was resumed: {}", restored.continued.join(", ")));
     }
+    lines.join("\n")
+}
+
+/// Says whether the linearizable namespaces are a consistent snapshot, or else which are not part of it, and why.
+fn consistency(choice: &Choice) -> String {
+    let outside = choice.outside_snapshot();
+    if choice.is_one_moment() {
+        return "the linearizable namespaces are a consistent snapshot".to_owned();
+    }
+    if outside.is_empty() {
+        return "each home is a consistent snapshot, and so are the other linearizable namespaces together"
+            .to_owned();
+    }
+    let mut lines = vec!["the linearizable namespaces are not a consistent snapshot:".to_owned()];
+    lines.extend(outside.iter().map(|(source, reason)| format!("  {} {reason}", source.target)));
     lines.join("\n")
 }
 
