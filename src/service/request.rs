@@ -103,6 +103,9 @@ pub struct IdempotencyKey {
     pub key: Bytes,
     /// The fingerprint of the whole request: the same key with another fingerprint is rejected.
     pub fingerprint: [u8; 16],
+    /// The same without `ack` and the escapes in the path, which do not change a write. Eventual namespaces store this one,
+    /// since two nodes cannot reject a mismatch.
+    pub lenient_fingerprint: [u8; 16],
     /// The key with the quotes in which it was sent: earlier releases remember it in this form.
     pub quoted: Option<Bytes>,
     /// The user to whom the key belongs. The service sets it from the context of the request.

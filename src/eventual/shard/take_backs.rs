@@ -108,6 +108,7 @@ impl WriteBatch {
             readers: &settings.readers,
             vector: &self.head.vector,
             is_syncing: self.is_syncing(),
+            latest_ms: self.head.hlc.ms(),
         };
         let is_lost = |field: &Field, dot| Ok(self.find_loss(&request.key, field, dot)?.is_some());
         TakeBack::due(self.shard_rows.data_type, self, request, corrector, &is_lost)
@@ -237,6 +238,7 @@ impl ShardWorker {
         let due = writes.due_from(writes.shard_rows.member, &request, &settings)?;
         drop(settings);
         let Some(due) = due else { return Ok(()) };
+        let is_partial = due.is_partial();
         let Some(kind) = due.into_op(self.origin(batch)) else {
             tracing::error!(
                 namespace = %self.inner.namespace, key = ?request.key,
@@ -246,6 +248,8 @@ impl ShardWorker {
             return Ok(());
         };
         let op = self.own_op(batch, kind);
-        batch.record(&Record::Op(op))
+        batch.record(&Record::Op(op))?;
+        // The limit of a request's writes ends this.
+        if is_partial { self.take_back(hash, batch) } else { Ok(()) }
     }
 }

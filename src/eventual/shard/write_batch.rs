@@ -26,8 +26,8 @@ use super::types::ReadError;
 use crate::limits::{SHARD_LOOK_ROWS, SHARD_SCAN_ROWS};
 use tetrarch_model::eventual::fate::{StabilityAck, record_ack};
 use tetrarch_model::eventual::{
-    Cell, CellReader, Content, DataType, Dot, Field, FieldKind, Head, KeyedRequest, MapSummary,
-    Member, Op, OpKind, Record, apply, rows,
+    Cell, CellChange, CellReader, Content, DataType, Dot, Field, FieldKind, Head, Hlc,
+    KeyedRequest, MapSummary, Member, Op, OpKind, Record, Removed, apply, rows,
 };
 use tetrarch_storage::{Effect, GroupId, State, StorageError};
 
@@ -82,6 +82,16 @@ pub(crate) fn content_bytes(content: &Content) -> u64 {
 /// lost.
 pub(crate) fn is_ranked(data_type: DataType, field: &Field) -> bool {
     data_type.ranks() && field.kind == FieldKind::Register
+}
+
+/// Returns the timestamp of the newest value that a change removes. One that is gone counts as of the change's time.
+fn newest_removed(cell: Option<&Cell>, change: &CellChange, changed_at: Hlc) -> Hlc {
+    let is_marker =
+        |dot: &Dot| cell.is_some_and(|cell| cell.open_removals().any(|open| open == *dot));
+    let written_at = |dot: Dot| Some(cell?.live.get(&dot)?.hlc);
+    let removed = change.removes.iter().filter(|removed| **removed != Removed::TRACKED);
+    let values = removed.map(|removed| removed.dot).filter(|dot| !is_marker(dot));
+    values.map(|dot| written_at(dot).unwrap_or(changed_at)).max().unwrap_or_default()
 }
 
 /// Changes over the visible rows.
@@ -252,11 +262,15 @@ impl WriteBatch {
         let is_own = Member::from(op.dot.actor) == self.shard_rows.member;
         match &op.kind {
             OpKind::Write { key, changes, idempotency_key } => {
-                let mut partial_removals = Vec::new();
+                let (mut partial_removals, mut replaced_up_to) = (Vec::new(), Hlc::default());
                 for delta in changes {
                     let row = rows::cell_key(key, &delta.field);
                     let before = self.get(&row)?;
                     let cell = before.as_ref().map(Cell::decode).transpose()?;
+                    if idempotency_key.is_some() && delta.field.kind == FieldKind::Register {
+                        replaced_up_to =
+                            replaced_up_to.max(newest_removed(cell.as_ref(), delta, op.hlc));
+                    }
                     let cell = apply(cell, op.dot, op.hlc, delta);
                     let mut live = cell.iter().flat_map(|cell| cell.live.keys());
                     let removes_values =
@@ -272,7 +286,7 @@ impl WriteBatch {
                 if !partial_removals.is_empty() {
                     self.note_removals(key, *idempotency_key, &partial_removals)?;
                 }
-                if let Some(request) = KeyedRequest::of(op) {
+                if let Some(request) = KeyedRequest::of(op, replaced_up_to) {
                     self.store_idempotency(request)?;
                 }
                 self.is_news = true;

@@ -3,7 +3,7 @@
 //! Beside the retries there are deletes, streams that end anywhere or carry only their node's own writes, interrupted state
 //! syncs, crashes, and a node that is lost for good. The model knows only the clients' view. After each step, every
 //! replica shows each request that it has received, unless another write has seen one of its executions. In the end a
-//! request shows once, or not at all if a delete has seen it. `SEED=…` runs one history and prints its writes.
+//! request shows once, or not at all if a delete has seen it. `SEED=…` runs one history.
 
 use super::*;
 use tetrarch_model::eventual::{FieldChange, FieldEdit, Vector};
@@ -133,11 +133,16 @@ impl History {
         }
     }
 
-    fn print_writes(&self) {
+    /// Returns each replica's log, which shows the order of its writes.
+    fn logs(&self) -> String {
         let empty = TestNode::new(0, self.data_type, 1).open();
-        for op in self.replicas[0].ops_for(&empty).unwrap_or_default() {
-            println!("{op:?}");
+        let mut lines = vec![format!("SEED={}", self.seed)];
+        for replica in &self.replicas {
+            lines.push(format!("node {}", replica.host.node));
+            let ops = replica.ops_for(&empty).unwrap_or_default();
+            lines.extend(ops.iter().map(|op| format!("{op:?}")));
         }
+        lines.join("\n")
     }
 
     /// Returns how often a replica shows a request.
@@ -191,18 +196,18 @@ impl History {
                 if !request.is_in(&vector) || self.is_deleted(request) {
                     continue;
                 }
-                let place = (number, replica.host.node, self.seed);
+                let place = || format!("{number} at node {}, {}", replica.host.node, self.logs());
                 if self.data_type == DataType::Lww {
                     let rivals = self.rivals_of(request);
                     let mut puts = rivals.iter().flat_map(|rival| &rival.executions);
                     let is_replaced = puts.any(|put| request.is_in(&put.seen));
                     let may_be_gone = is_replaced && !self.deletes_of(request.key).is_empty();
                     let exists = replica.value(request.key).is_some();
-                    assert!(exists || may_be_gone, "gone: request, node, SEED = {place:?}");
+                    assert!(exists || may_be_gone, "no key for request {}", place());
                 } else {
                     let allowed = 1..=i64::try_from(request.executions.len()).unwrap();
                     let times = self.times_shown(replica, number);
-                    assert!(allowed.contains(&times), "{times}: request, node, SEED = {place:?}");
+                    assert!(allowed.contains(&times), "{times} times request {}", place());
                 }
             }
         }
@@ -220,7 +225,7 @@ impl History {
                 _ => 0..=1,
             };
             let times = self.times_shown(&self.replicas[0], number);
-            assert!(allowed.contains(&times), "{times}: request {number} with SEED={}", self.seed);
+            assert!(allowed.contains(&times), "{times} times request {number}, {}", self.logs());
             deleted_duplicates += usize::from(allowed == (0..=0) && request.executions.len() > 1);
         }
         deleted_duplicates
@@ -241,9 +246,6 @@ async fn check_histories(seeds: std::ops::Range<u64>) {
         }
         heal(&history.replicas).await;
         assert_equal(&history.replicas);
-        if chosen.is_some() {
-            history.print_writes();
-        }
         history.check_step();
         covered.extend((history.check_end() > 0).then_some(history.data_type));
         for replica in history.replicas {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::export::ImportRules;
 use crate::limits::{EVENTUAL_IDEMPOTENCY_MAX, TAKE_BACK_STEP_REQUESTS};
-use tetrarch_model::eventual::OpKind;
+use tetrarch_model::eventual::{OpKind, Ttl};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -284,7 +284,55 @@ async fn two_retried_puts_do_not_take_each_other_back() {
     replicas[2].send_to(&replicas[1]).await;
     replicas[0].send_to(&replicas[1]).await;
     replicas[0].send_to(&replicas[2]).await;
-    assert_heals_to(&replicas, Some("y")).await;
+    assert_heals_to(&replicas, Some("x")).await;
+    assert_eq!(replicas[0].shard.stats().lost, 1, "the duplicate has overwritten y");
+}
+
+#[tokio::test(start_paused = true)]
+async fn duplicates_that_have_replaced_the_others_first_leave_a_value() {
+    let replicas = cluster(DataType::Lww, 3);
+    let requests = [(1, put("x")), (2, put("y"))];
+    for round in 0..2 {
+        for (at, replica) in replicas[..2].iter().enumerate() {
+            let (number, change) = requests[(at + round) % 2].clone();
+            replica.host.clock.advance(Duration::from_secs(1));
+            replica.write_as(number, "k", change).await;
+        }
+    }
+    for (from, to) in [(0, 1), (1, 0)] {
+        let mut first_execution = replicas[from].ops_for(&replicas[to]).unwrap();
+        first_execution.truncate(1);
+        replicas[to].shard.receive(first_execution).await.unwrap();
+    }
+    assert_heals_to(&replicas, Some("x")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_at_a_slow_clock_does_not_shorten_a_ttl() {
+    for data_type in [DataType::Lww, DataType::Mv] {
+        for is_removed_first in [false, true] {
+            let replicas = cluster(data_type, 3);
+            let ttl = Ttl::of_ms(3_600_000);
+            let change = KeyChange::PutWithTtl { value: text("x"), content_type: None, ttl };
+            replicas[1].host.clock.jump_hours(-2);
+            execute_everywhere(&replicas[..2], 1, &change).await;
+            replicas[1].host.clock.jump_hours(2);
+            if is_removed_first {
+                // As its expiry does.
+                replicas[1].write("k", KeyChange::Delete).await.unwrap();
+            }
+            assert_heals_to(&replicas, Some("x")).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn smallest_amount_is_taken_back_exactly() {
+    let replicas = cluster(DataType::Counter, 3);
+    execute_everywhere(&replicas, 1, &KeyChange::Add(i64::MIN)).await;
+    replicas[0].send_to(&replicas[1]).await;
+    assert_eq!(replicas[1].value("k").unwrap(), i64::MIN.to_string());
+    assert_heals_to(&replicas, Some(&i64::MIN.to_string())).await;
 }
 
 #[tokio::test(start_paused = true)]

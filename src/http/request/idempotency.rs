@@ -56,6 +56,9 @@ pub(crate) fn key_of(parts: &Parts, body: &[u8]) -> Result<Option<IdempotencyKey
     Ok(key.map(|(key, quoted)| {
         let mut named = IdempotencyKey::new(key, fingerprint(parts, body));
         named.quoted = quoted;
+        if let Some(lenient) = lenient_fingerprint(parts, body) {
+            named.lenient_fingerprint = lenient;
+        }
         named
     }))
 }
@@ -73,6 +76,27 @@ pub(crate) fn refuse_tried_elsewhere(headers: &HeaderMap) -> Result<(), HttpErro
 }
 
 fn fingerprint(parts: &Parts, body: &[u8]) -> [u8; 16] {
+    fingerprint_with(
+        parts,
+        parts.uri.path().as_bytes(),
+        parts.uri.query().unwrap_or_default(),
+        body,
+    )
+}
+
+/// Returns the fingerprint without `ack` and the escapes in the path; `None` if the request has neither.
+fn lenient_fingerprint(parts: &Parts, body: &[u8]) -> Option<[u8; 16]> {
+    let (path, query) = (parts.uri.path(), parts.uri.query().unwrap_or_default());
+    let is_ack = |parameter: &&str| parameter.starts_with("ack=");
+    if !path.contains('%') && !query.split('&').any(|parameter| is_ack(&parameter)) {
+        return None;
+    }
+    let path: Vec<u8> = percent_encoding::percent_decode_str(path).collect();
+    let others: Vec<&str> = query.split('&').filter(|parameter| !is_ack(parameter)).collect();
+    Some(fingerprint_with(parts, &path, &others.join("&"), body))
+}
+
+fn fingerprint_with(parts: &Parts, path: &[u8], query: &str, body: &[u8]) -> [u8; 16] {
     let mut hash = Xxh3::new();
     // Each part is preceded by its length, so that different requests never hash the same bytes.
     let mut piece = |bytes: &[u8]| {
@@ -80,8 +104,8 @@ fn fingerprint(parts: &Parts, body: &[u8]) -> [u8; 16] {
         hash.update(bytes);
     };
     piece(parts.method.as_str().as_bytes());
-    piece(parts.uri.path().as_bytes());
-    piece(parts.uri.query().unwrap_or_default().as_bytes());
+    piece(path);
+    piece(query.as_bytes());
     for name in FINGERPRINTED {
         piece(name.as_bytes());
         for value in parts.headers.get_all(name) {

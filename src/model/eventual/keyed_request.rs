@@ -78,6 +78,10 @@ pub enum WritePurpose {
         footprint: u64,
         /// The cells in which it has put anything but an addition; `None` if they are too many to list.
         fields: Option<Vec<Field>>,
+        /// When its value expires, in milliseconds since 1970.
+        deadline_ms: Option<u64>,
+        /// No value that it has replaced is newer than this.
+        replaced_up_to: Hlc,
     },
     /// It has taken back a duplicate.
     TakeBack {
@@ -87,8 +91,9 @@ pub enum WritePurpose {
 }
 
 impl KeyedRequest {
-    /// Returns the request with only this operation, if that has an idempotency key.
-    pub fn of(op: &Op) -> Option<Self> {
+    /// Returns the request with only this operation, if that has an idempotency key. No value that the operation
+    /// has replaced is newer than `replaced_up_to`.
+    pub fn of(op: &Op, replaced_up_to: Hlc) -> Option<Self> {
         let OpKind::Write { key, changes, idempotency_key } = &op.kind else { return None };
         let (hash, body) = (*idempotency_key)?;
         let additions = changes.iter().filter_map(addition).collect();
@@ -97,6 +102,10 @@ impl KeyedRequest {
             false => WritePurpose::Execution {
                 footprint: footprint(changes),
                 fields: fields_with_values(changes),
+                deadline_ms: changes
+                    .iter()
+                    .find_map(|change| change.put.as_ref()?.content.deadline_ms()),
+                replaced_up_to,
             },
         };
         let write = RequestWrite { dot: op.dot, hlc: op.hlc, additions, purpose };
@@ -150,6 +159,19 @@ impl RequestWrite {
     /// Returns whether it has executed the request.
     pub const fn is_execution(&self) -> bool {
         matches!(self.purpose, WritePurpose::Execution { .. })
+    }
+
+    /// Returns when its value expires; the highest number if it never does.
+    pub(super) const fn deadline_ms(&self) -> u64 {
+        match self.purpose {
+            WritePurpose::Execution { deadline_ms: Some(deadline_ms), .. } => deadline_ms,
+            WritePurpose::Execution { .. } | WritePurpose::TakeBack { .. } => u64::MAX,
+        }
+    }
+
+    /// Returns whether it may have replaced a value that is not older than another write.
+    pub(super) fn has_replaced_since(&self, other: &Self) -> bool {
+        matches!(self.purpose, WritePurpose::Execution { replaced_up_to, .. } if replaced_up_to >= other.hlc)
     }
 
     /// Returns what it has added to a counter, if it says so.

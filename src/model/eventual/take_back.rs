@@ -8,13 +8,15 @@
 //! * In a counter, the writes of the first execution's corrector must sum to the amount of the request, and those of
 //!   others to zero. Once a reset has seen any execution, all must sum to zero. A reset that is concurrent with a
 //!   take-back changes these sums, and another take-back follows.
-//! * Of a value or an element, the version of the first execution stays. If a client has replaced or removed that of
+//! * Of a value or an element, the version of the first execution stays; with a TTL, the one that expires last counts
+//!   as the first. If a client has replaced or removed that of
 //!   either execution, the other goes too, unless that could lose a write which only it has replaced. Removing a
 //!   version twice does no harm, so any node that has noted the client's removal does this.
 //!
 //! Promises: the result depends on the arguments alone, and is empty once the take-back is applied and listed. Relies
 //! on its caller to ask again when the request gets another write or note, a counter is reset, or a state sync ends.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::cell::Cell;
@@ -44,6 +46,8 @@ pub struct Corrector<'a> {
     pub vector: &'a Vector,
     /// Whether its cells show operations beyond that vector.
     pub is_syncing: bool,
+    /// The latest time of these operations, in milliseconds since 1970.
+    pub latest_ms: u64,
 }
 
 impl Corrector<'_> {
@@ -61,11 +65,19 @@ impl Corrector<'_> {
 /// Returns whether the loss of a version is recorded.
 pub type IsLost<'a, E> = &'a dyn Fn(&Field, Dot) -> Result<bool, E>;
 
+/// An amount that is to be added to a counter.
+#[derive(Debug)]
+struct Addition {
+    field: Field,
+    cell: Cell,
+    amount: i64,
+}
+
 /// What a replica has to write so that a request takes effect once.
 #[derive(Debug)]
 pub struct TakeBack<'a> {
     request: &'a KeyedRequest,
-    additions: Vec<(Field, Option<Cell>, i64)>,
+    additions: Vec<Addition>,
     removals: Vec<(Field, Vec<Dot>)>,
 }
 
@@ -84,7 +96,9 @@ impl<'a> TakeBack<'a> {
     ) -> Result<Option<Self>, V::Error> {
         let is_applied = |write: &&RequestWrite| corrector.vector.covers(write.dot);
         let writes: Vec<&RequestWrite> = request.writes.iter().filter(is_applied).collect();
-        let executions: Vec<_> = request.executions().filter(is_applied).collect();
+        let mut executions: Vec<_> = request.executions().filter(is_applied).collect();
+        // The execution of a node whose clock is behind looks like the first, and may have expired already.
+        executions.sort_by_key(|execution| Reverse(execution.deadline_ms()));
         let is_concerned = writes.iter().any(|write| corrector.corrects(write))
             || !request.removed_by_clients.is_empty();
         // A take-back that cannot be listed would be made again and again.
@@ -107,6 +121,11 @@ impl<'a> TakeBack<'a> {
         Ok(is_due.then_some(Self { request, additions, removals }))
     }
 
+    /// Returns whether more may be due after it, because an amount does not fit into one addition.
+    pub fn is_partial(&self) -> bool {
+        self.additions.iter().any(|addition| matches!(addition.amount, i64::MIN | i64::MAX))
+    }
+
     /// Returns the operation; `None` if all that is due would overflow a subtotal of this actor.
     pub fn into_op(self, origin: OpOrigin<'_>) -> Option<OpKind> {
         let KeyedRequest { hash, body, key, .. } = self.request;
@@ -118,8 +137,8 @@ impl<'a> TakeBack<'a> {
             value_bytes_max: 0,
         };
         let mut builder = OpBuilder::new(origin, &write);
-        for (field, cell, amount) in self.additions {
-            if builder.add(&field, cell.as_ref(), amount).is_err() {
+        for Addition { field, cell, amount } in self.additions {
+            if builder.add(&field, Some(&cell), amount).is_err() {
                 builder.changes.remove(&field);
             }
         }
@@ -148,11 +167,7 @@ struct AppliedWrites<'a> {
 
 impl AppliedWrites<'_> {
     /// Returns what this replica has to add to each counter.
-    fn additions<V: CellReader>(
-        &self,
-        view: &V,
-        key: &[u8],
-    ) -> Result<Vec<(Field, Option<Cell>, i64)>, V::Error> {
+    fn additions<V: CellReader>(&self, view: &V, key: &[u8]) -> Result<Vec<Addition>, V::Error> {
         let mut listed = self.executions.iter().map(|execution| &execution.additions);
         let mut additions = Vec::new();
         for (field, amount) in listed.find(|listed| !listed.is_empty()).into_iter().flatten() {
@@ -161,7 +176,7 @@ impl AppliedWrites<'_> {
             if missing != 0 {
                 let beyond_range = if missing < 0 { i64::MIN } else { i64::MAX };
                 let amount = i64::try_from(missing).unwrap_or(beyond_range);
-                additions.push((field.clone(), Some(cell), amount));
+                additions.push(Addition { field: field.clone(), cell, amount });
             }
         }
         Ok(additions)
@@ -249,7 +264,8 @@ impl AppliedWrites<'_> {
         // Whether a client has seen a missing version. During a state sync, a take-back could not wait for its remover.
         let was_seen = |gone: &RequestWrite| -> Result<bool, E> {
             let was_lost = cell.removed_unseen.contains_key(&gone.dot) || is_lost(field, gone.dot)?;
-            Ok(!was_lost && !self.corrector.is_syncing)
+            let may_have_expired = gone.deadline_ms() <= self.corrector.latest_ms;
+            Ok(!was_lost && !may_have_expired && !self.corrector.is_syncing)
         };
         let has_successor = |gone: &RequestWrite| {
             let mut others = cell.live.iter().filter(|(dot, _)| !self.is_execution(**dot));
@@ -268,7 +284,10 @@ impl AppliedWrites<'_> {
                         true => is_register || are_alike,
                         false => (are_alike || has_successor(earlier)) && was_seen(earlier)?,
                     };
-                    needless.extend(is_covered.then_some(duplicate.dot));
+                    // Two requests whose duplicates have replaced each other's first execution must not both go.
+                    let must_stay =
+                        is_ranked && !are_alike && duplicate.has_replaced_since(earlier);
+                    needless.extend((is_covered && !must_stay).then_some(duplicate.dot));
                 } else if !is_live(duplicate)
                     && is_live(earlier)
                     // A successor is not enough: it may be a duplicate that goes because this version stays.

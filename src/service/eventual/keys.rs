@@ -295,26 +295,48 @@ impl EventualNamespace {
             .count()
     }
 
-    /// Returns the hashes of an idempotency key as the shard remembers it; an earlier release kept
-    /// its quotes, and not its user.
+    /// Returns the hashes of an idempotency key and its request as the shard remembers them.
     pub(super) fn hashes(
         &self,
         idempotency_key: &IdempotencyKey,
     ) -> Result<(u64, u64), ServiceError> {
-        let IdempotencyKey { key, fingerprint, quoted, user } = idempotency_key;
-        let (request, _) = fingerprint.split_at(8);
-        let request = request.try_into().map(u64::from_le_bytes).unwrap_or_default();
+        let shortened = |fingerprint: [u8; 16]| {
+            fingerprint.first_chunk().copied().map_or(0, u64::from_le_bytes)
+        };
+        let strict = shortened(idempotency_key.fingerprint);
+        let lenient = shortened(idempotency_key.lenient_fingerprint);
+        let hash = self.hash_of_key(idempotency_key, [strict, lenient])?;
+        if strict == lenient {
+            return Ok((hash, strict));
+        }
+        // Release 0.6.0 knows only the strict one.
+        let routes = self.coordinator.routing_table();
+        let is_finalized =
+            routes.is_some_and(|routes| routes.catalog.allows(Feature::SyncedRequests));
+        let found = self.shard.remembered(hash).map_err(read_failed)?;
+        let found = found.filter(|found| [strict, lenient].contains(found));
+        Ok((hash, found.unwrap_or(if is_finalized { lenient } else { strict })))
+    }
+
+    /// Returns the hash of the idempotency key of a request with one of these hashes. An earlier release kept its quotes,
+    /// and not its user.
+    fn hash_of_key(
+        &self,
+        idempotency_key: &IdempotencyKey,
+        request: [u64; 2],
+    ) -> Result<u64, ServiceError> {
+        let IdempotencyKey { key, quoted, user, .. } = idempotency_key;
         let without_user = user.is_some().then_some(key);
         for earlier_form in quoted.iter().chain(without_user) {
             let earlier = xxh3_64(earlier_form);
             // A record of another request may be that of another user.
             let found = self.shard.remembered(earlier).map_err(read_failed)?;
-            if found.is_some_and(|found| found == request || user.is_none()) {
-                return Ok((earlier, request));
+            if found.is_some_and(|found| request.contains(&found) || user.is_none()) {
+                return Ok(earlier);
             }
         }
         if let Some(of_user) = self.hash_before_open(idempotency_key, request)? {
-            return Ok((of_user, request));
+            return Ok(of_user);
         }
         // Until the upgrade is finalized, release 0.2.0 may have to find the record. Another node may
         // have learned of the finalization before this one.
@@ -322,7 +344,7 @@ impl EventualNamespace {
         let of_user = idempotency_key.number_of_user();
         let is_of_user = routes.is_some_and(|routes| routes.catalog.allows(Feature::RequestsV2))
             || self.shard.remembered(of_user).map_err(read_failed)?.is_some();
-        Ok((if is_of_user { of_user } else { idempotency_key.number() }, request))
+        Ok(if is_of_user { of_user } else { idempotency_key.number() })
     }
 
     /// Returns the hash under which a user has made the same request, if this one has no user because
@@ -330,7 +352,7 @@ impl EventualNamespace {
     fn hash_before_open(
         &self,
         idempotency_key: &IdempotencyKey,
-        request: u64,
+        request: [u64; 2],
     ) -> Result<Option<u64>, ServiceError> {
         let now = self.coordinator.env.clock.now();
         if idempotency_key.user.is_some() {
@@ -343,7 +365,8 @@ impl EventualNamespace {
         for user in routes.iter().flat_map(|routes| routes.catalog.access.users.keys()) {
             let user = Some(Bytes::copy_from_slice(user.as_bytes()));
             let hash = IdempotencyKey { user, ..idempotency_key.clone() }.number_of_user();
-            if self.shard.remembered(hash).map_err(read_failed)? == Some(request) {
+            let found = self.shard.remembered(hash).map_err(read_failed)?;
+            if found.is_some_and(|found| request.contains(&found)) {
                 return Ok(Some(hash));
             }
         }

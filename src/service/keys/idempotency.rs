@@ -41,7 +41,7 @@ const DERIVED: u8 = 0;
 impl IdempotencyKey {
     /// Creates a key that every release remembers by these bytes.
     pub fn new(key: Bytes, fingerprint: [u8; 16]) -> Self {
-        Self { key, fingerprint, quoted: None, user: None }
+        Self { key, fingerprint, lenient_fingerprint: fingerprint, quoted: None, user: None }
     }
 
     /// Derives the key of one part of a request from the purpose of the part and its number.
@@ -56,12 +56,16 @@ impl IdempotencyKey {
             Bytes::from([&[DERIVED][..], &xxh3_128(&hashed).to_be_bytes()].concat())
         };
         let (key, quoted) = (derived(&self.key), self.quoted.as_ref().map(derived));
-        Self { key, fingerprint: self.fingerprint, quoted, user: self.user.clone() }
+        Self { key, quoted, user: self.user.clone(), ..*self }
     }
 
     /// Returns this key with a fingerprint that includes the content.
     pub(crate) fn of_content(mut self, content: &[u8]) -> Self {
-        self.fingerprint = xxh3_128(&[&self.fingerprint, content].concat()).to_be_bytes();
+        let extended = |before: &[u8]| xxh3_128(&[before, content].concat()).to_be_bytes();
+        let are_equal = self.fingerprint == self.lenient_fingerprint;
+        self.fingerprint = extended(&self.fingerprint);
+        self.lenient_fingerprint =
+            if are_equal { self.fingerprint } else { extended(&self.lenient_fingerprint) };
         self
     }
 

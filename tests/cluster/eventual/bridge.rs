@@ -181,9 +181,10 @@ async fn bridges_and_export_files_keep_the_lengths_of_ttls() {
 async fn addition_at_two_clusters_counts_once_after_plain_exports() {
     let shape = Shape { groups: Some(1), ..Shape::one_node() };
     let (one, other) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
-    for cluster in [&one, &other] {
+    // Neither `ack` nor an escape makes it another request.
+    for (cluster, path) in [(&one, "hits/keys/all?ack=1"), (&other, "hits/keys/%61ll")] {
         create(cluster, r#"{"name":"hits","mode":"eventual","type":"counter"}"#.to_owned()).await;
-        change_with_key(cluster, 1, "hits", r#"{"add":5}"#, "retried").await;
+        change_with_key(cluster, 1, path, r#"{"add":5}"#, "retried").await;
     }
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hits.copy");
@@ -230,12 +231,12 @@ pub(crate) async fn create(cluster: &Cluster, body: String) {
 pub(crate) async fn change(cluster: &Cluster, node: u64, space: &str, op: &str) {
     static NEXT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     let once = NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
-    change_with_key(cluster, node, space, op, &once).await;
+    change_with_key(cluster, node, &format!("{space}/keys/all"), op, &once).await;
 }
 
-async fn change_with_key(cluster: &Cluster, node: u64, space: &str, op: &str, once: &str) {
+async fn change_with_key(cluster: &Cluster, node: u64, path: &str, op: &str, once: &str) {
     wait_until("a write is made", async || {
-        let url = format!("{}/v1/ns/{space}/keys/all", cluster.url(node));
+        let url = format!("{}/v1/ns/{path}", cluster.url(node));
         let request = cluster
             .api
             .request(Method::PATCH, &url)

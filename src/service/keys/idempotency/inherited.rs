@@ -72,7 +72,8 @@ impl Candidate {
     fn compare(&self, record: &ExecutedRequest, key: &IdempotencyKey, mode: Mode) -> Finding {
         // Authentication may have been switched on or off since the first attempt.
         let is_visible = record.user == self.user || record.user.is_none() || self.user.is_none();
-        if is_visible && record.fingerprint == inherited::shorten(&key.fingerprint) {
+        let fingerprints = [&key.fingerprint, &key.lenient_fingerprint].map(inherited::shorten);
+        if is_visible && fingerprints.contains(&record.fingerprint) {
             Finding::Executed { changed: record.changed }
         } else if !self.is_own || record.user != self.user {
             Finding::New
