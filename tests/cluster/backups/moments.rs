@@ -258,6 +258,15 @@ async fn eventual_namespace_is_restored_under_a_new_name() {
     }
     let restore = ["backup", "restore", "--ns", "notes=old", "--endpoint", &at, &dir];
     run(&restore).await;
+    // A node answers 503 `restoring` until its copy of the catalog has the end of the restore.
+    for node in 2..=3 {
+        wait_until("the node serves the restored namespace", async || {
+            let url = format!("{}/v1/ns/old/keys?limit=1", cluster.url(node));
+            let page = cluster.api.send(cluster.api.request(Method::GET, &url)).await.unwrap();
+            if page.status == 200 { Ok(()) } else { Err(page.text()) }
+        })
+        .await;
+    }
     // The writes of each node are counted from 1 in every namespace: new ones must not be taken for old ones.
     for n in 0..30 {
         ask(&cluster, 1 + n % 3, Method::PUT, &format!("old/keys/new{n}"), &format!("w{n}")).await;
