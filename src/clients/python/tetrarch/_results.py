@@ -80,7 +80,7 @@ class Entry(Content):
 
 @dataclass(frozen=True)
 class Written:
-    """An applied write. With `maybe_duplicate`, two nodes of an eventual namespace may show it twice until they meet."""
+    """An applied write. With `maybe_duplicate`, an eventual namespace may show it twice until its nodes meet."""
 
     etag: str | None
     revision: int | None
