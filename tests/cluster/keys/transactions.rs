@@ -196,12 +196,12 @@ async fn command_line_keeps_all_digits() {
     let (at, file) = (cluster.url(1), cluster.node(1).data_dir.with_extension("json"));
     let send = async |command: &str, text: &str| {
         std::fs::write(&file, text).unwrap();
-        run(&["kv", command, file.to_str().unwrap(), "--endpoint", &at]).await
+        tetrarch(&["kv", command, file.to_str().unwrap(), "--endpoint", &at]).await
     };
-    send("batch", r#"{"patch":"n","add":1234567890.123456788}"#).await;
-    for (value, holds) in [("1234567890.123456789", false), ("1234567890.123456788", true)] {
-        let said =
+    assert!(send("batch", r#"{"patch":"n","add":1234567890.123456788}"#).await.success);
+    for (value, code) in [("1234567890.123456789", 7), ("1234567890.123456788", 0)] {
+        let ran =
             send("txn", &format!(r#"{{"if":[{{"key":"n","op":"ge","value":{value}}}]}}"#)).await;
-        assert_eq!(said.contains("the conditions held"), holds, "{value}: {said}");
+        assert_eq!(ran.code, Some(code), "{value}: {}{}", ran.stdout, ran.stderr);
     }
 }

@@ -71,13 +71,16 @@ fn copies_of_all_types_follow_offline_and_across_a_state_sync() {
         }
         cluster.end(offline);
         let crash = cluster.fail(1, Failure::Crash);
-        // One long key fills the logs of the other nodes, but its rows do not fill that of node 1.
+        // One long key fills the logs of the other nodes, but its rows do not fill that of node 1. Its writes have no
+        // idempotency keys, since a state sync would bring a record with the long key for each.
         let long = "k".repeat(3_000);
         for watched in &all {
             let delete = Call::delete(&format!("/v1/ns/{}/keys/old", watched.name));
             assert_eq!(cluster.decide_at(2, &delete).await.status, 204);
+            let long_write = write(watched.name, watched.name, &long, "v");
             for _ in 0..7 {
-                watched.write(cluster, 2, &long).await;
+                let response = exchange(&cluster.world, 2, long_write.request()).await.unwrap();
+                assert!(response.status <= 300, "{}", response.text());
             }
         }
         sleep(Duration::from_secs(3)).await;
