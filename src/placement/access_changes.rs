@@ -11,7 +11,7 @@ use super::access::{ADMIN_ROLE, AccessState, Rule, TokenEntry, TokenHash};
 use super::catalog::Catalog;
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
-use super::feature::Feature;
+use super::legacy::LegacyFeature;
 use crate::limits::{
     ACCESS_LABEL_BYTES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_PREFIX_BYTES_MAX, ACCESS_RESERVE,
     NAMESPACE_NAME_BYTES_MAX, ROLES_MAX, RULES_MAX, TOKENS_MAX, USERS_MAX,
@@ -81,7 +81,7 @@ impl AccessCommand {
         !matches!(self, Self::Open | Self::DeleteRole { .. } | Self::AddToken { .. })
     }
 
-    /// Returns whether the command needs [`Feature::BuiltInRoles`] in this state.
+    /// Returns whether the command gives a user the role `backup` or `monitor` in this state.
     pub fn needs_built_in_roles(&self, access: &AccessState) -> bool {
         let Self::SetUser { roles, .. } = self else { return false };
         roles.iter().any(|role| role != ADMIN_ROLE && access.built_in(role).is_some())
@@ -107,7 +107,7 @@ impl Catalog {
         command: &AccessCommand,
     ) -> Result<Change, CatalogRejection> {
         let mut next = self.access.clone();
-        next.apply(command, self.allows(Feature::BuiltInRoles))?;
+        next.apply(command, self.had(LegacyFeature::BuiltInRoles))?;
         if next == self.access {
             return Ok(Change::None);
         }
@@ -117,7 +117,7 @@ impl Catalog {
                 format!("no user would have the role {ADMIN_ROLE}; give it to another user first"),
             );
         }
-        if self.allows(Feature::CheckedRights) {
+        if self.had(LegacyFeature::CheckedRights) {
             next.created.retain(|user, _| next.users.contains_key(user));
             let new = next.users.keys().filter(|user| !self.access.users.contains_key(*user));
             next.created.extend(new.map(|user| (user.clone(), self.epoch + 1)));

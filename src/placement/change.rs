@@ -21,7 +21,6 @@ use super::homes::NO_ZONE;
 use super::joining::check_zone;
 use super::namespaces::{NamespaceSettings, NamespaceSettingsChange};
 use super::node_checks::{check_address, check_founders};
-use crate::Feature;
 use crate::limits::{NODES_KNOWN_MAX, NODES_MAX};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot};
 use tetrarch_runtime::CollectBTree;
@@ -381,7 +380,7 @@ impl Catalog {
             );
         }
         let holds_data = self.groups_on(new).any(|group| group != GroupId::SYSTEM);
-        if self.allows(Feature::Placement) && holds_data {
+        if self.placement.is_some() && holds_data {
             // It cannot take everything over, since it has some of it already.
             self.check_enough_stay(old)?;
         }
@@ -435,7 +434,7 @@ impl Catalog {
             self.groups.values().flat_map(|entry| entry.replicas.iter().copied()).collect_btree();
         // Once replicas move by themselves, `FinishRemoval` ends a replacement: the node may have
         // writes of eventual namespaces that no other node has.
-        let is_ended = !self.allows(Feature::Placement);
+        let is_ended = self.placement.is_none();
         for (node, entry) in &mut self.nodes {
             let is_replaced = matches!(entry.state, NodeState::Replaced { .. });
             if is_ended && is_replaced && !holders.contains(node) {

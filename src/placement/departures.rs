@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{Catalog, Mode, NodeState};
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
-use super::feature::Feature;
 use super::homes::Home;
+use super::legacy::LegacyFeature;
 use super::placement_state::ReplicaChange;
 use super::planner::ClusterFacts;
 use tetrarch_model::{GroupId, NodeId};
@@ -93,7 +93,7 @@ impl Catalog {
 
     /// Gives a node a state in which it leaves.
     pub(super) fn begin_departure(&mut self, node: NodeId, state: NodeState) {
-        if self.allows(Feature::Departures) {
+        if self.had(LegacyFeature::Departures) {
             if self.nodes.get(&node).is_some_and(|entry| entry.state == NodeState::Joining) {
                 self.departures.entry(node).or_default().was_joining = true;
             }
@@ -106,7 +106,7 @@ impl Catalog {
 
     /// Marks a leaving node as removed.
     pub(super) fn end_departure(&mut self, node: NodeId) {
-        if self.allows(Feature::Departures) {
+        if self.had(LegacyFeature::Departures) {
             self.pass_on_links(node);
             self.departures.remove(&node);
         }

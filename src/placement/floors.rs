@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{Catalog, Layout, NamespaceEntry};
-use super::feature::Feature;
+use super::legacy::LegacyFeature;
 use crate::limits::DELETED_FLOORS_MAX;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::floor::{
@@ -98,7 +98,7 @@ impl Catalog {
     pub(super) fn set_first_floor(&mut self, name: &str, id: NamespaceId, layout: Layout) {
         self.floors.remove(&id_of_deleted(name));
         self.inherit_floor(NEW_NAMESPACES, id);
-        let is_short = layout.is_unpartitioned_etcd() && self.allows(Feature::ShortFloors);
+        let is_short = layout.is_unpartitioned_etcd() && self.had(LegacyFeature::ShortFloors);
         if let Some(floor) = self.floors.get_mut(&id).filter(|_| is_short) {
             floor.number = short_floor_at(time_of_floor(floor.number)).max(FLOOR_MARGIN);
         }
@@ -107,7 +107,7 @@ impl Catalog {
     /// Keeps the floor of a namespace that is being deleted: that is the first step of most restores.
     pub(super) fn keep_floor_of_name(&mut self, name: &str, entry: &NamespaceEntry) {
         let number = self.etcd_floor(entry);
-        if number == 0 || !self.allows(Feature::ShortFloors) {
+        if number == 0 || !self.had(LegacyFeature::ShortFloors) {
             return;
         }
         self.floors.insert(id_of_deleted(name), Floor { number, epoch: 0 });

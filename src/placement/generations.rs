@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::Catalog;
-use super::feature::Feature;
+use super::legacy::LegacyFeature;
 use tetrarch_model::NamespaceId;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -59,7 +59,7 @@ impl Catalog {
             let range = (self.cluster.0 % RANGES + namespace.0 % RANGES) % RANGES;
             return (range + 1) * RANGE_IDS;
         }
-        if self.allows(Feature::VersionDetails) { self.floor_of(namespace) } else { 0 }
+        self.floor_of(namespace)
     }
 
     /// Returns whether a namespace may have had a predecessor under its name.
@@ -69,7 +69,7 @@ impl Catalog {
 
     /// Notes that a new namespace succeeds an earlier one.
     pub(super) fn begin_generation(&mut self, namespace: NamespaceId) {
-        if self.allows(Feature::HistoryGenerations) {
+        if self.had(LegacyFeature::HistoryGenerations) {
             self.generations.later.insert(namespace);
         }
     }
@@ -83,7 +83,7 @@ impl Catalog {
 
     /// Notes the deletion of a namespace.
     pub(super) fn note_deleted(&mut self, name: &str) {
-        if self.allows(Feature::HistoryGenerations) {
+        if self.had(LegacyFeature::HistoryGenerations) {
             self.generations.deleted_names.insert(hash_of(name));
         }
     }

@@ -4,7 +4,7 @@
 //! has replaced the keys, that older changes have no times, or that retired parents were dropped. A read by time must
 //! not cross such a gap.
 //!
-//! The catalog has no clock. So an event first has only its epoch, and [`CatalogCommand::NoteTime`] adds the time.
+//! The catalog has no clock. So an event first has only its epoch, and [`NoteTime`](crate::CatalogCommand::NoteTime) adds the time.
 //! Relies on the proposer of that command to read the clock after the groups reject requests of earlier epochs.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Mode, NamespaceEntry};
 use super::change::Change;
-use super::command::CatalogCommand;
-use super::feature::Feature;
-use super::restore::RestoreCommand;
-use crate::limits::{HISTORY_MS_MAX, RETIRED_CLOCK_MARGIN_MS, SHORT_HISTORY_MS_MAX};
+use super::legacy::LegacyFeature;
+use crate::limits::{RETIRED_CLOCK_MARGIN_MS, SHORT_HISTORY_MS_MAX};
 use tetrarch_model::{Command, GroupId, Maintenance, NamespaceId};
 use tetrarch_runtime::CollectBTree;
 
@@ -109,7 +107,7 @@ impl Catalog {
         match &self.history_times.unmarked {
             Unmarked::Pending if !is_from_format_4 => None,
             Unmarked::UpTo(indexes) if !is_from_format_4 => Some(indexes.clone()),
-            _ => self.allows(Feature::ControlRecords).then(BTreeMap::new),
+            _ => Some(BTreeMap::new()),
         }
     }
 
@@ -125,7 +123,7 @@ impl Catalog {
         self.restores.min_index(namespace, group).max(erased.copied().unwrap_or(0))
     }
 
-    /// Returns whether [`Self::last_unmarked`] waits for the indexes of a [`CatalogCommand::NoteTime`].
+    /// Returns whether [`Self::last_unmarked`] waits for the indexes of a [`NoteTime`](crate::CatalogCommand::NoteTime).
     pub const fn lacks_last_unmarked(&self) -> bool {
         matches!(self.history_times.unmarked, Unmarked::Pending)
     }
@@ -135,7 +133,7 @@ impl Catalog {
         self.history_times.commits.get(&lineage)?.ms()
     }
 
-    /// Returns whether an event waits for [`CatalogCommand::NoteTime`].
+    /// Returns whether an event waits for [`NoteTime`](crate::CatalogCommand::NoteTime).
     pub fn has_undated(&self) -> bool {
         self.has_undated_except(&BTreeSet::new())
     }
@@ -167,10 +165,10 @@ impl Catalog {
         expired.last().map(|(id, _)| *id)
     }
 
-    /// Returns the command for a leader's background work, with its time if every node knows that form.
+    /// Returns the command for a leader's background work, with its time if it ends leases.
     pub fn maintenance_command(&self, work: Maintenance, now_ms: u64) -> Command {
         let ends_leases = !work.expired_leases.is_empty() || !work.remote_expired.is_empty();
-        if ends_leases && self.allows(Feature::KeyHistory) {
+        if ends_leases {
             Command::TimedMaintenance(work, now_ms)
         } else {
             Command::Maintenance(work)
@@ -179,14 +177,14 @@ impl Catalog {
 
     /// Notes that the present change ends a gap in the history of a namespace.
     pub(super) fn begin_history(&mut self, entry: &NamespaceEntry) {
-        if self.allows(Feature::KeyHistory) && has_history(entry) {
+        if self.had(LegacyFeature::KeyHistory) && has_history(entry) {
             self.history_times.starts.insert(entry.id, EventTime::Pending(self.epoch + 1));
         }
     }
 
     /// Notes that the present change turns the history of a namespace off. See [`Self::is_recorded`].
     pub(super) fn end_history(&mut self, namespace: NamespaceId) {
-        if self.allows(Feature::HistoryGenerations) {
+        if self.had(LegacyFeature::HistoryGenerations) {
             self.history_times.starts.insert(namespace, EventTime::Pending(self.epoch + 1));
         }
     }
@@ -204,7 +202,7 @@ impl Catalog {
         starts.values().chain(commits.values()).chain(dropped).any(|time| time.ms() > Some(ms))
     }
 
-    /// Applies a [`CatalogCommand::RepairTimes`]. Each event was before the present, so that is a safe time for it.
+    /// Applies a [`RepairTimes`](crate::CatalogCommand::RepairTimes). Each event was before the present, so that is a safe time for it.
     pub(super) fn repair_times(&mut self, epoch: u64, now_ms: u64) -> Change {
         if epoch != self.epoch || !self.has_time_after(now_ms) {
             return Change::None;
@@ -220,7 +218,7 @@ impl Catalog {
 
     /// Notes that the namespaces from an id on were created at a time, before which they have no history.
     pub(super) fn date_new_namespaces(&mut self, first: NamespaceId, at_ms: u64) {
-        if self.allows(Feature::VersionDetails) {
+        if self.had(LegacyFeature::VersionDetails) {
             for entry in self.namespaces.values().filter(|it| it.id >= first && has_history(it)) {
                 self.history_times.starts.entry(entry.id).or_insert(EventTime::At(at_ms));
             }
@@ -242,12 +240,12 @@ impl Catalog {
 
     /// Notes that the present change commits a resharding.
     pub(super) fn note_commit(&mut self, operation: u64) {
-        if self.allows(Feature::KeyHistory) {
+        if self.had(LegacyFeature::KeyHistory) {
             self.history_times.commits.insert(operation, EventTime::Pending(self.epoch + 1));
         }
     }
 
-    /// Applies a [`CatalogCommand::NoteTime`]. Only the first indexes count.
+    /// Applies a [`NoteTime`](crate::CatalogCommand::NoteTime). Only the first indexes count.
     pub(super) fn note_time_and_indexes(
         &mut self,
         epoch: u64,
@@ -255,7 +253,7 @@ impl Catalog {
         except: &BTreeSet<NamespaceId>,
         indexes: &BTreeMap<GroupId, u64>,
     ) -> Change {
-        if self.allows(Feature::VersionDetails) {
+        if self.had(LegacyFeature::VersionDetails) {
             let erased = self.undated_namespaces().filter(|(it, since)| {
                 (it.recorded_since == *since || it.switch.is_some()) && *since <= epoch
             });
@@ -288,26 +286,6 @@ impl Catalog {
             }
         }
         change
-    }
-}
-
-impl CatalogCommand {
-    /// Returns the first format that allows the history which the command asks for, if any does.
-    ///
-    /// This is not part of [`Self::min_format`]: an older release proposes a longer history too, and every replica
-    /// must then refuse it with the same text.
-    pub fn history_format(&self) -> u64 {
-        let asked_ms = match self {
-            Self::CreateNamespace { history_ms, .. } => Some(*history_ms),
-            Self::ChangeNamespace { history_ms, .. } => *history_ms,
-            Self::SwitchNamespace { to, .. } => Some(to.history_ms),
-            Self::Restore(RestoreCommand::Begin { targets }) => {
-                targets.values().map(|target| target.history_ms).max()
-            }
-            _ => None,
-        };
-        let is_long = asked_ms.is_some_and(|ms| ms > SHORT_HISTORY_MS_MAX && ms <= HISTORY_MS_MAX);
-        if is_long { Feature::KeyHistory.min_format() } else { 1 }
     }
 }
 

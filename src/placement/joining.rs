@@ -9,7 +9,7 @@ use super::assign::{alternate_zones, assign_in_order};
 use super::catalog::{Catalog, NodeState};
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
-use super::feature::{CATALOG_FORMAT, Feature};
+use super::legacy::LegacyFeature;
 use super::placement_state::NodeAttributes;
 use tetrarch_model::zone::check_node_zone;
 use tetrarch_model::{Incarnation, NodeId};
@@ -25,7 +25,7 @@ impl Catalog {
     pub(super) fn set_first_format(&mut self, format: u64) {
         let replicas = self.replicas;
         self.finalize(format);
-        if self.allows(Feature::JoinWithRole) {
+        if self.had(LegacyFeature::JoinWithRole) {
             self.replicas = replicas;
         }
     }
@@ -71,15 +71,6 @@ impl Catalog {
         Ok(Change::Made)
     }
 
-    /// Returns whether a node that joins without its role can be made a reader afterwards. Before format 3
-    /// that is rejected while there are fewer voting nodes than replicas, and the node gets votes.
-    pub fn accepts_reader(&self) -> bool {
-        let mut finalized = self.clone();
-        finalized.finalize(CATALOG_FORMAT);
-        self.allows(Feature::JoinWithRole)
-            || super::catalog::wide(self.staying_voters().len()) >= finalized.replicas
-    }
-
     /// Returns what the catalog can record of the attributes that a node reports: its zone also if it
     /// cannot become a reader.
     pub fn recordable_attributes(&self, node: NodeId, reported: &NodeAttributes) -> NodeAttributes {
@@ -92,7 +83,7 @@ impl Catalog {
     /// format 3 on only the last voter is refused.
     pub(super) fn check_may_read_only(&self, node: NodeId) -> Result<(), CatalogRejection> {
         let has_other_voter = self.staying_voters().iter().any(|voter| *voter != node);
-        match self.allows(Feature::JoinWithRole) && has_other_voter {
+        match self.had(LegacyFeature::JoinWithRole) && has_other_voter {
             true => Ok(()),
             false => self.check_enough_stay(node),
         }

@@ -27,7 +27,7 @@ use super::catalog::{
 };
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
-use super::feature::Feature;
+use super::legacy::LegacyFeature;
 use super::topology::Topology;
 use crate::limits::{
     HISTORY_KEPT_MIN_MS, HISTORY_MS_MAX, NAMESPACE_IDS_MAX, NAMESPACE_NAME_BYTES_MAX,
@@ -70,7 +70,8 @@ pub(super) struct NamespaceSettingsChange {
 impl Catalog {
     /// Returns the most namespaces, with the reserve. The service decides who may use that.
     pub(crate) fn namespaces_max(&self) -> usize {
-        NAMESPACES_MAX + if self.allows(Feature::NamespaceReserve) { NAMESPACES_RESERVE } else { 0 }
+        NAMESPACES_MAX
+            + if self.had(LegacyFeature::NamespaceReserve) { NAMESPACES_RESERVE } else { 0 }
     }
 
     /// Returns the longest time for which any namespace keeps its change history. It is at least
@@ -81,13 +82,13 @@ impl Catalog {
     }
 
     pub(super) fn check_history(&self, history_ms: u64) -> Result<(), CatalogRejection> {
-        let max =
-            if self.allows(Feature::KeyHistory) { HISTORY_MS_MAX } else { SHORT_HISTORY_MS_MAX };
+        let allows_long = self.had(LegacyFeature::KeyHistory);
+        let max = if allows_long { HISTORY_MS_MAX } else { SHORT_HISTORY_MS_MAX };
         if history_ms <= max {
             return Ok(());
         }
-        // Until the upgrade is finalized, the reply must equal that of replicas of release 0.3.0.
-        let limit = match self.allows(Feature::KeyHistory) {
+        // A replay gives the reply that the entry had in its format.
+        let limit = match allows_long {
             true => format!("{} days", max / (24 * 60 * 60 * 1000)),
             false => format!("{max} ms, not {history_ms}"),
         };
@@ -282,7 +283,7 @@ impl Catalog {
                 wrong("an eventual namespace has no order that all see: it takes no layout")
             }
             (Mode::Eventual, Some(_))
-                if settings.quota.is_some() && !self.allows(Feature::SharedQuotas) =>
+                if settings.quota.is_some() && !self.had(LegacyFeature::SharedQuotas) =>
             {
                 wrong(NO_EVENTUAL_QUOTA)
             }

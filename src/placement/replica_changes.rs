@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use super::catalog::{Catalog, NodeState};
 use super::change::{CatalogRejection, Change, refuse, removed_node};
 use super::command::{PlacementCommand, RejectionCode};
-use super::feature::Feature;
 use super::homes::Home;
+use super::legacy::LegacyFeature;
 use super::placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 use crate::limits::{COPY_BYTES_PER_S_MIN, REPLACE_AFTER_MS_MIN};
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
@@ -81,14 +81,14 @@ impl Catalog {
         if format <= self.format() {
             return Change::None;
         }
-        let has_times = |format| format >= Feature::KeyHistory.min_format();
+        let has_times = |format| format >= LegacyFeature::KeyHistory.min_format();
         if self.is_founded() && has_times(format) && !has_times(self.format()) {
             self.begin_all_histories(self.epoch + 1);
             self.history_times.begin_control_records();
         }
         // A command with an unknown format does not decode.
         self.finalized_format = u8::try_from(format).unwrap_or(u8::MAX);
-        if format >= Feature::OwnMembers.min_format() {
+        if format >= LegacyFeature::OwnMembers.min_format() {
             self.own_members_from.get_or_insert(self.next_namespace);
         }
         if self.placement.is_some() {
@@ -327,7 +327,7 @@ impl Catalog {
     fn prefer(&mut self, leaders: &[(GroupId, NodeId)]) -> Result<Change, CatalogRejection> {
         for (group, node) in leaders {
             // Older releases refuse a retired group.
-            let is_known = self.groups.contains_key(group) || self.allows(Feature::Drain);
+            let is_known = self.groups.contains_key(group) || self.had(LegacyFeature::Drain);
             let Some(entry) = self.placed_group(*group).filter(|_| is_known) else {
                 return unknown_group(*group);
             };

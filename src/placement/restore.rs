@@ -25,7 +25,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Layout, Mode, NamespaceEntry, NamespaceLimits};
-use super::feature::Feature;
 use tetrarch_model::eventual::{DataType, Vector};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 
@@ -190,8 +189,8 @@ impl RestoreCommand {
     /// Returns the first format of the catalog in which the command may be proposed.
     pub(super) const fn min_format(&self) -> u64 {
         match self {
-            Self::StartShort { .. } => Feature::ShortFloors.min_format(),
-            _ => Feature::Restores.min_format(),
+            Self::StartShort { .. } => 4,
+            _ => 3,
         }
     }
 }

@@ -2,14 +2,12 @@
 //!
 //! While a replacement lasts, both nodes have the links: the old node hands over its writes, and the
 //! new one receives the namespace. The stored topology changes when the old node is removed, so a
-//! cancelled replacement leaves it as it was. Promises: before catalog format 3 nothing is passed
-//! on, since nodes of release 0.2.0 would compute other links.
+//! cancelled replacement leaves it as it was.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, NamespaceEntry, NodeState};
-use super::feature::Feature;
 use super::topology::{LinkMode, SiteLink, Topology};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::CollectBTree;
@@ -19,9 +17,6 @@ impl Catalog {
     /// that replace others.
     pub fn topology_of<'a>(&self, entry: &'a NamespaceEntry) -> Cow<'a, Topology> {
         let stored = Cow::Borrowed(&entry.topology);
-        if !self.allows(Feature::Departures) {
-            return stored;
-        }
         match &entry.topology {
             Topology::Mesh | Topology::Ring | Topology::Zones => stored,
             Topology::Hub(hub) => {

@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, GroupEntry, NodeState};
 use super::command::{CatalogCommand, PlacementCommand};
-use super::feature::Feature;
 use super::placement_state::ReplicaChange;
 use super::planner::{ClusterFacts, NodeFacts, plan_replicas};
 use crate::limits::{FREE_SPACE_PART, NODE_STABLE_MS, REPLACE_NODES_MIN};
@@ -79,9 +78,6 @@ pub enum Wait {
 
 /// Returns what the unfinished changes wait for.
 pub fn waits(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Wait> {
-    if !catalog.allows(Feature::Placement) {
-        return Vec::new();
-    }
     let mut waits = Forecast::new(catalog, facts).into_waits();
     for (node, _) in catalog.present_nodes().filter(|(_, entry)| entry.state.is_leaving()) {
         let Some(known) = facts.nodes.get(&node) else { continue };
@@ -246,11 +242,7 @@ impl Forecast {
     /// Returns why a planned change cannot end.
     fn obstacle_of_change(&self, group: GroupId, change: ReplicaChange) -> Option<Obstacle> {
         let replicas = &self.catalog.placed_group(group)?.replicas;
-        let needed = match change.is_cancelled {
-            false => change.add,
-            // Before format 3, a change whose new voters are committed is undone like any other.
-            true => change.remove.filter(|_| !self.catalog.allows(Feature::Departures)),
-        };
+        let needed = change.add.filter(|_| !change.is_cancelled);
         let silent = self.silent(&needed.into_iter().collect_btree());
         let may_be_done = self.cancelled.get(&group) == Some(&change);
         let change =

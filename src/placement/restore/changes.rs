@@ -9,7 +9,7 @@ use crate::NamespaceLimits;
 use crate::catalog::{Catalog, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
-use crate::feature::Feature;
+use crate::legacy::LegacyFeature;
 use crate::limits::{NAMESPACE_IDS_MAX, RESTORE_SOURCE_BYTES_MAX};
 use crate::namespaces::{NamespaceSettings, check_limits, check_name};
 use crate::topology::Topology;
@@ -270,7 +270,7 @@ impl Catalog {
             let reason = format!("the restore of {name} is not complete; continue it");
             return refuse(RejectionCode::Invalid, reason);
         }
-        let keeps_own_indexes = self.allows(Feature::VersionDetails);
+        let keeps_own_indexes = self.had(LegacyFeature::VersionDetails);
         for name in names {
             let Some(entry) = self.namespaces.get(&name).cloned() else { continue };
             let Some(restore) = self.restores.remove(&name, entry.id) else { continue };
