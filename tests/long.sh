@@ -13,7 +13,7 @@
 #   sites       workloads under each fault with a delay between the nodes, also beside the last release
 #   planted     the planted bugs, which simulation, unit tests and harness must find
 #   processes   the long tests with real processes; churn; kills and power cuts; the page during outages; the clients
-#   upgrades    rolling upgrades from each release; the workloads under the nemesis `upgrade`
+#   upgrades    the rolling upgrade from the last release, and its manual; the workloads under the nemesis `upgrade`
 #   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and other applications while nodes die
 #   scripts     anomalies, an import with a crash, and fuzzing of the API
 #   simulation  the long tests of the simulation and of the model, and sweeps over seeds
@@ -24,8 +24,8 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
 readonly DEFAULT_PARTS=(harness sites planted processes upgrades etcd scripts simulation unit)
-# The last one is the older release of the nemesis `upgrade`.
-readonly RELEASES=(0.1.0:f397150 0.2.0:c439987 0.3.0:393ef2cd 0.4.0:f70c6de2 0.5.0:44d17c26 0.6.0:5fe59d0d)
+# The commit of release 0.6.0.
+readonly LAST_RELEASE=5fe59d0d
 readonly OPTIMIZED=$PWD/target/long
 readonly SERVER=$OPTIMIZED/tetrarch HARNESS=$OPTIMIZED/tetrarch-jepsen
 
@@ -137,16 +137,12 @@ build_optimized() {
 }
 
 build() {
-  local release
   step "nextest" install_nextest || return
   wants build "${DEFAULT_PARTS[@]}" && step "optimized build" build_optimized
   wants build harness planted processes upgrades unit release && step "build of the tests" build_tests plain --workspace
   wants build planted && step "build of unit tests with planted bugs" build_tests planted --lib \
     --package=tetrarch-{consensus,model,service,storage} --features tetrarch-storage/planted-bugs
-  for release in "${RELEASES[@]}"; do
-    wants build upgrades || { wants sites && [ "$release" = "${RELEASES[-1]}" ]; } || continue
-    step "build of release ${release%:*}" tests/kit/older_binary.sh "${release#*:}"
-  done
+  wants build upgrades sites && step "build of the last release" tests/kit/older_binary.sh "$LAST_RELEASE"
   wants processes && step "client packages" tests/clients/install.sh
   wants release && step "build for users" cargo build --release --locked
   [ "$failures" = 0 ]
@@ -281,7 +277,7 @@ cluster_steps() {
     once "upgrades" cluster_tests 'test(/^upgrade::/)' --run-ignored=all
     # The older release is not optimized. This is also the plan whose clients use HTTP/1.1.
     once "matrix during upgrades" matrix upgrade --nemesis upgrade --nodes 3 --jobs $(((jobs + 1) / 2)) \
-      --older-binary "$(tests/kit/older_binary.sh "${RELEASES[-1]#*:}")"
+      --older-binary "$(tests/kit/older_binary.sh "$LAST_RELEASE")"
   fi
   wants unit && [ -n "$soak" ] && once "short unit tests" run_tests plain "kind(lib) - ($HARNESS_TESTS)"
 }
@@ -304,7 +300,7 @@ site_steps() {
   once "four sites under each fault" matrix sites-covering "${delay[@]}" "${few[@]}" --nodes 4 --covering
   once "five sites during gray failures" availability sites-gray --nodes 5 --link-delay 10ms
   once "three sites during upgrades" matrix sites-upgrade "${delay[@]}" -w register,append-spread --nodes 3 \
-    -n upgrade,partition,kill -n all --older-binary "$(tests/kit/older_binary.sh "${RELEASES[-1]#*:}")"
+    -n upgrade,partition,kill -n all --older-binary "$(tests/kit/older_binary.sh "$LAST_RELEASE")"
 }
 
 # These steps and `script_steps` have few clusters at a time, and so run beside each other.
@@ -339,10 +335,10 @@ script_steps() {
   fi
 }
 
-# Builds the Debian packages of this release and of 0.5.0, and follows the guides with them on emulated machines.
+# Builds the Debian packages of this release and of the last, and follows the guides with them on emulated machines.
 under_systemd() {
   local old
-  old=$(tests/packages/older_package.sh 44d17c26) && src/packaging/build.sh --quick --out "$state/packages" &&
+  old=$(tests/packages/older_package.sh "$LAST_RELEASE") && src/packaging/build.sh --quick --out "$state/packages" &&
     tests/packages/systemd.py "$state"/packages/*.deb "$old"
 }
 
@@ -360,7 +356,7 @@ last_steps() {
   once "tutorial with cargo install" tests/packages/tutorial.sh cargo
   once "Debian package under systemd" under_systemd
   once "manifest for Kubernetes" tests/packages/statefulset.py "$TETRARCH_BINARY"
-  once "Helm chart" tests/packages/helm.py "$TETRARCH_BINARY" "$(tests/kit/older_binary.sh 5fe59d0d)"
+  once "Helm chart" tests/packages/helm.py "$TETRARCH_BINARY" "$(tests/kit/older_binary.sh "$LAST_RELEASE")"
   once "pods of the Helm chart" tests/packages/pods.py "$TETRARCH_BINARY"
   once "Compose file" tests/packages/compose.py target/static/*/release/tetrarch
   local system

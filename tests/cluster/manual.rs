@@ -47,12 +47,15 @@ pub(super) enum Start<'a> {
 /// The line of a page after which its examples need another start. `PAGE#2` names them, and `PAGE` those before.
 const NEW_START: &str = "<!-- The examples below begin anew. -->";
 
-fn read(name: &str) -> Vec<Example> {
+fn read(name: &str) -> String {
     let own = || PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs");
     let dir = std::env::var_os("TETRARCH_MANUAL_DOCS").map_or_else(own, PathBuf::from);
-    let text = std::fs::read_to_string(dir.join(name.trim_end_matches("#2"))).unwrap();
+    std::fs::read_to_string(dir.join(name.trim_end_matches("#2"))).unwrap()
+}
+
+fn examples_of(name: &str, text: &str) -> Vec<Example> {
     let new_start = text.lines().position(|line| line == NEW_START).unwrap_or(usize::MAX);
-    let mut examples = page::examples(&text);
+    let mut examples = page::examples(text);
     examples.retain(|example| (example.line > new_start) == name.ends_with("#2"));
     examples
 }
@@ -80,6 +83,11 @@ async fn check(
 }
 
 pub(super) async fn run_page(name: &str, start: Start<'_>) {
+    run_text(name, &read(name), start).await;
+}
+
+/// Runs the examples in the text of a page, which failures call by `name`.
+pub(super) async fn run_text(name: &str, text: &str, start: Start<'_>) {
     let Some(()) = require_tool("curl", "curl") else { return };
     let mut terminal = Terminal::open_in(None);
     let before = match start {
@@ -94,12 +102,16 @@ pub(super) async fn run_page(name: &str, start: Start<'_>) {
         assert!(terminal.run("tetrarch kv get --endpoints-only greeting").await.0);
         terminal.stop_dev().await;
     }
-    type_page(&mut terminal, name).await;
+    type_text(&mut terminal, name, text).await;
 }
 
 /// Runs the examples of a page in a terminal that is open already.
 async fn type_page(terminal: &mut Terminal, name: &str) {
-    let examples = read(name);
+    type_text(terminal, name, &read(name)).await;
+}
+
+async fn type_text(terminal: &mut Terminal, name: &str, text: &str) {
+    let examples = examples_of(name, text);
     assert!(!examples.is_empty(), "{name} has no examples");
     let mut values = Values::default();
     let mut faults = Vec::new();

@@ -2,7 +2,7 @@
 # Builds the Debian package of a git commit with that commit's unit and scripts, and prints its path: an older release
 # for the test of upgrades under systemd. The package stays in ~/.cache/tetrarch, and is used again.
 #
-#   tests/packages/older_package.sh 44d17c26 [BINARY]
+#   tests/packages/older_package.sh 5fe59d0d [BINARY]
 #
 # BINARY is that commit's server. Without it the script builds an optimized one, since the test emulates the processor.
 set -euo pipefail

@@ -2,10 +2,10 @@
 """Follows the guides with the Debian package on three emulated machines with systemd, while a client writes.
 
     src/packaging/build.sh
-    tests/packages/systemd.py target/packages/tetrarch_*.deb "$(tests/packages/older_package.sh 44d17c26)"
+    tests/packages/systemd.py target/packages/tetrarch_*.deb "$(tests/packages/older_package.sh 5fe59d0d)"
 
 `production` installs the new package, sets up a cluster with separate keys, operates it, kills a node and cuts
-the power of another. `upgrade` sets up that cluster with the package of 0.5.0, and upgrades it. Both read every
+the power of another. `upgrade` sets up that cluster with the package of 0.6.0, and upgrades it. Both read every
 acknowledged write back, and count the failures that systemd has seen. A test that fails keeps its directory.
 
 It needs root on x86-64; QEMU, debootstrap, iproute2, curl, openssl and ssh from Debian; and MinIO as the bucket.
@@ -240,28 +240,6 @@ def production(site: Site, arguments: argparse.Namespace) -> None:
     purge(site)
 
 
-def show_that_the_old_unit_kills(site: Site) -> None:
-    """Proves that these machines enforce the unit's filter, and that the test notices a killed node."""
-    announce("a scrape kills a node of 0.5.0")
-    machine = site.machines[0]
-    machine.run("exec 3<> /dev/tcp/127.0.0.1/7101; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3 || true")
-    site.caused_failures[machine].append("code=killed, status=31/SYS")
-    site.workstation.repeat(machine.over_ssh("tetrarch kv list"))
-    site.expect_only_caused_failures()
-
-
-def add_override(site: Site) -> None:
-    announce("`systemctl edit` adds the line of the upgrade guide")
-    override = site.workstation.home / "override.conf"
-    override.write_text(guide.blocks("upgrading.md", "From 0.5.0", "ini")[0] + "\n")
-    for machine in site.machines:
-        machine.upload(override)
-        # The command needs a terminal.
-        edit = "sudo SYSTEMD_EDITOR='cp override.conf' systemctl edit tetrarch"
-        site.workstation.run(f'ssh -tt {machine.address} "{edit}"')
-        machine.run("sudo systemctl restart tetrarch")
-
-
 def replace_package(site: Site, machine: Machine, package: Path, options: str = "") -> None:
     """Runs the step of the upgrade guide for one node."""
     announce(f"{machine.name} gets {package.name}")
@@ -277,8 +255,6 @@ def replace_package(site: Site, machine: Machine, package: Path, options: str = 
 
 def upgrade(site: Site, arguments: argparse.Namespace) -> None:
     site.install(arguments.old)
-    show_that_the_old_unit_kills(site)
-    add_override(site)
     writer = site.follow_production_guide()
     monitor(site)
     site.expect_restart_counters([0, 0, 0])
@@ -329,7 +305,7 @@ def package_path(text: str) -> Path:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("new", type=package_path, help="the Debian package to test")
-    parser.add_argument("old", type=package_path, help="the Debian package of release 0.5.0")
+    parser.add_argument("old", type=package_path, help="the Debian package of release 0.6.0")
     parser.add_argument("--only", choices=SCENARIOS, help="default: both")
     arguments = parser.parse_args()
     if os.geteuid() != 0:

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::RELEASED_DRIVERS;
 use super::rust_driver::RustDriver;
 use crate::support::wait::{GIVE_UP_AFTER, wait_until};
-use crate::upgrade::RELEASE_0_5_0;
+use crate::upgrade::LAST_RELEASE;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -58,10 +58,6 @@ impl Driver {
         env["TETRARCH_NS"] = json!(name);
         let program = Mutex::new(Program::start(name).await);
         Self { name, admin, env, program, handles: RefCell::default() }
-    }
-
-    pub(super) fn is_released(&self) -> bool {
-        RELEASED_DRIVERS.contains(&self.name)
     }
 
     pub(super) fn variable(&self, name: &str) -> &str {
@@ -183,7 +179,7 @@ impl Driver {
 
 impl Program {
     async fn start(name: &str) -> Self {
-        let release = RELEASED_DRIVERS.contains(&name).then_some(RELEASE_0_5_0);
+        let release = RELEASED_DRIVERS.contains(&name).then_some(LAST_RELEASE);
         let mut command = match name.trim_start_matches("released-") {
             "rust" => return Self::Rust(RustDriver::default()),
             "typescript" => {

@@ -1,9 +1,9 @@
-//! Scenarios of a namespace with a home. The released clients know no homes, and use their endpoints.
+//! Scenarios of a namespace with a home.
 
 use serde_json::json;
 
-use super::driver::{Driver, refused};
-use super::leases::{LONG_TTL_MS, keys_end_with_their_lease, try_lock};
+use super::driver::Driver;
+use super::leases::{LONG_TTL_MS, try_lock};
 use crate::programs::relay::Relays;
 use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
@@ -21,7 +21,7 @@ pub(super) async fn calls_go_to_the_home(cluster: &Cluster, driver: &Driver) {
         driver.close("lock").await;
         let asked = [relays.answered(" /v1/ns/"), relays.answered(" /v1/leases")].concat();
         assert!(asked.len() >= 5, "the relays have seen only {asked:?}");
-        let is_right = asked.iter().all(|node| (*node == FAR_NODE) == driver.is_released());
+        let is_right = !asked.contains(&FAR_NODE);
         if is_right { Ok(()) } else { Err(format!("they went to {asked:?}")) }
     })
     .await;
@@ -33,7 +33,7 @@ pub(super) async fn weak_reads_stay_at_the_endpoint(cluster: &Cluster, driver: &
     wait_until("the client has its routes", async || {
         driver.call("put", json!({"key": "weak", "value": "x"})).await;
         let is_at_home = relays.answered("PUT /").pop() != Some(FAR_NODE);
-        if is_at_home || driver.is_released() { Ok(()) } else { Err(String::new()) }
+        if is_at_home { Ok(()) } else { Err(String::new()) }
     })
     .await;
     wait_until("a stale read finds the key", async || {
@@ -42,16 +42,6 @@ pub(super) async fn weak_reads_stay_at_the_endpoint(cluster: &Cluster, driver: &
     })
     .await;
     assert_eq!(relays.answered("read=stale").pop(), Some(FAR_NODE));
-}
-
-pub(super) async fn lease_is_kept_in_the_home(cluster: &Cluster, driver: &Driver) {
-    if !driver.is_released() {
-        return keys_end_with_their_lease(cluster, driver).await;
-    }
-    let lease = driver.call("lease", json!({"as": "lease", "ttl_ms": LONG_TTL_MS})).await;
-    let put = json!({"key": "leased", "value": "x", "lease": lease["id"]});
-    driver.expect_error("put", put, refused("invalid")).await;
-    assert!(driver.stored("leased").await.is_null());
 }
 
 async fn connect_far_away(cluster: &Cluster, driver: &Driver) -> Relays {

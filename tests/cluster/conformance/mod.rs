@@ -36,7 +36,7 @@ use setup::Setup;
 
 const DRIVERS: [&str; 4] = ["python", "python-asyncio", "typescript", "rust"];
 
-/// The drivers of the packages of release 0.5.0, which knows no homes.
+/// The drivers of the packages of the last release.
 const RELEASED_DRIVERS: [&str; 2] = ["released-python", "released-typescript"];
 
 struct Scenario {
@@ -102,7 +102,7 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(ThreeNodes, each leases::lease_outlives_its_ttl),
     scenario!(Home, each homes::calls_go_to_the_home),
     scenario!(Home, each homes::weak_reads_stay_at_the_endpoint),
-    scenario!(Home, each homes::lease_is_kept_in_the_home),
+    scenario!(Home, each leases::keys_end_with_their_lease),
     scenario!(Home, each keys::conditions_guard_writes),
     scenario!(Home, each keys::scan_follows_its_pages),
     scenario!(Home, each keys::rollback_restores_a_version),
@@ -146,13 +146,6 @@ async fn run(setup: Setup, names: &[&'static str]) {
     }
     for driver in drivers {
         driver.finish().await;
-    }
-}
-
-/// Runs the scenarios of a home with the released Python and TypeScript packages.
-pub(crate) async fn run_released_at_home() {
-    for setup in [Setup::Home, Setup::Regions] {
-        run(setup, &RELEASED_DRIVERS).await;
     }
 }
 
@@ -204,4 +197,12 @@ async fn all_clients_survive_faults() {
 #[ignore = "needs Python and Node.js, and their registries"]
 async fn all_clients_authenticate() {
     run(Setup::Secure, &selected_drivers()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: installs the packages of release 0.6.0"]
+async fn released_clients_use_a_home() {
+    for setup in [Setup::Home, Setup::Regions] {
+        run(setup, &RELEASED_DRIVERS).await;
+    }
 }

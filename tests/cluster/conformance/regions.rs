@@ -158,13 +158,9 @@ impl<'a> Load<'a> {
         driver.call("watch", json!({"as": "watch", "prefix": self.key("sum")})).await;
         let held = driver.call("lock", try_lock(self.name, LONG_TTL_MS)).await;
         self.token.set(held["token"].as_u64().unwrap());
-        // A released client gets a lease of a home only with a lock.
-        let lease = if driver.is_released() {
-            held["lease"].clone()
-        } else {
-            driver.call("lease", json!({"as": "lease", "ttl_ms": LONG_TTL_MS})).await["id"].clone()
-        };
-        driver.call("put", json!({"key": self.key("leased"), "value": "x", "lease": lease})).await;
+        let lease = driver.call("lease", json!({"as": "lease", "ttl_ms": LONG_TTL_MS})).await;
+        let put = json!({"key": self.key("leased"), "value": "x", "lease": lease["id"]});
+        driver.call("put", put).await;
         self.round().await;
     }
 

@@ -254,8 +254,16 @@ async fn killed_watchdog_is_replaced() {
         watchdog_of(&locked).filter(|next| *next != first).ok_or("not yet".to_owned())
     })
     .await;
-    // The command outlasts the lease that it has started with.
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    // This key outlasts the lease as it was when the watchdog started, so only renewals keep the command running.
+    let url = cluster.url(1);
+    assert!(
+        tetrarch(&["kv", "put", "timer", "x", "--ttl", "4s", "--endpoint", &url]).await.success
+    );
+    wait_until("a key with the lock's TTL has expired", async || {
+        let answer = cluster.api.get(&url, b"timer").await.unwrap();
+        if answer.is_missing_key() { Ok(()) } else { Err(answer.text()) }
+    })
+    .await;
     assert!(locked.workers().into_iter().all(runs));
     locked.signal(Signal::KILL);
     assert_next_holder_is_alone(&cluster, &locked).await;

@@ -64,7 +64,7 @@ pub(super) struct Clients {
     tasks: JoinSet<BTreeMap<(&'static str, String), String>>,
 }
 
-pub(super) fn client(endpoints: Vec<String>, pinned: bool) -> Client {
+fn client(endpoints: Vec<String>, pinned: bool) -> Client {
     let options = ClientOptions { endpoints, timeout: CALL_MAX, pinned };
     Client::new(options, &Env::system()).unwrap()
 }

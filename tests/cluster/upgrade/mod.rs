@@ -1,16 +1,14 @@
-//! Nodes of an older release are upgraded one after the other, go back, and are upgraded again, and
+//! Nodes of the last release are upgraded one after the other, go back, and are upgraded again, and
 //! no request fails. Finalizing an upgrade to a newer format takes away the way back.
 //!
-//! `tests/kit/older_binary.sh` builds the older releases from git.
+//! `tests/kit/older_binary.sh` builds that release from git.
 
 mod clients;
-mod counters;
 mod keyed_additions;
-mod losses;
-mod merged;
-mod released_at_home;
+mod keyed_deletions;
+mod manual;
 mod successors;
-mod ttls;
+mod too_old;
 mod whole_scans;
 
 use std::path::{Path, PathBuf};
@@ -20,39 +18,31 @@ use tetrarch::wire::UpgradeView;
 use tetrarch_testkit::prerequisite;
 
 use crate::keys::transactions::Bank;
+use crate::manual::{Start, run_page};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch, tool};
 use crate::support::wait::wait_until;
 use clients::Clients;
 use keyed_additions::KeyedAdditions;
 
-/// The commit of release 0.1.0.
-const RELEASE_0_1_0: &str = "f397150";
-
-/// The commit of release 0.2.0.
-const RELEASE_0_2_0: &str = "c439987";
-
-/// The commit of release 0.3.0.
-const RELEASE_0_3_0: &str = "393ef2cd";
-
-/// The commit of release 0.4.0.
-pub(crate) const RELEASE_0_4_0: &str = "f70c6de2";
-
-/// The commit of release 0.5.0.
-pub(crate) const RELEASE_0_5_0: &str = "44d17c26";
-
 /// The commit of release 0.6.0.
-const RELEASE_0_6_0: &str = "5fe59d0d";
+pub(crate) const LAST_RELEASE: &str = "5fe59d0d";
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;
 
+/// Returns `None` if the test is left out, since the clone lacks the commit.
+pub(crate) fn require_commit(commit: &str) -> Option<()> {
+    let found = tool("git", &["-C", ROOT, "cat-file", "-e", &format!("{commit}^{{commit}}")]);
+    prerequisite("the whole git history (git fetch --unshallow)", found).map(drop)
+}
+
 /// Returns the binary of a release; `None` if the test is left out.
-pub(crate) fn older_binary(commit: &str) -> Option<PathBuf> {
-    let root = env!("CARGO_MANIFEST_DIR");
-    let found = tool("git", &["-C", root, "cat-file", "-e", &format!("{commit}^{{commit}}")]);
-    prerequisite("the whole git history (git fetch --unshallow)", found)?;
-    let path = tool(&format!("{root}/tests/kit/older_binary.sh"), &[commit]).unwrap();
+fn older_binary(commit: &str) -> Option<PathBuf> {
+    require_commit(commit)?;
+    let path = tool(&format!("{ROOT}/tests/kit/older_binary.sh"), &[commit]).unwrap();
     Some(PathBuf::from(path.trim_end()))
 }
 
@@ -110,35 +100,11 @@ async fn sum_of_accounts(cluster: &Cluster) -> i64 {
     .await
 }
 
+/// A mixed cluster can do everything that the last release can.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds release 0.6.0; .ci/run runs it"]
+#[ignore = "long: builds release 0.6.0"]
 async fn rolling_upgrade_from_0_6_0_fails_no_request() {
-    upgrade_beside_transactions_and_reshardings(RELEASE_0_6_0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: builds release 0.5.0"]
-async fn rolling_upgrade_from_0_5_0_fails_no_request() {
-    upgrade_beside_transactions_and_reshardings(RELEASE_0_5_0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: builds release 0.4.0"]
-async fn rolling_upgrade_from_0_4_0_fails_no_request() {
-    upgrade_beside_transactions_and_reshardings(RELEASE_0_4_0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: builds release 0.3.0"]
-async fn rolling_upgrade_from_0_3_0_fails_no_request() {
-    upgrade_beside_transactions_and_reshardings(RELEASE_0_3_0).await;
-}
-
-/// A mixed cluster can do everything that the release of this commit can.
-async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
-    let Some(older) = older_binary(commit) else { return };
-    // A drain needs catalog format 5, which release 0.5.0 has introduced.
-    let lacks_drains = ![RELEASE_0_5_0, RELEASE_0_6_0].contains(&commit);
+    let Some(older) = older_binary(LAST_RELEASE) else { return };
     let mut cluster = start(&older).await;
     wait_upgrade(&cluster, "the new cluster has its format", |upgrade| upgrade.is_none()).await;
     let clients = Clients::start(&cluster).await;
@@ -154,13 +120,13 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
             clients.progress(ROUNDS).await;
             Bank::resume(&cluster).goes_on().await;
             additions.add_and_repeat(&cluster).await;
+            keyed_deletions::delete_and_repeat(&cluster, &format!("{direction} {node}")).await;
             println!("  node {node} is {direction}");
-            refuse_newer_commands(&cluster, node, to.is_none(), lacks_drains).await;
             run_commands_in_mixed_cluster(&cluster, node, to.is_none()).await;
         }
     }
     whole_scans::assert_total_before_finalization(&cluster, total).await;
-    finalize_and_drain(&cluster, lacks_drains).await;
+    finalize(&cluster).await;
     crate::membership::resharding::reshard(&cluster, 3).await;
     additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;
@@ -168,24 +134,10 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
     clients.stop_and_check(&cluster).await;
 }
 
-/// Checks that what needs a newer format is refused after `node` was upgraded or downgraded.
-async fn refuse_newer_commands(
-    cluster: &Cluster,
-    node: u64,
-    is_upgraded: bool,
-    lacks_drains: bool,
-) {
-    if is_upgraded && node < 3 {
-        refused(cluster, &["finalize"], "an older release").await;
-    }
-    if lacks_drains && !is_upgraded && node == 1 {
-        refused(cluster, &["drain", "2"], "upgrade all nodes").await;
-    }
-}
-
 /// Checks the commands of an operator after `node` was upgraded or downgraded.
 async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded: bool) {
     if is_upgraded && node < 3 {
+        refused(cluster, &["finalize"], "an older release").await;
         accepted(cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
     }
     if !is_upgraded && node == 1 {
@@ -193,93 +145,19 @@ async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded
     }
 }
 
-/// Finalizes the upgrade, which a drain needs, and a mode switch that keeps settings.
-async fn finalize_and_drain(cluster: &Cluster, lacks_drains: bool) {
-    if lacks_drains {
-        refused(cluster, &["drain", "2"], "is not finalized").await;
-    }
+/// Finalizes the upgrade as its guide prints it. A mode switch that keeps settings needs that.
+async fn finalize(cluster: &Cluster) {
     successors::assert_switch_is_refused(cluster).await;
-    accepted(cluster, &["finalize"]).await;
+    run_page("guides/upgrading.md", Start::At(&cluster.url(1))).await;
     wait_upgrade(cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
     accepted(cluster, &["drain", "2"]).await;
     successors::assert_settings_stay_and_tokens_rise(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: builds release 0.2.0"]
-async fn rolling_upgrade_from_0_2_0_fails_no_request() {
-    let Some(older) = older_binary(RELEASE_0_2_0) else { return };
-    let mut cluster = start(&older).await;
-    let clients = Clients::start(&cluster).await;
-    let mut additions = KeyedAdditions::default();
-    clients.progress(ROUNDS).await;
-    additions.add_and_repeat(&cluster).await;
-    for (direction, to) in [("upgraded", None), ("back", Some(&*older)), ("upgraded again", None)] {
-        for node in cluster.ids() {
-            change(&mut cluster, node, to).await;
-            clients.progress(ROUNDS).await;
-            additions.add_and_repeat(&cluster).await;
-            println!("  node {node} is {direction}");
-            if to.is_none() && node < 3 {
-                refused(&cluster, &["finalize"], "an older release").await;
-                refused(&cluster, &["set", "--groups", "3"], "finalize").await;
-                let waits = |upgrade: Option<&UpgradeView>| {
-                    upgrade.is_some_and(|upgrade| upgrade.waits_for.is_some())
-                };
-                wait_upgrade(&cluster, "the upgrade waits for the older nodes", waits).await;
-                // What the older release can do needs no finalization.
-                accepted(&cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
-            }
-        }
-    }
-    accepted(&cluster, &["finalize"]).await;
-    wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
-    additions.add_and_repeat(&cluster).await;
-    clients.progress(ROUNDS).await;
-    crate::membership::resharding::reshard(&cluster, 3).await;
-    additions.add_and_repeat(&cluster).await;
-    Bank::open(&cluster).await.goes_on().await;
-    clients.progress(ROUNDS).await;
-    clients.stop_and_check(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: builds release 0.1.0"]
-async fn rolling_upgrade_from_0_1_0_fails_no_request() {
-    let Some(older) = older_binary(RELEASE_0_1_0) else { return };
-    let mut cluster = start(&older).await;
-    let clients = Clients::start(&cluster).await;
-    clients.progress(ROUNDS).await;
-    for (direction, to) in [("upgraded", None), ("back", Some(&*older)), ("upgraded again", None)] {
-        for node in cluster.ids() {
-            change(&mut cluster, node, to).await;
-            clients.progress(ROUNDS).await;
-            println!("  node {node} is {direction}");
-            let older_nodes = ["nodes 2, 3 run an older release", "node 3 runs an older release"];
-            if let (None, Some(part)) = (to, older_nodes.get(usize::try_from(node).unwrap() - 1)) {
-                refused(&cluster, &["finalize"], part).await;
-            }
-        }
-        if to.is_none() {
-            let is_ready = |upgrade: Option<&UpgradeView>| {
-                upgrade.is_some_and(|upgrade| upgrade.seconds_left.is_some())
-            };
-            wait_upgrade(&cluster, "the upgrade waits for its day", is_ready).await;
-            refused(&cluster, &["set", "--replace-after", "20m"], "cluster finalize").await;
-        }
-    }
-    accepted(&cluster, &["finalize"]).await;
-    accepted(&cluster, &["finalize"]).await;
-    wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
-    accepted(&cluster, &["set", "--replace-after", "20m"]).await;
-    clients.progress(ROUNDS).await;
-    clients.stop_and_check(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: builds release 0.1.0"]
+#[ignore = "long: builds release 0.6.0"]
 async fn upgrade_is_finalized_unless_a_node_holds_it_back() {
-    let Some(older) = older_binary(RELEASE_0_1_0) else { return };
+    let Some(older) = older_binary(LAST_RELEASE) else { return };
     let mut cluster = start(&older).await;
     for (node, after) in [(1, "3s"), (2, "1s"), (3, "never")] {
         cluster.node_mut(node).set_flags(vec!["--finalize-after".to_owned(), after.to_owned()]);

@@ -7,7 +7,6 @@ use tempfile::TempDir;
 use super::{KEYS, archive_step, ask, client, filled, run, try_run, value_of};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
-use crate::upgrade::{RELEASE_0_4_0, older_binary};
 
 /// Returns the versions of a key of `default`, the newest first.
 async fn versions(cluster: &Cluster, key: &str) -> Vec<Value> {
@@ -115,37 +114,4 @@ async fn later_restore_leaves_the_history_of_an_earlier_one() {
     restore_copy(&new, dir, "copy").await;
     assert_eq!(versions(&new, "k1").await.len(), 3);
     assert_eq!(roll_back(&new, &good, &[]).await.unwrap(), "good");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: builds release 0.4.0"]
-async fn history_of_0_4_0_is_rolled_back_between_its_restores() {
-    let Some(older) = older_binary(RELEASE_0_4_0) else { return };
-    let location = archive_with_changes().await;
-    let dir = location.path().to_str().unwrap();
-    let mut new = Cluster::start(&Shape { program: Some(older), ..Shape::one_node() }).await;
-    run(&new.url(1), &["backup", "restore", dir]).await;
-    let between = make_mistake(&new).await;
-    restore_copy(&new, dir, "copy").await;
-    let after = make_mistake(&new).await;
-    new.terminate(1).await;
-    new.node_mut(1).program = None;
-    new.restart(1);
-    new.wait_ready(1).await;
-    run(&new.url(1), &["cluster", "finalize"]).await;
-    restore_copy(&new, dir, "second-copy").await;
-
-    assert_eq!(versions(&new, "code").await, Vec::<Value>::new());
-    assert_eq!(versions(&new, "k1").await.len(), 3);
-    let watch = format!("{}/v1/ns/default/watch?since=start&key=k1", new.url(1));
-    let poll = new.api.request(Method::GET, &watch).header("prefer", "wait=1");
-    let events = new.api.send(poll).await.unwrap().text();
-    assert_eq!(events.matches("\"good\"").count(), 2, "{events}");
-    let (is_read, said) = try_run(&new.url(1), &["kv", "get", "k1", "--at", &between]).await;
-    assert!(!is_read, "{said}");
-    assert_eq!(roll_back(&new, &after, &[]).await.unwrap(), "good");
-    run(&new.url(1), &["kv", "put", "k1", "bad"]).await;
-    let refusal = roll_back(&new, &between, &[]).await.unwrap_err();
-    assert!(refusal.contains("--ignore-clocks"), "{refusal}");
-    assert_eq!(roll_back(&new, &between, &["--ignore-clocks"]).await.unwrap(), "good");
 }
