@@ -1,7 +1,6 @@
 //! What the route of a restore needs of the package that has etcd's semantics, which lies above this one.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -11,7 +10,7 @@ use tetrarch_service::{Context, ServiceError};
 
 /// Fills a namespace with the layout `etcd` or `kubernetes`.
 #[async_trait]
-pub trait EtcdLoader: Debug + Send + Sync {
+pub trait EtcdLoader: Send + Sync {
     /// Creates leases, with their times to live in milliseconds, and stores keys in the namespace that has this
     /// alias of a restore.
     async fn load(
@@ -22,3 +21,5 @@ pub trait EtcdLoader: Debug + Send + Sync {
         context: &Context,
     ) -> Result<Result<(), Refusal>, ServiceError>;
 }
+
+tetrarch_runtime::debug_as_name!(EtcdLoader);

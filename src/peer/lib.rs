@@ -50,7 +50,6 @@ mod suspicion;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,7 +176,7 @@ pub struct PeerStream {
 
 /// Sends messages to other nodes.
 #[async_trait]
-pub trait Transport: Send + Sync + Debug {
+pub trait Transport: Send + Sync {
     /// Sends a request and waits for its reply, for at most `timeout`.
     ///
     /// The peer stops working on the request after the same time. While the first connection to the
@@ -269,6 +268,8 @@ pub trait Transport: Send + Sync + Debug {
     }
 }
 
+tetrarch_runtime::debug_as_name!(Transport);
+
 /// A node's own transport: the node sets which nodes exist, and how to handle their messages.
 pub trait PeerPool: Transport {
     /// Sets the handler for messages from other nodes. May be called once. Until then all
@@ -286,9 +287,11 @@ pub trait PeerPool: Transport {
     fn announce_stop(&self) {}
 }
 
+tetrarch_runtime::debug_as_name!(PeerPool);
+
 /// Handles messages from other nodes.
 #[async_trait]
-pub trait PeerRequestHandler: Send + Sync + Debug {
+pub trait PeerRequestHandler: Send + Sync {
     /// Returns whether a [`Dispatcher`] should pass it the requests of a channel.
     fn takes(&self, _channel: Channel) -> bool {
         true
@@ -315,3 +318,5 @@ pub trait PeerRequestHandler: Send + Sync + Debug {
         Err(Rejected::unknown_channel(from, channel))
     }
 }
+
+tetrarch_runtime::debug_as_name!(PeerRequestHandler);

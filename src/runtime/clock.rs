@@ -11,7 +11,6 @@
 //! nothing about the time. Code that waits for an [`Instant`] reads the clock again after a timer, or
 //! uses [`sleep_until`]. Relies on: `CLOCK_BOOTTIME`.
 
-use std::fmt::Debug;
 use std::ops::Add;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -39,7 +38,7 @@ impl Add<Duration> for Instant {
 }
 
 /// The clock of a node.
-pub trait Clock: Send + Sync + Debug + 'static {
+pub trait Clock: Send + Sync + 'static {
     /// Returns the monotonic time.
     fn now(&self) -> Instant;
 
@@ -47,6 +46,8 @@ pub trait Clock: Send + Sync + Debug + 'static {
     /// decisions.
     fn wall_ms(&self) -> u64;
 }
+
+crate::debug_as_name!(Clock);
 
 /// Waits until the clock has reached a moment. After a suspension it reads the clock within
 /// [`CLOCK_LOOK_MAX`], however long the suspension was.

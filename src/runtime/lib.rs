@@ -17,6 +17,7 @@ pub mod clock;
 mod cluster_clock;
 mod collect;
 mod cpu_load;
+mod debug_as_name;
 pub mod descriptors;
 mod directory_lock;
 pub mod durable_files;

@@ -183,6 +183,8 @@ pub trait LocalGroups: LocalReader {
     fn checkpoint(&self, group: GroupId) -> Result<CheckpointRows, ReadError>;
 }
 
+tetrarch_runtime::debug_as_name!(LocalGroups);
+
 #[async_trait]
 impl LocalGroups for Groups {
     fn expected_work(&self, namespace: NamespaceId, kind: WorkKind) -> usize {

@@ -12,7 +12,6 @@
 //! the first one, which is then computed at once. Relies on [`UsageSource`].
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The source of usage reports.
 #[async_trait]
-pub trait UsageSource: Send + Sync + Debug + 'static {
+pub trait UsageSource: Send + Sync + 'static {
     /// Returns the usage of the local replicas; of all namespaces when none is named.
     fn local_usage(&self, namespaces: &[NamespaceId]) -> Vec<GroupUsage>;
     /// Requests the usage of the groups that a node leads.
@@ -49,6 +48,8 @@ pub trait UsageSource: Send + Sync + Debug + 'static {
     /// Returns the catalog, as far as this node knows it.
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>>;
 }
+
+tetrarch_runtime::debug_as_name!(UsageSource);
 
 #[async_trait]
 impl UsageSource for Groups {

@@ -26,7 +26,6 @@ pub mod target_adapter;
 pub mod tetrarch;
 pub(crate) mod transfers;
 
-use std::fmt::Debug;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -81,7 +80,7 @@ pub trait LoadConnection: Send {
 }
 
 /// Creates connections, which last as long as one phase of a load.
-pub trait LoadConnections: Send + Sync + Debug {
+pub trait LoadConnections: Send + Sync {
     /// Returns the number of nodes that receive requests.
     fn sites(&self) -> u64;
 
@@ -104,6 +103,8 @@ pub trait LoadConnections: Send + Sync + Debug {
     /// Returns the connection with this number, from 0; the numbers are distributed over the sites.
     fn connection(&self, number: u64) -> Box<dyn LoadConnection>;
 }
+
+tetrarch_runtime::debug_as_name!(LoadConnections);
 
 /// Returns the site of the connection with this number, from 0.
 pub(super) fn site_of(number: u64, sites: u64) -> usize {

@@ -11,7 +11,7 @@ pub(crate) mod etcd;
 pub mod etcd_json;
 pub mod tetrarch;
 
-use std::fmt::{Debug, Display};
+use std::fmt::Display;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -162,7 +162,7 @@ pub struct StoreLossCount {
 
 /// A store, or a part of one, with a node at each site.
 #[async_trait]
-pub trait Target: Send + Sync + Debug {
+pub trait Target: Send + Sync {
     /// Returns the number of sites.
     fn sites(&self) -> u64;
 
@@ -233,6 +233,8 @@ pub trait Target: Send + Sync + Debug {
         NodeAgreement::Reached
     }
 }
+
+tetrarch_runtime::debug_as_name!(Target);
 
 /// A target that answers at once and stores nothing: it measures the cost of the load generator.
 #[derive(Debug)]

@@ -30,7 +30,7 @@ pub struct LeaseOwnerUnavailable {
 
 /// Access to the owner groups of leases.
 #[async_trait]
-pub trait LeaseOwner: Send + Sync + std::fmt::Debug {
+pub trait LeaseOwner: Send + Sync {
     /// Returns the leases in `ids` that their owner group no longer knows.
     ///
     /// # Errors
@@ -42,6 +42,8 @@ pub trait LeaseOwner: Send + Sync + std::fmt::Debug {
         ids: Vec<LeaseId>,
     ) -> Result<Vec<LeaseId>, LeaseOwnerUnavailable>;
 }
+
+tetrarch_runtime::debug_as_name!(LeaseOwner);
 
 /// The owner groups, on whichever nodes they are led.
 #[derive(Clone, Debug)]

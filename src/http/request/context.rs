@@ -79,8 +79,10 @@ pub(crate) struct NeedsReader(pub(crate) CancellationToken);
 pub(crate) type MayWait = Arc<dyn LongWait>;
 
 /// Lets a handler tell the connection that it begins to wait.
-pub(crate) trait LongWait: std::fmt::Debug + Send + Sync {
+pub(crate) trait LongWait: Send + Sync {
     /// Makes the request end when its client closes its sending side. The handler holds the result
     /// while it waits. Fails if too many requests of the connection wait.
     fn waits(&self) -> Result<Option<OwnedSemaphorePermit>, HttpError>;
 }
+
+tetrarch_runtime::debug_as_name!(LongWait);

@@ -10,7 +10,6 @@
 //! catalog.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -167,7 +166,7 @@ pub enum HandshakeRejection {
 }
 
 /// Decides which nodes may connect to each other.
-pub trait HandshakePolicy: Send + Sync + Debug {
+pub trait HandshakePolicy: Send + Sync {
     /// Returns the present identity of this node.
     fn hello(&self) -> Hello;
 
@@ -202,6 +201,8 @@ pub trait HandshakePolicy: Send + Sync + Debug {
     /// Returns the address of a node, `host:port`; `None` if it is not known.
     fn address(&self, node: NodeId) -> Option<String>;
 }
+
+tetrarch_runtime::debug_as_name!(HandshakePolicy);
 
 /// Why bytes are neither a `Hello` nor a `HandshakeRejection` of a known version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

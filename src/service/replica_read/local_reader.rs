@@ -3,7 +3,6 @@
 //! Why it exists: tests implement it with groups in memory. `consensus::Groups` is the other
 //! implementation, a line per method. Promises: a group without a local replica returns `NotHere`.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -15,7 +14,7 @@ use tetrarch_storage::state::{
 };
 
 /// The local replicas, as scans and watches read them.
-pub trait LocalReader: Send + Sync + Debug {
+pub trait LocalReader: Send + Sync {
     /// Returns a page of rows. Blocks: it reads files.
     ///
     /// # Errors
@@ -76,6 +75,8 @@ pub trait LocalReader: Send + Sync + Debug {
     /// Returns the heartbeat interval, which determines how long an election takes.
     fn heartbeat(&self) -> Duration;
 }
+
+tetrarch_runtime::debug_as_name!(LocalReader);
 
 impl LocalReader for Groups {
     fn page(

@@ -24,8 +24,6 @@ pub(super) mod remote;
 pub(super) mod serve;
 pub mod ttl_states;
 
-use std::fmt::Debug;
-
 use async_trait::async_trait;
 use bytes::Bytes;
 
@@ -102,7 +100,7 @@ pub fn scan_error(error: ReplicaReadError) -> ServiceError {
 
 /// Reads of groups, wherever their replicas are.
 #[async_trait]
-pub trait ReplicaReader: Send + Sync + Debug {
+pub trait ReplicaReader: Send + Sync {
     /// Executes a query on a replica: the nearest, or another one when that one cannot.
     /// Cancel-safe.
     async fn query(
@@ -112,6 +110,8 @@ pub trait ReplicaReader: Send + Sync + Debug {
         deadline: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError>;
 }
+
+tetrarch_runtime::debug_as_name!(ReplicaReader);
 
 /// Returns the response to a query for a page or a count.
 #[boxed]

@@ -16,7 +16,6 @@ mod torn_writes;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Debug;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub enum OpenMode {
 }
 
 /// The directory tree of a node.
-pub trait Disk: Send + Sync + Debug + 'static {
+pub trait Disk: Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
 
@@ -71,8 +70,10 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn free_bytes(&self) -> io::Result<u64>;
 }
 
+tetrarch_runtime::debug_as_name!(Disk);
+
 /// An open file. Each call names its offset, so that readers and the writer share one handle.
-pub trait DiskFile: Send + Sync + Debug + 'static {
+pub trait DiskFile: Send + Sync + 'static {
     /// Writes all of `bytes` at `offset`, and extends the file if needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
@@ -120,3 +121,5 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 }
+
+tetrarch_runtime::debug_as_name!(DiskFile);

@@ -15,8 +15,6 @@ mod sled;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::fmt::Debug;
-
 use bytes::Bytes;
 
 pub use fail_stop::{Failure, GuardedEngine};
@@ -34,7 +32,7 @@ pub type EngineRow = (Bytes, Bytes);
 pub type Keyspace = u64;
 
 /// An ordered key-value store, whose rows may or may not outlive the process.
-pub trait Engine: Send + Sync + Debug + 'static {
+pub trait Engine: Send + Sync + 'static {
     /// Returns the value of a key.
     fn get(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
@@ -84,3 +82,5 @@ pub trait Engine: Send + Sync + Debug + 'static {
     /// Ends the engine's threads and makes its files durable. Every later call fails.
     fn close(&self) -> Result<(), StorageError>;
 }
+
+tetrarch_runtime::debug_as_name!(Engine);

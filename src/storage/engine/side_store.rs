@@ -11,7 +11,6 @@
 #![allow(clippy::disallowed_methods, reason = "sled's files are outside of Disk")]
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -37,13 +36,15 @@ const READING: &str = "reading";
 pub type SideRows = BTreeMap<Bytes, Bytes>;
 
 /// Keeps a few rows across restarts. All calls block.
-pub trait SideStore: Send + Sync + Debug + 'static {
+pub trait SideStore: Send + Sync + 'static {
     /// Returns the rows that an earlier process has saved. After an error they are gone.
     fn load(&self) -> io::Result<SideRows>;
 
     /// Replaces the rows. It may be called again after an error.
     fn save(&self, rows: SideRows) -> io::Result<()>;
 }
+
+tetrarch_runtime::debug_as_name!(SideStore);
 
 /// A [`SideStore`] in a directory, which the first save creates.
 #[derive(Debug)]

@@ -8,7 +8,6 @@
 //! the node has too many files, and only the partitions that it had get a higher floor.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -24,7 +23,7 @@ use tetrarch_runtime::ClusterTime;
 
 /// Says how long the history of each partition is kept. The partition of a key is its first
 /// [`HISTORY_PARTITION_BYTES`](crate::limits::HISTORY_PARTITION_BYTES).
-pub trait Retention: Debug + Send + Sync {
+pub trait Retention: Send + Sync {
     /// Returns the promised time in milliseconds; `None` if it is not known yet.
     fn promised_ms(&self, partition: &[u8]) -> Option<u64>;
 
@@ -36,6 +35,8 @@ pub trait Retention: Debug + Send + Sync {
         None
     }
 }
+
+tetrarch_runtime::debug_as_name!(Retention);
 
 /// What has expired in one group.
 #[derive(Debug)]
