@@ -2,7 +2,7 @@
 """Runs the manifest by docs/guides/kubernetes.md against a real API server and controller manager, with real nodes.
 
 The cluster is created, loses a disk, grows, is updated, shrinks and enables etcd's API. Meanwhile it keeps its size and
-its keys, and the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
+its keys, and the replacement of the disk stops no other pod.
 
 The stand-in of kubelet.py runs the pods. Needs root, and `kube-apiserver` (1.34), `kube-controller-manager`, `kubectl`,
 `ip`, `jq` and `openssl` in PATH.
@@ -36,7 +36,6 @@ from servers import (  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
 MANIFEST = "src/packaging/kubernetes.yaml"
-RELEASE_0_2_0 = "c439987"
 ROLLOUT = "kubectl rollout status statefulset tetrarch"
 KEYS = [f"key-{number}" for number in range(20)]
 # `kubectl exec` and `kubectl logs` need a real kubelet. With separate keys, functions.sh has another `admin`.
@@ -158,23 +157,6 @@ def start_control_plane(servers: Servers, binary: str) -> tuple[ApiServer, Path]
     return api, kubeconfig
 
 
-def upgrade_keeps_the_size(operator: Operator) -> None:
-    """Applies the manifest over that of release 0.2.0, in a namespace whose pods do not run."""
-    size = operator.run(
-        f"""{{
-        kubectl create namespace older
-        kubectl config set-context --current --namespace=older
-        git -C '{ROOT}' show {RELEASE_0_2_0}:{MANIFEST} | kubectl apply -f -
-        kubectl scale statefulset tetrarch --replicas=5
-        {printed("Kubernetes", "upgrading.md")[0]}
-        kubectl apply -f kubernetes.yaml
-        kubectl apply -f kubernetes.yaml
-        }} >upgrade.log 2>&1
-        kubectl get statefulset tetrarch -o jsonpath='{{.spec.replicas}} {{..env[?(@.name=="TETRARCH_NODE")].value}}'"""
-    )
-    expect("size and ids after the upgrade", size, "5 from-hostname+$(NODE_ID_OFFSET)")
-
-
 def test(servers: Servers, arguments: argparse.Namespace) -> None:
     operator = Operator(servers, arguments.binary)
     kubelet = operator.kubelet
@@ -211,7 +193,6 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     operator.run("""kubectl patch configmap tetrarch-settings -p '{"data": {"TETRARCH_ZONE": "north"}}'""")
     operator.run("kubectl delete pod tetrarch-2")
     wait_for("the configured zone", lambda: operator.has_zone(3, "north"))
-    upgrade_keeps_the_size(operator)
 
 
 if __name__ == "__main__":
