@@ -9,9 +9,11 @@ use crate::support::cluster::Cluster;
 /// The eventual namespace of [`super::clients::Clients`], whose writers use other keys.
 const KEYS: &str = "/v1/ns/notes/keys";
 
-/// Lets each node delete a prefix, and repeat that after a new key was written. `step` makes the names unique.
+/// Lets each upgraded node delete a prefix, and repeat that after a new key was written. `step` makes the names unique.
 pub(super) async fn delete_and_repeat(cluster: &Cluster, step: &str) {
-    for node in cluster.ids() {
+    // Release 0.6.0 deletes again at a retry.
+    let upgraded = cluster.ids().into_iter().filter(|node| cluster.node(*node).program.is_none());
+    for node in upgraded {
         let prefix = format!("deleted-{}-{node}-", step.replace(' ', "-"));
         put(cluster, node, &format!("{prefix}old")).await;
         let first = delete_prefix(cluster, node, &prefix).await;
@@ -38,7 +40,8 @@ async fn put(cluster: &Cluster, node: u64, key: &str) {
 
 async fn delete_prefix(cluster: &Cluster, node: u64, prefix: &str) -> Answer {
     let url = format!("{}{KEYS}?prefix={prefix}", cluster.url(node));
-    let answer = cluster.api.send_with_key(cluster.api.request(Method::DELETE, &url), prefix).await;
+    let request = cluster.api.request(Method::DELETE, &url).header("kv-confirm", "prefix");
+    let answer = cluster.api.send_with_key(request, prefix).await;
     assert!(answer.problem().is_none(), "{}", answer.text());
     answer
 }
