@@ -1,13 +1,15 @@
 //! Parses durations, times and sizes, with one grammar for all flags, settings and parameters.
 //!
 //! Promises: no text causes a panic. The caller checks the range, and whether it allows zero.
-//! Relies on: humantime, time, bytesize.
+//! Relies on: fundu, time, bytesize.
 
 mod instant;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use fundu::{CustomDurationParser, CustomTimeUnit, Multiplier, TimeUnit};
 
 pub use instant::parse_time;
 
@@ -32,41 +34,65 @@ pub enum UnitError {
     Time,
 }
 
+/// The units of a duration. A month has 30.44 days. `M` is none of them, since it is more likely a mistyped `m`.
+const UNITS: [CustomTimeUnit<'static>; 10] = [
+    CustomTimeUnit::with_default(TimeUnit::NanoSecond, &["ns", "nsec", "nanos"]),
+    CustomTimeUnit::with_default(TimeUnit::MicroSecond, &["us", "µs", "usec"]),
+    CustomTimeUnit::with_default(TimeUnit::MilliSecond, &["ms", "msec", "millis"]),
+    CustomTimeUnit::with_default(TimeUnit::Second, &["s", "sec", "secs", "second", "seconds"]),
+    CustomTimeUnit::with_default(TimeUnit::Minute, &["m", "min", "mins", "minute", "minutes"]),
+    CustomTimeUnit::with_default(TimeUnit::Hour, &["h", "hr", "hrs", "hour", "hours"]),
+    CustomTimeUnit::with_default(TimeUnit::Day, &["d", "day", "days"]),
+    CustomTimeUnit::with_default(TimeUnit::Week, &["w", "wk", "wks", "week", "weeks"]),
+    CustomTimeUnit::new(TimeUnit::Second, &["month", "months"], Some(Multiplier(2_630_016, 0))),
+    CustomTimeUnit::with_default(TimeUnit::Year, &["y", "yr", "yrs", "year", "years"]),
+];
+
+static DURATION_PARSER: LazyLock<CustomDurationParser<'static>> = LazyLock::new(|| {
+    CustomDurationParser::builder()
+        .time_units(&UNITS)
+        .allow_time_unit_delimiter()
+        .parse_multiple(None)
+        .disable_exponent()
+        .disable_infinity()
+        .build()
+});
+
 /// Parses a duration such as `250ms`, `1.5s`, `1h30m` or `30d`. A number without a unit is seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    if text.ends_with(|last: char| last.is_ascii_digit() || last == '.') {
-        return one_unit(text, SECOND).ok_or(UnitError::Duration);
+    if !is_plain_number(text) && !has_unit_after_each_number(text) {
+        return Err(UnitError::Duration);
     }
-    let simple = UNITS.iter().find_map(|(name, unit)| one_unit(text.strip_suffix(name)?, *unit));
-    // humantime reads `M` as months, which is more likely a mistyped `m`.
-    let is_safe = !text.contains('M') && !sum_may_overflow(text);
-    let composed = || is_safe.then(|| humantime::parse_duration(text).ok()).flatten();
-    simple.or_else(composed).ok_or(UnitError::Duration)
+    let parsed = DURATION_PARSER.parse(text.trim()).ok();
+    let duration = parsed.and_then(|parsed| Duration::try_from(parsed).ok());
+    // fundu saturates where a duration is too long.
+    duration.filter(|duration| *duration < Duration::MAX).ok_or(UnitError::Duration)
+}
+
+fn is_plain_number(text: &str) -> bool {
+    !text.contains(|c: char| c.is_alphabetic() || c == '-') && text.parse::<f64>().is_ok()
+}
+
+/// Returns `false` for texts such as `1h30` and `1.000.000s`, in which fundu would take a part for seconds.
+fn has_unit_after_each_number(text: &str) -> bool {
+    let mut numbers = text.split(char::is_alphabetic).map(str::trim);
+    text.trim_end().ends_with(char::is_alphabetic)
+        && numbers.all(|number| number.is_empty() || is_plain_number(number))
 }
 
 /// Refuses a plain number other than zero, and returns any other text for [`parse_duration`] to judge.
 ///
 /// It guards each duration after which data is deleted: a user who means days by `7` must not get seconds.
 pub fn require_unit(text: &str) -> Result<&str, UnitError> {
-    match one_unit(text, SECOND) {
-        Some(_) if text.contains(|digit| matches!(digit, '1'..='9')) => Err(UnitError::NoUnit),
-        _ => Ok(text),
+    if is_plain_number(text) && text.contains(|digit| matches!(digit, '1'..='9')) {
+        return Err(UnitError::NoUnit);
     }
+    Ok(text)
 }
 
 /// Parses how long ago something was. It needs a unit, since a bare number could be a Unix time.
 pub fn parse_age(text: &str) -> Option<Duration> {
     parse_duration(text).ok().filter(|_| text.ends_with(char::is_alphabetic))
-}
-
-/// Returns whether a text has several numbers whose sum may come near [`Duration::MAX`]. humantime
-/// panics if they add up to exactly 2^64 seconds.
-fn sum_may_overflow(text: &str) -> bool {
-    let digits = |number: &str| number.bytes().filter(u8::is_ascii_digit).count();
-    let mut numbers = text.split(char::is_alphabetic).map(digits).filter(|digits| *digits > 0);
-    // 16 numbers of years with 10 digits each are less than 2^63 seconds.
-    let count = numbers.clone().count();
-    count > 16 || (count > 1 && numbers.any(|digits| digits > 10))
 }
 
 /// Parses a size in bytes, such as `4096`, `512KiB`, `100MB` or `1.5GiB`.
@@ -75,25 +101,6 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     // bytesize saturates where a size is too large.
     let fits = |size: &u64| *size < u64::MAX || text.parse() == Ok(u64::MAX);
     size.filter(fits).ok_or(UnitError::Size)
-}
-
-/// One second in milliseconds.
-const SECOND: u64 = 1_000;
-/// The units that may follow any notation of a number, with their milliseconds.
-const UNITS: [(&str, u64); 4] = [("ms", 1), ("s", SECOND), ("m", 60_000), ("h", 3_600_000)];
-
-/// Parses a number of units of `unit_ms` milliseconds. It also accepts the notations that humantime
-/// refuses, such as `+5`, `.5` and `0.0000000001`.
-fn one_unit(number: &str, unit_ms: u64) -> Option<Duration> {
-    if let Ok(whole) = number.parse::<u64>() {
-        return match unit_ms / SECOND {
-            0 => Some(Duration::from_millis(whole)),
-            seconds => Some(Duration::from_secs(whole.checked_mul(seconds)?)),
-        };
-    }
-    let is_decimal = !number.contains(|c: char| c.is_ascii_alphabetic() || c == '-');
-    let fraction = number.parse::<f64>().ok().filter(|_| is_decimal)?;
-    Duration::try_from_secs_f64(fraction * Duration::from_millis(unit_ms).as_secs_f64()).ok()
 }
 
 #[cfg(test)]
@@ -116,6 +123,15 @@ mod tests {
             ("1h30m", 5_400_000),
             ("1h 30m", 5_400_000),
             ("30d", 2_592_000_000),
+            ("7.", 7_000),
+            ("5min", 300_000),
+            ("2 hours 5 secs ", 7_205_000),
+            ("30m1h", 5_400_000),
+            ("1000000ns 1000us 1000µs", 3),
+            ("1.5d", 129_600_000),
+            ("1w", 604_800_000),
+            ("1month", 2_630_016_000),
+            ("1y", 31_557_600_000),
         ];
         for (text, ms) in cases {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
@@ -136,6 +152,15 @@ mod tests {
     fn other_texts_are_no_durations() {
         for text in
             ["", "s", "-1s", "-0", "5M", "1h30", "1e3", "inf", "5x", "18446744073709551615h"]
+        {
+            assert_eq!(parse_duration(text), Err(UnitError::Duration), "{text}");
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_text_is_taken_for_seconds() {
+        for text in
+            ["1.000.000", "1.2.3s", "5 5s", "1+2s", "1,5s", "1h 30 ", "7 ", "1e3s", "-0s", "5S"]
         {
             assert_eq!(parse_duration(text), Err(UnitError::Duration), "{text}");
         }

@@ -23,7 +23,7 @@ impl Release {
         let file = dir.path().join("values.json").display().to_string();
         fs::write(&file, values.to_string()).unwrap();
         let text = tool("helm", &["template", "app", chart, "--values", &file])?;
-        let documents = serde_yaml_ng::Deserializer::from_str(&text);
+        let documents = yaml_serde::Deserializer::from_str(&text);
         Ok(Self(documents.map(|document| Value::deserialize(document).unwrap()).collect()))
     }
 

@@ -11,7 +11,7 @@ const MANIFEST: &str = include_str!("../../src/packaging/kubernetes.yaml");
 
 /// Returns the object of this kind and name.
 fn object(kind: &str, name: &str) -> Value {
-    let documents = serde_yaml_ng::Deserializer::from_str(MANIFEST);
+    let documents = yaml_serde::Deserializer::from_str(MANIFEST);
     let objects = documents.map(|document| Value::deserialize(document).unwrap());
     let mut found = objects.filter(|o| o["kind"] == kind && o["metadata"]["name"] == name);
     found.next().unwrap_or_else(|| panic!("there is no {kind} {name}"))
@@ -30,7 +30,7 @@ pub(crate) fn probe_paths() -> Vec<String> {
 
 /// Returns the arguments of the job that recovers a cluster. Each path among them is a mounted claim.
 pub(crate) fn recover_args() -> Vec<String> {
-    let documents = serde_yaml_ng::Deserializer::from_str(include_str!(
+    let documents = yaml_serde::Deserializer::from_str(include_str!(
         "../../src/packaging/kubernetes-recover.yaml"
     ));
     let mut claims: Vec<_> = documents.map(|it| Value::deserialize(it).unwrap()).collect();
@@ -173,7 +173,7 @@ fn applying_again_resets_neither_size_nor_ids() {
     let last = &sources.as_array().unwrap().last().unwrap()["configMapRef"];
     assert_eq!(last["optional"], true);
     let name = last["name"].as_str().unwrap();
-    let documents = serde_yaml_ng::Deserializer::from_str(MANIFEST);
+    let documents = yaml_serde::Deserializer::from_str(MANIFEST);
     let mut objects = documents.map(|document| Value::deserialize(document).unwrap());
     assert!(objects.all(|object| object["metadata"]["name"] != name));
     let page = include_str!("../../docs/guides/kubernetes.md");
