@@ -21,7 +21,7 @@ use crate::Admin;
 use crate::limits::{ACCESS_FENCE_ATTEMPT_MAX, ACCESS_FENCE_PAUSE};
 use crate::rpc_server::HEALTH_REPORT;
 use tetrarch_model::GroupId;
-use tetrarch_placement::{AccessCommand, AccessState, CatalogCommand, Feature, RejectionCode};
+use tetrarch_placement::{AccessCommand, AccessState, CatalogCommand, RejectionCode};
 use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
@@ -75,7 +75,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when the change is invalid, or the upgrade from release 0.1.0 is not finalized.
+    /// `Refused` when the change is invalid.
     /// `OutcomeUnknown` also when the catalog has the change, and a group does not enforce it yet.
     #[boxed]
     pub async fn change_access(
@@ -85,13 +85,6 @@ impl Admin {
     ) -> Result<CatalogChange, ServiceError> {
         if command == AccessCommand::Open {
             self.refuse_beside_token_file(context).await?;
-        }
-        if self
-            .service
-            .catalog()
-            .is_some_and(|catalog| command.needs_built_in_roles(&catalog.access))
-        {
-            self.service.require_format(Feature::BuiltInRoles.min_format(), context).await?;
         }
         let (sender, changed) = oneshot::channel();
         let (admin, own_context) = (self.clone(), context.clone());

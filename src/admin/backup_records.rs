@@ -10,7 +10,6 @@ use crate::health::BackupReport;
 use crate::limits::{BACKUP_EVERY_ASSUMED, BACKUP_FUTURE_MAX_MS};
 use tetrarch_model::rows::{BACKUP_LINEAGE_KEY, LAST_BACKUP_KEY};
 use tetrarch_model::{BackupLineage, Command, GroupId, LastBackup, LineageChange};
-use tetrarch_placement::{Feature, not_finalized};
 use tetrarch_runtime::boxed;
 use tetrarch_service::Service;
 use tetrarch_service::error::{ErrorCode, ErrorKind, ServiceError};
@@ -42,7 +41,7 @@ impl BackupRecords<'_> {
     ///
     /// # Errors
     ///
-    /// When this is another cluster, or its upgrade from release 0.2.0 is not finalized.
+    /// When this is another cluster.
     #[boxed]
     pub async fn record_backup(
         &self,
@@ -52,7 +51,6 @@ impl BackupRecords<'_> {
         is_forked: Option<bool>,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        self.0.require_format(Feature::BackupRecord.min_format(), context).await?;
         let routes = self.0.coordinator.wait_for_catalog(context).await?;
         let own = routes.catalog.cluster;
         if own.to_string() != cluster {
@@ -63,10 +61,7 @@ impl BackupRecords<'_> {
         }
         let at_ms = self.0.env().clock.wall_ms();
         let last = LastBackup { cluster: own, at_ms, place, every_s };
-        let command = match routes.catalog.allows(Feature::Lineage) {
-            true => Command::Lineage(LineageChange::Record(last, is_forked)),
-            false => Command::LastBackup(last),
-        };
+        let command = Command::Lineage(LineageChange::Record(last, is_forked));
         let index = self.propose(&command, context).await?;
         let deadline = context.deadline.min(self.0.env().clock.now() + CATALOG_APPLY_WAIT_MAX);
         // The backup is recorded even if this node does not learn of it in time.
@@ -90,7 +85,7 @@ impl BackupRecords<'_> {
     ///
     /// # Errors
     ///
-    /// When the upgrade from release 0.4.0 is not finalized.
+    /// When this node learns of no catalog in time.
     #[boxed]
     pub async fn update_lineage(
         &self,
@@ -99,10 +94,6 @@ impl BackupRecords<'_> {
     ) -> Result<bool, ServiceError> {
         let (node, now) = (&self.0.coordinator, self.0.env().clock.now());
         let catalog = &node.wait_for_catalog(context).await?.catalog;
-        if !catalog.allows(Feature::Lineage) {
-            let reason = not_finalized(Feature::Lineage.min_format());
-            return Err(ErrorKind::Rejected { code: ErrorCode::Refused, reason }.into());
-        }
         let deadline = now + (context.deadline.since(now) / 2).min(LINEAGE_WAIT_MAX);
         if !marks {
             return Ok(node.catalog_refresher.catalog(deadline).await.is_ok());
@@ -121,9 +112,9 @@ impl BackupRecords<'_> {
         Ok(node.groups.wait_applied(GroupId::SYSTEM, index, deadline).await.is_ok())
     }
 
-    /// Returns the lineage in the local replica; `None` before the upgrade is finalized, or the replica is open.
+    /// Returns the lineage in the local replica; `None` until the replica is open.
     pub fn lineage(&self) -> Option<BackupLineage> {
-        let cluster = self.0.catalog().filter(|it| it.allows(Feature::Lineage))?.cluster;
+        let cluster = self.0.catalog()?.cluster;
         let get = |key| self.0.coordinator.groups.get(GroupId::SYSTEM, key).ok();
         let (row, last) = (get(BACKUP_LINEAGE_KEY)?.value, get(LAST_BACKUP_KEY)?.value);
         BackupLineage::of(row.as_ref(), last.as_ref(), cluster, self.0.env().clock.wall_ms()).ok()
@@ -143,9 +134,7 @@ impl BackupRecords<'_> {
     pub fn backup_times(&self, schedule: Option<&BackupReport>) -> Option<BackupTimes> {
         let last = self.last_backup();
         let found = schedule.and_then(|schedule| schedule.last_success_ms);
-        let is_recording =
-            self.0.catalog().is_some_and(|catalog| catalog.allows(Feature::BackupRecord));
-        if schedule.is_none() && !is_recording {
+        if schedule.is_none() && self.0.catalog().is_none() {
             return None;
         }
         let reported = last.as_ref().and_then(|last| last.every_s);

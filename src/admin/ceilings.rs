@@ -36,7 +36,7 @@ impl Ceilings<'_> {
     ///
     /// # Errors
     ///
-    /// When the pattern is invalid, there are too many ceilings, or an upgrade is not finalized.
+    /// When the pattern is invalid, or there are too many ceilings.
     #[boxed]
     pub async fn set(
         &self,

@@ -29,7 +29,6 @@ use tetrarch_runtime::{CollectBTree, boxed};
 
 pub use drain::Drain;
 pub use homes::HomeInfo;
-pub use join::READER_WOULD_VOTE;
 
 /// The report of a node about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,20 +52,18 @@ impl NodeReport {
     pub(crate) fn encode(&self) -> Bytes {
         let joint = self.groups.iter().filter_map(|status| match &status.voter_sets {
             VoterSets::Joint(sets) => Some((status.group, sets.clone())),
-            VoterSets::Uniform | VoterSets::Unknown => None,
+            VoterSets::Uniform => None,
         });
         codec::encode(self, &[&codec::encode(&joint.collect_btree::<JointChanges>(), &[])])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (mut report, appended): (Self, _) = codec::decode(WHAT, bytes)?;
-        if !appended.is_empty() {
-            // A later release may append more.
-            let (mut joint, _): (JointChanges, _) = codec::decode(WHAT, &appended)?;
-            for status in &mut report.groups {
-                status.voter_sets =
-                    joint.remove(&status.group).map_or(VoterSets::Uniform, VoterSets::Joint);
-            }
+        // A later release may append more.
+        let (mut joint, _): (JointChanges, _) = codec::decode(WHAT, &appended)?;
+        for status in &mut report.groups {
+            status.voter_sets =
+                joint.remove(&status.group).map_or(VoterSets::Uniform, VoterSets::Joint);
         }
         Ok(report)
     }
@@ -219,7 +216,7 @@ impl Admin {
     #[boxed]
     pub async fn cluster(&self) -> ClusterView {
         let (mut view, (placement, upgrade)) =
-            tokio::join!(self.nodes_and_groups(), self.placement(false));
+            tokio::join!(self.nodes_and_groups(), self.placement());
         let answering = view.nodes.iter().filter(|node| node.answered.is_some());
         view.forget_leaders_without_majority(&answering.map(|node| node.id).collect_btree());
         ClusterView { placement, upgrade, ..view }
@@ -284,9 +281,7 @@ pub(super) fn merge(
     let groups: Vec<GroupInfo> = catalog
         .groups
         .iter()
-        .map(|(id, entry)| {
-            group_overview(catalog, *id, entry, statuses.get(id).unwrap_or(&nothing))
-        })
+        .map(|(id, entry)| group_overview(*id, entry, statuses.get(id).unwrap_or(&nothing)))
         .collect();
     let count = |matches: &dyn Fn(&GroupInfo) -> bool| {
         groups.iter().map(|group| u64::from(matches(group))).sum::<u64>()
@@ -323,7 +318,6 @@ pub(super) fn merge(
 }
 
 fn group_overview(
-    catalog: &Catalog,
     id: GroupId,
     entry: &GroupEntry,
     statuses: &BTreeMap<NodeId, &GroupStatus>,
@@ -366,29 +360,12 @@ fn group_overview(
         voters: members.map_or_else(|| entry.replicas.clone(), |status| status.voters.clone()),
         voter_sets: members.map_or_else(
             || vec![entry.replicas.iter().copied().collect_btree()],
-            |members| with_known_sets(members, statuses).voter_sets(catalog),
+            GroupStatus::voter_sets,
         ),
         learners: members.map(|status| status.learners.clone()).unwrap_or_default(),
         slots: entry.ranges.clone(),
         replicas,
     }
-}
-
-/// Returns a status that names its sets of voters: this one, or for that of a released node the one with the
-/// longest log of the same term and voters.
-fn with_known_sets<'a>(
-    status: &'a GroupStatus,
-    all: &BTreeMap<NodeId, &'a GroupStatus>,
-) -> &'a GroupStatus {
-    let is_known = |status: &GroupStatus| status.voter_sets != VoterSets::Unknown;
-    if is_known(status) {
-        return status;
-    }
-    let alike = all
-        .values()
-        .copied()
-        .filter(|other| (other.term, &other.voters) == (status.term, &status.voters));
-    alike.filter(|other| is_known(other)).max_by_key(|other| other.last).unwrap_or(status)
 }
 
 #[cfg(test)]

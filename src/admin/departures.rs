@@ -11,11 +11,11 @@ use futures_util::future::join_all;
 
 use crate::Admin;
 use crate::limits::{ORDER_CHECK_MAX, ORDER_CHECK_PAUSE};
-use crate::rpc_server::PLAIN_STATUS;
+use crate::rpc_server::STATUS;
 use tetrarch_model::NodeId;
 use tetrarch_placement::waits::refusal;
 use tetrarch_placement::{
-    Catalog, CatalogCommand, ClusterFacts, Feature, NodeFacts, PlacementCommand, RejectionCode,
+    Catalog, CatalogCommand, ClusterFacts, NodeFacts, PlacementCommand, RejectionCode,
 };
 use tetrarch_runtime::boxed;
 use tetrarch_service::CatalogChange;
@@ -37,23 +37,7 @@ impl Admin {
         successor: Option<NodeId>,
         context: Context,
     ) -> Result<CatalogChange, ServiceError> {
-        let catalog = Arc::clone(&self.service.newest_routes(&context).await?.catalog);
-        if catalog.allows(Feature::Departures) {
-            let command = PlacementCommand::DropNode { node, successor };
-            return self.change_placement(command, &context).await;
-        }
-        // An older catalog cannot keep the order, which therefore counts only for this moment.
-        let begun = match successor {
-            Some(new) => self.replace(node, new, context.clone()).await?,
-            None if catalog.is_leaving(node) => CatalogChange::needless(catalog.epoch),
-            None => self.remove_node(node, context.clone()).await?,
-        };
-        let finish = CatalogCommand::Placement(PlacementCommand::FinishRemoval { node });
-        let is_empty = Catalog::clone(&catalog).apply(&finish).epoch().is_some();
-        if is_empty && self.call_node(node, &PLAIN_STATUS).await.is_none() {
-            return self.service.change(&finish, &context.for_second_change()).await;
-        }
-        Ok(begun)
+        self.change_placement(PlacementCommand::DropNode { node, successor }, &context).await
     }
 
     /// Lets a node stay that is being removed or replaced. The node accepts eventual writes again, and gets
@@ -61,7 +45,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when the node is removed already, or an upgrade is not finalized.
+    /// `Refused` when the node is removed already.
     #[boxed]
     pub async fn cancel_removal(
         &self,
@@ -79,9 +63,7 @@ impl Admin {
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        if !self.coordinator.wait_for_catalog(context).await?.catalog.allows(Feature::Placement) {
-            return Ok(());
-        }
+        self.coordinator.wait_for_catalog(context).await?;
         let env = &self.coordinator.env;
         let began = env.clock.now();
         let wait_max = ORDER_CHECK_MAX.min(context.deadline.since(began) / 4);
@@ -116,7 +98,7 @@ impl Admin {
                 && (facts.silent_ms(*node) > 0 || !coordinator.transport.is_connected(*node))
         });
         let ask = |node| async move {
-            let reply = tokio::time::timeout(limit, self.call_node(node, &PLAIN_STATUS)).await;
+            let reply = tokio::time::timeout(limit, self.call_node(node, &STATUS)).await;
             (node, matches!(reply, Ok(Some(_))))
         };
         let mut answers = join_all(doubtful.map(ask)).await;

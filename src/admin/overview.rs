@@ -24,7 +24,7 @@ use crate::limits::{HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT}
 use crate::rpc_server::{HEALTH_REPORT, STATUS};
 use crate::{Admin, BackupRecords, ClusterView};
 use tetrarch_consensus::fitness::{Diagnosis, Symptom};
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::NodeId;
 use tetrarch_peer::{CallChannel, Encoded, Suspicion, Transport};
 use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::clock::ms;
@@ -50,21 +50,6 @@ pub struct Overview {
 }
 
 impl Overview {
-    /// Returns whether a node runs release 0.1.0, which logs a warning for each request that it does not
-    /// know.
-    fn runs_first_release(&self, node: NodeId) -> bool {
-        let mut nodes = self.facts.view.nodes.iter().filter(|known| known.id == node);
-        nodes.any(|node| {
-            node.answered.as_ref().is_some_and(|(_, release)| release.starts_with("0.1."))
-        })
-    }
-
-    /// Returns whether the node that leads the system group runs release 0.1.0.
-    fn has_first_release_as_leader(&self) -> bool {
-        let system = self.facts.view.groups.iter().find(|group| group.id == GroupId::SYSTEM);
-        system.and_then(|group| group.leader).is_some_and(|leader| self.runs_first_release(leader))
-    }
-
     /// Adds to the work that the overview took: turning it into text is a part of that.
     pub fn add_work(&self, work: Duration) {
         self.work.fetch_add(nanos(work), Ordering::Relaxed);
@@ -134,7 +119,7 @@ impl Admin {
         let catalog = self.service.catalog();
         let replies = async {
             match &catalog {
-                Some(catalog) => self.fetch_reports(catalog, before.as_deref()).await,
+                Some(catalog) => self.fetch_reports(catalog).await,
                 None => Vec::new(),
             }
         };
@@ -144,9 +129,7 @@ impl Admin {
                 coordinator.usage.known(&ids, USAGE_FIRST_MAX).await;
             }
         };
-        let is_leader_old = before.as_ref().is_some_and(|b| b.has_first_release_as_leader());
-        let (replies, (placement, upgrade), ()) =
-            tokio::join!(replies, self.placement(is_leader_old), usage);
+        let (replies, (placement, upgrade), ()) = tokio::join!(replies, self.placement(), usage);
         let planning = placement.as_ref().map_or(Duration::ZERO, |placement| placement.planning);
         let admin = self.clone();
         let compute = move || {
@@ -187,8 +170,8 @@ impl Admin {
         coordinator.env.tasks.blocking(compute).await
     }
 
-    /// Requests the reports of all other nodes. Release 0.1.0 has no report about health.
-    async fn fetch_reports(&self, catalog: &Catalog, before: Option<&Overview>) -> Vec<Replies> {
+    /// Requests the reports of all other nodes.
+    async fn fetch_reports(&self, catalog: &Catalog) -> Vec<Replies> {
         let here = self.coordinator.node;
         let others = catalog
             .nodes
@@ -198,11 +181,7 @@ impl Admin {
             let clock = &self.coordinator.env.clock;
             let sent_ms = clock.wall_ms();
             let health = async {
-                let health = if before.is_some_and(|before| before.runs_first_release(*node)) {
-                    None
-                } else {
-                    self.call_node(*node, &HEALTH_REPORT).await
-                };
+                let health = self.call_node(*node, &HEALTH_REPORT).await;
                 (health, clock.wall_ms())
             };
             let (status, (health, received_ms)) =
@@ -212,7 +191,7 @@ impl Admin {
         .await
     }
 
-    /// Requests a report of another node; `None` if it does not answer, or does not know the channel.
+    /// Requests a report of another node; `None` if it does not answer.
     /// The caller decodes it, since an overview does that off the async threads.
     pub async fn call_node<R>(
         &self,

@@ -1,7 +1,6 @@
 //! Where replicas lie and move: the state, the explanation of one group, and what operators change.
 //!
-//! Promises: as [`nodes`](super::nodes). Changes are refused until an upgrade from release 0.1.0 is
-//! finalized. Relies on the driver at the leader of the system group for facts.
+//! Promises: as [`nodes`](super::nodes). Relies on the driver at the leader of the system group for facts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +19,8 @@ use tetrarch_placement::planner::estimate::{WorkLeft, work_left};
 use tetrarch_placement::planner::explain::{Explanation, describe_change, explain_with_leader};
 use tetrarch_placement::waits::{reported_waits, waits};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, ClusterFacts, Feature, PlacementCommand, PlacementSettings,
-    RejectionCode, ReplicaChange,
+    Catalog, CatalogCommand, ClusterFacts, PlacementCommand, PlacementSettings, RejectionCode,
+    ReplicaChange,
 };
 use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
@@ -39,7 +38,7 @@ pub struct PlacementInfo {
     pub time_left: Option<Duration>,
     /// Why replicas cannot move, or a node cannot leave.
     pub waits_for: Option<String>,
-    /// What the unfinished changes wait for, apart from an upgrade.
+    /// What the unfinished changes wait for.
     pub waits: Vec<ChangeWait>,
     /// How long it took to compute what is left: in a large cluster this takes many plans.
     pub planning: Duration,
@@ -91,8 +90,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when too few answering nodes would be left, or the upgrade from release 0.1.0 is not
-    /// finalized.
+    /// `Refused` when too few answering nodes would be left.
     #[boxed]
     pub async fn remove_node(
         &self,
@@ -106,7 +104,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when the group cannot change so now, or the upgrade from release 0.1.0 is not finalized.
+    /// `Refused` when the group cannot change so now.
     #[boxed]
     pub async fn move_replica(
         &self,
@@ -123,7 +121,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when the cluster has no such node, or an upgrade is not finalized.
+    /// `Refused` when the cluster has no such node.
     #[boxed]
     pub async fn set_drained(
         &self,
@@ -139,7 +137,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when a value is invalid, or the upgrade from release 0.1.0 is not finalized.
+    /// `Refused` when a value is invalid.
     #[boxed]
     pub async fn change_settings(
         &self,
@@ -215,23 +213,13 @@ impl Admin {
         Ok((explained, leader))
     }
 
-    /// Returns what moves, and the upgrade that is not finalized. If the leader of the system group is known
-    /// to run release 0.1.0, which knows nothing of moves, it is not asked.
-    pub(super) async fn placement(
-        &self,
-        is_leader_old: bool,
-    ) -> (Option<PlacementInfo>, Option<UpgradeInfo>) {
+    /// Returns what moves, and the upgrade that is not finalized.
+    pub(super) async fn placement(&self) -> (Option<PlacementInfo>, Option<UpgradeInfo>) {
         let Some(catalog) = self.service.catalog() else { return (None, None) };
-        let report = if is_leader_old { None } else { self.coordinator.groups.placement().await };
+        let report = self.coordinator.groups.placement().await;
         let upgrade = self.upgrade(&catalog, report.as_ref()).await;
-        // Replicas move in every format but the first.
-        let waits_for =
-            upgrade.as_ref().filter(|_| !catalog.allows(Feature::Placement)).map(|upgrade| {
-                let finalize = "the upgrade is not finalized: run `tetrarch cluster finalize`";
-                upgrade.waits_for.clone().unwrap_or_else(|| finalize.to_owned())
-            });
         let info = match report {
-            Some(report) => Some(moves(self, catalog, report, waits_for).await),
+            Some(report) => Some(moves(self, catalog, report).await),
             None => None,
         };
         (info, upgrade)
@@ -261,12 +249,7 @@ impl Admin {
 }
 
 /// Returns what moves, and how much is left.
-async fn moves(
-    admin: &Admin,
-    catalog: Arc<Catalog>,
-    report: PlacementReport,
-    waits_for: Option<String>,
-) -> PlacementInfo {
+async fn moves(admin: &Admin, catalog: Arc<Catalog>, report: PlacementReport) -> PlacementInfo {
     let planned_from = Arc::clone(&catalog);
     let facts = admin.without_started_nodes(report.facts).await;
     let tasks = &admin.coordinator.env.tasks;
@@ -280,7 +263,7 @@ async fn moves(
     causes.extend(reported_waits(&catalog, &report.steps));
     let waits = admin.describe_waits(&catalog, &facts, causes).await;
     let texts: Vec<&str> = waits.iter().map(|wait| wait.text.as_str()).collect();
-    let waits_for = waits_for.or_else(|| (!texts.is_empty()).then(|| texts.join("; ")));
+    let waits_for = (!texts.is_empty()).then(|| texts.join("; "));
     let planned = catalog.placement.iter().flat_map(|placement| &placement.changes);
     let changes = planned.map(|(group, change)| {
         let step = report.steps.get(group).map_or("it begins", String::as_str);

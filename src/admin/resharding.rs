@@ -42,7 +42,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when the number is invalid, or an upgrade is not finalized.
+    /// `Refused` when the number is invalid.
     #[boxed]
     pub async fn set_groups(
         &self,

@@ -1,6 +1,4 @@
 //! Answers the requests of other nodes for this node's status, health and timeline.
-//!
-//! `docs/internals/peer-protocol.md` says what older releases do with each channel.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -9,26 +7,17 @@ use crate::Admin;
 use crate::cluster::NodeReport;
 use crate::health::HealthReport;
 use crate::timeline::{NodeTimeline, Window};
-use tetrarch_model::{NodeId, codec};
+use tetrarch_model::NodeId;
 use tetrarch_peer::Priority::Data;
 use tetrarch_peer::{CallChannel, Channel, Encoding, PeerRequestHandler, Rejected, serve_calls};
 
-/// A node's report about itself, with the sets of voters. Releases before 0.3.0 ignore the byte of the
-/// request, and leave the sets out.
+/// A node's report about itself. Release 0.6.0 includes the sets of voters only if the request is the byte 1, and
+/// sends an empty request to learn whether a node answers.
 pub(crate) const STATUS: CallChannel<(), NodeReport> = CallChannel::new(
     17,
     Data,
-    Encoding::new(|()| Bytes::from_static(&[1]), |_| Ok(())).starting_with(&[1]),
+    Encoding::new(|()| Bytes::from_static(&[1]), |_| Ok(())),
     Encoding::new(NodeReport::encode, NodeReport::decode),
-);
-
-/// That report without the sets, for the releases that reject appended fields. It accepts every request on
-/// the channel, so a server tries it after [`STATUS`].
-pub(crate) const PLAIN_STATUS: CallChannel<(), NodeReport> = CallChannel::new(
-    17,
-    Data,
-    Encoding::EMPTY,
-    Encoding::new(|report| codec::encode(report, &[]), NodeReport::decode),
 );
 
 /// A node's report about its health.
@@ -39,7 +28,7 @@ pub const HEALTH_REPORT: CallChannel<(), HealthReport> = CallChannel::new(
     Encoding::new(HealthReport::encode, HealthReport::decode),
 );
 
-/// The events and the load that a node has recorded. Needs catalog format 4.
+/// The events and the load that a node has recorded.
 pub(crate) const TIMELINE: CallChannel<Window, NodeTimeline> = CallChannel::postcard(40, Data);
 
 #[async_trait]
@@ -51,7 +40,6 @@ impl PeerRequestHandler for Admin {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         serve_calls!(from, channel, &body, {
             STATUS(()) => self.report(),
-            PLAIN_STATUS(()) => self.report(),
             HEALTH_REPORT(()) => self.health_report(),
             TIMELINE(window) => self.state.timeline.report(window),
         })
@@ -66,8 +54,7 @@ mod tests {
     #[test]
     fn requests_have_the_bytes_that_released_nodes_send() {
         assert_eq!(request(&STATUS, &()), (17, vec![1]));
-        assert_eq!(request(&PLAIN_STATUS, &()), (17, vec![]));
-        assert!(!STATUS.accepts(STATUS.number(), &[]));
+        assert!(STATUS.accepts(STATUS.number(), &[]));
         assert_eq!(request(&HEALTH_REPORT, &()), (22, vec![]));
     }
 }

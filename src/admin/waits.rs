@@ -15,9 +15,7 @@ use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
 use tetrarch_placement::links::{Link, holders, links};
 use tetrarch_placement::waits::{Obstacle, Wait, listed};
-use tetrarch_placement::{
-    Catalog, ClusterFacts, Feature, LinkMode, Mode, NamespaceEntry, Topology,
-};
+use tetrarch_placement::{Catalog, ClusterFacts, LinkMode, Mode, NamespaceEntry, Topology};
 
 /// What an unfinished change waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,10 +48,7 @@ impl Admin {
                     details.extend(facts.has_disk_trouble(node).then(|| of_disk_trouble(node)));
                     details
                 }
-                Wait::DropOrder(node) => {
-                    let namespaces = of_silent_node(catalog, node);
-                    std::iter::once(namespaces).chain(early_order(catalog, node)).collect()
-                }
+                Wait::DropOrder(node) => vec![of_silent_node(catalog, node)],
                 Wait::Groups { ref groups, ref obstacle, are_retired: true, .. } => {
                     of_unused(catalog, groups, obstacle)
                 }
@@ -68,7 +63,7 @@ impl Admin {
         join_all(causes.into_iter().map(describe)).await
     }
 
-    /// Asks a node what it has not handed over. A node of release 0.2.0 does not say.
+    /// Asks a node what it has not handed over.
     async fn unsent_of(&self, node: NodeId) -> Vec<(NamespaceId, BTreeSet<NodeId>)> {
         if node == self.coordinator.node {
             return self.health_report().not_handed_over;
@@ -215,31 +210,11 @@ fn of_silent_node(catalog: &Catalog, node: NodeId) -> String {
     listed("namespace", delayed.into_iter().chain(others))
 }
 
-/// Says that an order to give up a node's writes has no effect yet, if that is so.
-fn early_order(catalog: &Catalog, node: NodeId) -> Option<String> {
-    (!catalog.allows(Feature::Departures) && catalog.groups_on(node).next().is_some()).then(|| {
-        format!(
-            "Until the upgrade is finalized, `--drop-writes` is not stored: give it again when the \
-             replicas of node {node} have moved"
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use tetrarch_model::eventual::DataType;
     use tetrarch_placement::{CatalogCommand, Layout, NamespaceLimits, SiteLink};
-
-    #[test]
-    fn order_that_is_not_stored_is_named() {
-        let world = tetrarch_service::testing::World::new();
-        let mut catalog = world.catalog.borrow().as_deref().unwrap().clone();
-        assert_eq!(early_order(&catalog, NodeId(3)), None);
-        catalog.finalized_format = 2;
-        assert!(early_order(&catalog, NodeId(3)).unwrap().contains("give it again"));
-        assert_eq!(early_order(&catalog, NodeId(4)), None, "a node without replicas is removed");
-    }
 
     #[test]
     fn deleted_home_is_no_retired_parent() {

@@ -24,7 +24,7 @@ impl Coordinator {
         let voting = self.groups.status(group).filter(|status| status.voters.contains(&self.node));
         Some(voting.map_or_else(
             || vec![recorded.iter().copied().collect_btree()],
-            |status| status.voter_sets(catalog),
+            |status| status.voter_sets(),
         ))
     }
 

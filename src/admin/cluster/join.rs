@@ -1,7 +1,6 @@
 //! Lets a node join with its zone and role.
 //!
-//! Promises: each request may be repeated without harm. A reader is refused where the catalog could not
-//! keep it from voting. Relies on the system group to decide.
+//! Promises: each request may be repeated without harm. Relies on the system group to decide.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +12,10 @@ use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
 use tetrarch_placement::planner::estimate::{is_spare, may_be_spare};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, CatalogReply, Feature, NodeAttributes, NodeEntry, NodeState,
-    PlacementCommand, RejectionCode,
+    Catalog, CatalogCommand, CatalogReply, NodeAttributes, NodeEntry, NodeState, RejectionCode,
 };
 use tetrarch_runtime::boxed;
 use tetrarch_service::{CatalogChange, Context, ErrorKind, ServiceError, no_catalog};
-
-/// Why a reader may not join a cluster whose catalog cannot record its role at once.
-pub const READER_WOULD_VOTE: &str = "the cluster would give this read replica votes, since it has fewer voting nodes \
-    than copies and follows the rules of release 0.2.0: upgrade all nodes and run `tetrarch cluster finalize`, or \
-    add voting nodes first";
 
 impl Admin {
     /// Refuses a node that the catalog of this node would refuse for good.
@@ -50,7 +43,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// `Refused` when the system group rejects the node, or a reader would get votes.
+    /// `Refused` when the system group rejects the node.
     #[boxed]
     pub async fn join(
         &self,
@@ -60,32 +53,11 @@ impl Admin {
         attributes: NodeAttributes,
         context: Context,
     ) -> Result<CatalogChange, ServiceError> {
-        if attributes == NodeAttributes::default() {
-            return self
-                .service
-                .change(&CatalogCommand::AddNode { node, address, incarnation }, &context)
-                .await;
-        }
-        let catalog = Arc::clone(&self.service.newest_routes(&context).await?.catalog);
-        if catalog.allows(Feature::JoinWithRole) {
-            let join = CatalogCommand::Join { node, address, incarnation, attributes };
-            return self.service.change(&join, &context).await;
-        }
-        let is_new = !catalog.nodes.contains_key(&node);
-        if is_new && attributes.is_reader && !catalog.accepts_reader() {
-            let (code, reason) = (RejectionCode::NotFinalized, READER_WOULD_VOTE.to_owned());
-            return Err(ErrorKind::Refused { code, reason }.into());
-        }
-        let add = CatalogCommand::AddNode { node, address, incarnation };
-        let added = self.service.change(&add, &context).await?;
-        // The driver of replica changes also describes a node, before it plans anything for it.
-        if !is_new || !catalog.allows(Feature::Placement) {
-            return Ok(added);
-        }
-        let describe = PlacementCommand::DescribeNode { node, attributes };
-        self.service
-            .change(&CatalogCommand::Placement(describe), &context.for_second_change())
-            .await
+        let command = match attributes == NodeAttributes::default() {
+            true => CatalogCommand::AddNode { node, address, incarnation },
+            false => CatalogCommand::Join { node, address, incarnation, attributes },
+        };
+        self.service.change(&command, &context).await
     }
 
     /// Records that this node has joined, if no vote in a group will make it active. Returns when the
@@ -101,7 +73,7 @@ impl Admin {
             let Some(catalog) = self.service.catalog() else { continue };
             match catalog.nodes.get(&node).map(|entry| entry.state) {
                 Some(NodeState::Active | NodeState::Removed) => return,
-                Some(NodeState::Joining) if catalog.allows(Feature::JoinWithRole) => {}
+                Some(NodeState::Joining) => {}
                 _ => continue,
             }
             if coordinator.shards.obstacle().is_none() && self.awaits_no_replica(catalog).await {

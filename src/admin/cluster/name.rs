@@ -30,7 +30,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// When the name is invalid, or an upgrade is not finalized.
+    /// When the name is invalid.
     #[boxed]
     pub async fn set_cluster_name(
         &self,

@@ -30,14 +30,6 @@ fn a_report_reads_back_as_written() {
 }
 
 #[test]
-fn a_released_node_gets_a_report_without_appended_fields() {
-    let changing = GroupStatus { voter_sets: joint(), ..status(2, None, Role::Follower) };
-    let bytes = crate::rpc_server::PLAIN_STATUS.encode_reply(&report(vec![changing]));
-    assert!(codec::decode::<NodeReport>(WHAT, &bytes).unwrap().1.is_empty());
-    assert_eq!(NodeReport::decode(&bytes).unwrap().groups[0].voter_sets, VoterSets::Unknown);
-}
-
-#[test]
 fn sets_of_voters_are_the_leaders_or_those_of_the_longest_log() {
     let sets = |role, last| {
         let first = GroupStatus { voter_sets: joint(), last: Some(last), ..status(1, None, role) };
@@ -49,24 +41,6 @@ fn sets_of_voters_are_the_leaders_or_those_of_the_longest_log() {
         [sets(Role::Leader, 4), sets(Role::Follower, 6), sets(Role::Follower, 4)],
         [2, 2, 1]
     );
-}
-
-#[test]
-fn sets_of_voters_are_inferred_only_if_no_replica_names_them() {
-    let mut catalog = catalog();
-    let removal = tetrarch_placement::ReplicaChange::new(None, Some(NodeId(2)));
-    catalog.placement.as_mut().unwrap().changes.insert(GroupId(1), removal);
-    let stopped = |voter_sets| {
-        let leader = GroupStatus {
-            voter_sets: VoterSets::Unknown,
-            ..status(1, Some(NodeId(1)), Role::Leader)
-        };
-        let follower = GroupStatus { voter_sets, ..status(1, Some(NodeId(1)), Role::Follower) };
-        let reports = [(NodeId(1), report(vec![leader])), (NodeId(2), report(vec![follower]))];
-        let tolerance = merge(&catalog, NodeId(1), &reports.into()).fault_tolerance.unwrap();
-        tolerance.without_majority.contains(&GroupId(1))
-    };
-    assert!(stopped(VoterSets::Unknown) && !stopped(VoterSets::Uniform));
 }
 
 #[tokio::test(start_paused = true)]

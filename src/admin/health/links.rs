@@ -80,7 +80,7 @@ fn disconnected(facts: &Facts, (one, other): Pair, age_ms: Option<u64>) -> Probl
         title: format!("Nodes {one} and {other} do not reach each other"),
         since_ms: age_ms.map(|age_ms| facts.at(age_ms)),
         effect: "Both run and reach other nodes, so requests and replication go through a third node, and take \
-                 longer. If none reaches both, or during an upgrade, groups may lack a copy that counts."
+                 longer. If none reaches both, groups may lack a copy that counts."
             .to_owned(),
         remedy: "Check the network and the firewalls between the two, and their logs: a node says there why it \
                  refuses another one."

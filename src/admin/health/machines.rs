@@ -121,7 +121,7 @@ fn is_nearly_full(free: u64, total: u64) -> bool {
 
 fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
     let (free, total) = machine.disk_free_bytes.zip(machine.disk_total_bytes)?;
-    // The reserve counts as used. A released node reports none.
+    // The reserve counts as used.
     let available = machine.disk_usage.map_or(free, |usage| usage.available.min(free));
     if !is_nearly_full(available, total) {
         return None;
@@ -302,7 +302,7 @@ fn missing_backup(facts: &Facts) -> Option<Problem> {
         if let Some(last) = &facts.last_backup {
             return super::last_backup::problem(last, facts.now_ms);
         }
-        // Nodes of an older release do not say whether they make backups.
+        // A node whose health report is missing may make backups.
         let answered = facts.view.nodes.iter().filter(|node| node.answered.is_some()).count();
         if facts.reports.is_empty() || facts.reports.len() < answered {
             return None;

@@ -149,7 +149,7 @@ pub struct Facts {
     pub replicas: u64,
     /// The zone in which groups should be led.
     pub leader_zone: Option<String>,
-    /// The reports of the nodes that answered. Nodes of an older release send none.
+    /// The reports of the nodes that answered.
     pub reports: BTreeMap<NodeId, HealthReport>,
     /// By how many milliseconds each clock is at least ahead of that of the node that responds.
     pub clock_offsets: BTreeMap<NodeId, i64>,

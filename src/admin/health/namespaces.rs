@@ -143,7 +143,7 @@ fn many_actors(facts: &Facts) -> Option<Problem> {
         since_ms: None,
         effect: "Restarts of nodes add actors. A KV-Session holds about 1,200 of them for all its namespaces. \
                  Unless all nodes have confirmed the earlier ones, it then drops a namespace, in which its client \
-                 may miss its own writes. The Rust client of release 0.3.0 does so in any case."
+                 may miss its own writes."
             .to_owned(),
         remedy: "Use a session for each namespace, or copy the keys into a new namespace with `tetrarch kv \
                  export` and `kv import`."

@@ -234,28 +234,15 @@ fn releases(facts: &Facts) -> Option<Problem> {
 
 fn upgrade(facts: &Facts) -> Option<Problem> {
     let upgrade = facts.view.upgrade.as_ref()?;
-    let also_off = match upgrade.format {
-        1 => {
-            "moving replicas, zones, changes of users and settings, idempotency records that last whatever \
-             other clients write, ttls that survive a restart, and "
-        }
-        2 => {
-            "idempotency records that last whatever other clients write, ttls that survive a restart, and "
-        }
-        5 => "homes, ceilings, quotas of eventual namespaces, the limit of the overhead, and ",
-        _ => "",
-    };
     Some(Problem {
         code: "upgrade_not_finalized",
         severity: Severity::Notice,
         subject: Subject::default(),
         title: "The upgrade is not finalized".to_owned(),
         since_ms: None,
-        effect: format!(
-            "All requests are served, and every node can still go back to the older release. What \
-             that release does not know is off: {also_off}the protection against late changes of the \
-             cluster and late deletions of a prefix."
-        ),
+        effect: "All requests are served, and every node can still go back to the older release. What that release \
+                 does not know is off."
+            .to_owned(),
         remedy: match &upgrade.waits_for {
             Some(reason) => format!("It cannot be finalized yet: {reason}."),
             None => "Finalize it when you are sure that no node must go back.".to_owned(),

@@ -9,14 +9,10 @@ use crate::Ceiling;
 use crate::limits::HEALTH_QUOTA_PERCENT;
 use tetrarch_model::limits::ROW_OVERHEAD_BYTES;
 use tetrarch_model::usage::overhead_limit;
-use tetrarch_placement::{Feature, Mode, matches_pattern};
+use tetrarch_placement::{Mode, matches_pattern};
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
-    let upgrade = facts.view.upgrade.as_ref();
-    // Overhead is limited only once the upgrade to a release with that limit is finalized.
-    let is_finalized =
-        upgrade.is_none_or(|upgrade| upgrade.format >= Feature::SharedQuotas.min_format());
-    let of_quotas = facts.namespaces.iter().filter_map(|namespace| quota(namespace, is_finalized));
+    let of_quotas = facts.namespaces.iter().filter_map(quota);
     of_quotas.chain(facts.ceilings.iter().filter_map(|one| ceiling(facts, one))).collect()
 }
 
@@ -64,11 +60,10 @@ impl Level {
     }
 }
 
-fn quota(namespace: &NamespaceFacts, is_finalized: bool) -> Option<Problem> {
+fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
     let (name, quota) = (&namespace.name, namespace.quota?);
     let used = namespace.bytes?.saturating_add(namespace.history_bytes);
-    let limited_overhead = if is_finalized { namespace.overhead_bytes } else { 0 };
-    let Some(level) = Level::of(used, limited_overhead, quota) else {
+    let Some(level) = Level::of(used, namespace.overhead_bytes, quota) else {
         return uncounted_overhead(namespace, quota);
     };
     let remedy = match (level.is_overhead, namespace.mode, namespace.history_bytes) {
@@ -98,11 +93,10 @@ fn quota(namespace: &NamespaceFacts, is_finalized: bool) -> Option<Problem> {
     })
 }
 
-/// Warns of overhead from before catalog format 6 that will fill the quota once it is counted.
+/// Warns of the overhead of keys that were written before catalog format 6: it will fill the quota once it is counted.
 fn uncounted_overhead(namespace: &NamespaceFacts, quota: u64) -> Option<Problem> {
     let name = &namespace.name;
-    let of_keys = namespace.keys.unwrap_or(0).saturating_mul(ROW_OVERHEAD_BYTES);
-    let overhead = of_keys.max(namespace.overhead_bytes);
+    let overhead = namespace.keys.unwrap_or(0).saturating_mul(ROW_OVERHEAD_BYTES);
     let level = Level::of(0, overhead, quota)?;
     Some(Problem {
         code: "quota",
@@ -111,9 +105,8 @@ fn uncounted_overhead(namespace: &NamespaceFacts, quota: u64) -> Option<Problem>
         title: format!("The metadata of namespace {name} needs {} % of its quota", level.percent()),
         since_ms: None,
         effect: format!(
-            "It has at least {} of overhead. The history of locks counts once the upgrade is finalized, and keys from \
-             before count only after a resharding, a restore or a mode switch. New keys and locks may then be refused \
-             with 507.",
+            "It has at least {} of overhead. Keys from before release 0.6.0 count only after a resharding, a restore or \
+             a mode switch. New keys and locks may then be refused with 507.",
             size(overhead)
         ),
         remedy: "Raise the quota.".to_owned(),

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::Admin;
@@ -44,21 +44,20 @@ pub struct HealthReport {
     pub other_requests: NamespaceRequests,
     /// Eventual namespaces: those that lag most.
     pub eventual: Vec<EventualHealth>,
-    /// Whether it runs with `--admin-token-file`. It is a byte after the other fields, which release 0.2.0
-    /// neither sends nor reads.
+    /// Whether it runs with `--admin-token-file`. It is a byte after the other fields.
     #[serde(skip)]
     pub has_token_file: bool,
     /// If it leaves: the first eventual namespaces that it has not handed over, each with the nodes
     /// that lack its writes, or with itself until it has closed it for writes. The list follows that byte.
     #[serde(skip)]
     pub not_handed_over: Vec<(NamespaceId, BTreeSet<NodeId>)>,
-    /// Its transactions across groups, which follow that list; `None` from a released node.
+    /// Its transactions across groups, which follow that list; `None` without a catalog.
     #[serde(skip)]
     pub transactions: Option<TransactionHealth>,
-    /// The members by its catalog, which may be old. They follow the transactions; `None` from a released node.
+    /// The members by its catalog, which may be old. They follow the transactions; `None` without a catalog.
     #[serde(skip)]
     pub members: Option<BTreeSet<NodeId>>,
-    /// The divergences of its replicas. They follow the members after a version byte; release 0.3.0 sends none.
+    /// The divergences of its replicas. They follow the members after a version byte.
     #[serde(skip)]
     pub findings: BTreeMap<GroupId, Finding>,
     /// The usage of shared limits by their names, which follows the divergences.
@@ -67,11 +66,11 @@ pub struct HealthReport {
     /// The end and the id of the first token that is in use here and about to expire. It follows the limits.
     #[serde(skip)]
     pub expiring_token: Option<(u64, String)>,
-    /// The namespaces whose requests it keeps refusing. They come after a version byte; release 0.4.0 sends none.
+    /// The namespaces whose requests it keeps refusing. They come after a version byte.
     #[serde(skip)]
     pub refusals: Vec<SustainedRefusals>,
     /// The groups that it leads and that complete no writes, and for how many milliseconds. They come after a
-    /// version byte; release 0.5.0 sends none.
+    /// version byte.
     #[serde(skip)]
     pub stalled_groups: Vec<(GroupId, u64)>,
     /// The nodes to which its link is degraded, and for how many milliseconds. They follow the stalled groups.
@@ -101,7 +100,7 @@ pub struct MachineReport {
     pub disk_free_bytes: Option<u64>,
     /// The size of its disk.
     pub disk_total_bytes: Option<u64>,
-    /// What uses its disk. It is sent after the backup location; `None` from a released node.
+    /// What uses its disk. It is sent after the backup location.
     #[serde(skip)]
     pub disk_usage: Option<DiskUsage>,
     /// What is wrong with its disk, and for how many milliseconds.
@@ -157,35 +156,31 @@ impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::encode(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
-        let since_0_7 = codec::encode(&(self.machine.lacks_tls, self.machine.lacks_tokens), &[]);
-        let since_0_6 = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[&since_0_7]);
-        let since_0_5 = codec::encode(
+        let exposure = codec::encode(&(self.machine.lacks_tls, self.machine.lacks_tokens), &[]);
+        let stalls = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[&exposure]);
+        let refusals = codec::encode(
             &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
-            &[&since_0_6],
+            &[&stalls],
         );
         let warnings = codec::encode(
             &(&self.findings, &self.limits, &self.expiring_token, place, self.machine.disk_usage),
-            &[&since_0_5],
+            &[&refusals],
         );
         codec::encode(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        // A later release may append fields.
-        let (mut report, later_fields): (Self, _) = codec::decode(WHAT, bytes)?;
-        let ((not_handed_over, transactions, members), rest) = match later_fields.len() {
-            0 | 1 => Default::default(),
-            _ => codec::decode(WHAT, &later_fields.slice(1..))?,
-        };
+        let (mut report, mut rest): (Self, _) = codec::decode(WHAT, bytes)?;
+        let has_token_file = rest.try_get_u8() == Ok(1);
+        let ((not_handed_over, transactions, members), rest) = codec::decode(WHAT, &rest)?;
         let ((findings, limits, expiring_token, place, disk_usage), rest) =
-            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)? };
+            codec::decode(WHAT, &rest)?;
         if let Some(backups) = &mut report.machine.backups {
             backups.found = place;
         }
-        let ((refusals, inodes, refused_peers), rest) =
-            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)? };
-        let ((stalled_groups, degraded_links), rest) =
-            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)? };
+        let ((refusals, inodes, refused_peers), rest) = codec::decode(WHAT, &rest)?;
+        let ((stalled_groups, degraded_links), rest) = codec::decode(WHAT, &rest)?;
+        // The report of release 0.6.0 ends here, and a later release may append fields.
         if !rest.is_empty() {
             (report.machine.lacks_tls, report.machine.lacks_tokens) = codec::decode(WHAT, &rest)?.0;
         }
@@ -196,7 +191,7 @@ impl HealthReport {
             findings,
             limits,
             expiring_token,
-            has_token_file: later_fields.first() == Some(&1),
+            has_token_file,
             not_handed_over,
             transactions,
             members,

@@ -11,12 +11,12 @@ use super::{Facts, Problem, Severity, Subject};
 use crate::Admin;
 use crate::limits::HEALTH_LIMIT_PERCENT;
 use tetrarch_consensus::maintenance::limits::TTL_LAG_MAX_MS;
-use tetrarch_model::limits::{GRANTED_LEASES_MAX, LEASES_MAX, NAMESPACE_RECORDS_MIN};
-use tetrarch_model::rows::{IMPORTS_KEY, TOTALS_KEY, TTL_SUMMARY_KEY};
+use tetrarch_model::limits::{GRANTED_LEASES_MAX, NAMESPACE_RECORDS_MIN};
+use tetrarch_model::rows::{TOTALS_KEY, TTL_SUMMARY_KEY};
 use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{GroupId, GroupTotals, NamespaceId, NodeId, Ownership, Slot, records};
+use tetrarch_placement::Catalog;
 use tetrarch_placement::limits::{NAMESPACES_MAX, ROLES_MAX, TOKENS_MAX, USERS_MAX};
-use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_service::LimitUsage;
 
@@ -88,17 +88,13 @@ impl Admin {
     }
 
     fn leases_of_groups(&self, catalog: &Catalog) -> impl Iterator<Item = LimitUsage> {
-        serving_groups(catalog).filter_map(move |(group, owned)| {
+        serving_groups(catalog).filter_map(move |(group, _)| {
             let row = |key| self.coordinator.groups.get(group, key).ok().map(|row| row.value);
             let totals = row(TOTALS_KEY)?.and_then(|row| GroupTotals::decode(&row).ok());
-            let max = match catalog.allows(Feature::LeaseReserve) {
-                true => GRANTED_LEASES_MAX,
-                false => row(IMPORTS_KEY)?.map_or(LEASES_MAX, |_| owned.leases_max()),
-            };
             let indexed = row(TTL_SUMMARY_KEY)?.and_then(|row| TtlSummary::decode(&row).ok());
             let indexed = indexed.unwrap_or_default().keys();
             let used = totals.unwrap_or_default().leases.saturating_sub(indexed);
-            Some(LimitUsage { used, max })
+            Some(LimitUsage { used, max: GRANTED_LEASES_MAX })
         })
     }
 
@@ -139,8 +135,7 @@ fn describe(name: &str, node: NodeId) -> (Subject, String, &'static str) {
     match name {
         "leases" => of_cluster(
             "leases of a group",
-            "Find their owner with `tetrarch lease list`, and revoke them or use shorter TTLs. Keys with a TTL \
-             count too until an upgrade is finalized.",
+            "Find their owner with `tetrarch lease list`, and revoke them or use shorter TTLs.",
         ),
         "once_records" => of_cluster(
             "idempotency records of a namespace",

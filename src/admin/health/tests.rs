@@ -30,7 +30,7 @@ fn node(id: u64) -> NodeInfo {
         incarnation: Incarnation(id),
         leads: 1,
         replicas: 3,
-        answered: Some((DAY, "0.2.0".to_owned())),
+        answered: Some((DAY, "0.7.0".to_owned())),
         process_id: None,
         started_ms: None,
     }
@@ -287,7 +287,7 @@ fn slow_and_starting_nodes_are_told_apart() {
     let mut facts = healthy();
     report(&mut facts, 1).lost_nodes = vec![(NodeId(3), None)];
     assert_eq!(only(&facts).code, "nodes_disconnected");
-    facts.view.nodes[0].answered = Some((500, "0.2.0".to_owned()));
+    facts.view.nodes[0].answered = Some((500, "0.7.0".to_owned()));
     assert_eq!(problems(&facts), []);
 }
 
@@ -320,15 +320,15 @@ fn replicas_that_lag_or_move_are_reported() {
 #[test]
 fn releases_clocks_and_node_count_are_checked() {
     let mut facts = healthy();
-    facts.view.nodes[1].answered = Some((DAY, "0.1.0".to_owned()));
+    facts.view.nodes[1].answered = Some((DAY, "0.6.0".to_owned()));
     let problem = only(&facts);
     assert_eq!(problem.code, "releases_differ");
-    assert!(problem.effect.ends_with("0.1.0 on node 2, 0.2.0 on nodes 1 and 3."));
+    assert!(problem.effect.ends_with("0.6.0 on node 2, 0.7.0 on nodes 1 and 3."));
 
     let mut facts = healthy();
     facts.view.upgrade = Some(UpgradeInfo {
-        format: 1,
-        next_format: 2,
+        format: 6,
+        next_format: 7,
         waits_for: None,
         held_back_by: Vec::new(),
         time_left: None,
@@ -445,7 +445,7 @@ fn late_or_missing_backup_is_reported() {
     let mut facts = healthy();
     facts.reports.values_mut().for_each(|report| report.machine.backups = None);
     assert_eq!((only(&facts).code, only(&facts).severity), ("no_backups", Severity::Notice));
-    // A node of an older release may make some.
+    // A node whose report is missing may make some.
     facts.reports.remove(&NodeId(3));
     assert_eq!(problems(&facts), []);
 }
@@ -491,6 +491,9 @@ fn report_decodes_with_appended_fields() {
     sent.lost_nodes.push((NodeId(2), Some(5)));
     let mut bytes = sent.encode().to_vec();
     assert_eq!(HealthReport::decode(&bytes.clone().into()).unwrap(), sent);
+    // Release 0.6.0 does not send the last part: a version byte and two flags.
+    let without_exposure = bytes[..bytes.len() - 3].to_vec();
+    assert_eq!(HealthReport::decode(&without_exposure.into()).unwrap(), sent);
     bytes.push(7);
     assert_eq!(HealthReport::decode(&bytes.into()).unwrap(), sent);
     HealthReport::decode(&bytes::Bytes::from_static(&[2, 0])).unwrap_err();

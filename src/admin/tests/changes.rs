@@ -43,18 +43,6 @@ async fn orders_that_need_a_dead_node_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_catalog_drops_an_emptied_node_but_cancels_nothing() {
-    let world = World::inline();
-    world.edit_catalog(|catalog| catalog.finalized_format = 2);
-    let (service, dead) = (with_dead_node(&world).await, NodeId(4));
-    service.remove_node(dead, within(&service, 5_000)).await.unwrap();
-    let error = service.cancel_removal(dead, within(&service, 5_000)).await.unwrap_err();
-    assert!(error.to_string().contains("tetrarch cluster finalize"), "{error}");
-    service.drop_node(dead, None, within(&service, 5_000)).await.unwrap();
-    assert_eq!(state(&service, 4), NodeState::Removed);
-}
-
-#[tokio::test(start_paused = true)]
 async fn no_change_waits_for_a_node_that_has_just_started() {
     let world = World::inline();
     let (service, new) = (with_dead_node(&world).await, admin(&world, world.service(4, false)));

@@ -31,7 +31,6 @@ use limits::{
 };
 use records::{Load, Records};
 use tetrarch_model::NodeId;
-use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, Instant, boxed};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_service::request_counts::bucket_ends;
@@ -123,8 +122,6 @@ impl Admin {
             return Ok(Arc::clone(known));
         }
         let window = range.window(clock.wall_ms());
-        // An older release logs a warning for each request that it does not know.
-        let may_ask = catalog.allows(Feature::Timeline);
         let ask = |other| async move {
             let call = TIMELINE.call_at_any_distance(
                 &node.leaders.detours,
@@ -132,7 +129,7 @@ impl Admin {
                 &window,
                 STATUS_TIMEOUT,
             );
-            (other, if may_ask { call.await.ok() } else { None })
+            (other, call.await.ok())
         };
         let others: Vec<NodeId> =
             catalog.present_nodes().map(|(id, _)| id).filter(|id| *id != node.node).collect();

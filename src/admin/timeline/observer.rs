@@ -10,7 +10,7 @@ use super::limits::{KNOWLEDGE_AGE_MAX, RESTORE_POINTS_WITHIN_MS};
 use super::records::{Event, HomeStep, Load, NamespaceChange, TimedEvent};
 use crate::BackupRecords;
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
-use tetrarch_placement::{Catalog, Feature, NamespaceEntry};
+use tetrarch_placement::{Catalog, NamespaceEntry};
 use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes};
 use tetrarch_service::{Coordinator, Service};
@@ -68,7 +68,7 @@ impl Observer {
         }
         let last_backup =
             std::mem::replace(&mut self.last_backup, BackupRecords(service).last_backup());
-        if let Some(before) = self.catalog.as_ref().filter(|it| it.allows(Feature::AdminEvents)) {
+        if let Some(before) = &self.catalog {
             let is_new = self.last_backup.as_ref().is_some_and(|now| is_backup(last_backup, now));
             events.extend(is_new.then_some(Event::Backup));
             if before.epoch != catalog.epoch {

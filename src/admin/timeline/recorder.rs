@@ -1,7 +1,7 @@
 //! Records the timeline of this node, and saves it.
 //!
 //! Promises: the records are served from memory, so a slow, full or damaged disk only keeps them from surviving a
-//! restart. Nothing is written while the disk has no space for copies, or before an upgrade is finalized.
+//! restart. Nothing is written while the disk has no space for copies, or the node knows no catalog.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use super::observer::Observer;
 use super::records::{Event, Records, TimedEvent};
 use crate::Admin;
 use tetrarch_consensus::Groups;
-use tetrarch_placement::Feature;
 use tetrarch_runtime::boxed;
 use tetrarch_storage::budget::Purpose;
 use tetrarch_storage::engine::SideStore;
@@ -111,7 +110,7 @@ impl Recorder {
     }
 
     async fn save(self: &Arc<Self>) -> io::Result<()> {
-        if !self.admin.service.catalog().is_some_and(|catalog| catalog.allows(Feature::Timeline)) {
+        if self.admin.service.catalog().is_none() {
             return Ok(());
         }
         if self.groups.disk_pressure() >= Purpose::Copy.refused_at() {

@@ -17,7 +17,7 @@ use super::limits::{
     COARSE_SAMPLES_MAX, COARSE_STEP_MS, EVENTS_MAX, FINE_SAMPLES_MAX, FINE_STEP_MS,
 };
 
-/// Something that a node has observed. Those after `Resharded` need catalog format 5, and `Home` needs 6.
+/// Something that a node has observed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     /// The node has started.

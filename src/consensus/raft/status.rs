@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::Catalog;
 use tetrarch_runtime::CollectBTree;
 
 /// The role of a replica in its group.
@@ -26,10 +25,8 @@ pub enum Role {
 /// The sets of voters of which a replica needs a majority each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum VoterSets {
-    /// The report does not say: released nodes name only the union of the sets.
-    #[default]
-    Unknown,
     /// All voters are one set.
+    #[default]
     Uniform,
     /// The sets before and after a joint membership change.
     Joint(Vec<BTreeSet<NodeId>>),
@@ -82,11 +79,9 @@ impl VoterSets {
 }
 
 impl GroupStatus {
-    /// Returns the sets of voters of which this replica needs a majority each. If its node has not named
-    /// them, they are inferred from the catalog.
-    pub fn voter_sets(&self, catalog: &Catalog) -> Vec<BTreeSet<NodeId>> {
+    /// Returns the sets of voters of which this replica needs a majority each.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
         match &self.voter_sets {
-            VoterSets::Unknown => catalog.inferred_voter_sets(self.group, &self.voters),
             VoterSets::Uniform => vec![self.voters.iter().copied().collect_btree()],
             VoterSets::Joint(sets) => sets.clone(),
         }

@@ -21,12 +21,11 @@ use tetrarch_model::eventual::limits::{
     FIELD_BYTES_MAX, OP_CELLS_MAX, OPAQUE_TEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX,
 };
 use tetrarch_model::limits::{
-    CONTENT_TYPE_BYTES_MAX, GRANTED_LEASES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX,
-    JSON_DEPTH_MAX, LARGE_REPLIES_BYTES_MAX, LEASE_KEYS_MAX, LEASES_MAX, LOCK_OWNER_BYTES_MAX,
-    LOCK_QUEUE_MAX, NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX,
-    PATCH_WORK_MAX, RECORD_REPLY_BYTES_MAX, RESULT_BYTES_MAX,
+    CONTENT_TYPE_BYTES_MAX, GRANTED_LEASES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX,
+    LARGE_REPLIES_BYTES_MAX, LEASE_KEYS_MAX, LOCK_OWNER_BYTES_MAX, LOCK_QUEUE_MAX,
+    NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX, PATCH_WORK_MAX,
+    RECORD_REPLY_BYTES_MAX, RESULT_BYTES_MAX,
 };
-use tetrarch_placement::Feature;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::{
@@ -49,8 +48,7 @@ pub(crate) async fn limits(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let allows = |feature| state.service.catalog().is_some_and(|catalog| catalog.allows(feature));
-    let limits = view(state.service.memory().limit(), state.service.watches_max(), allows);
+    let limits = view(state.service.memory().limit(), state.service.watches_max());
     let mut response = json(StatusCode::OK, &limits);
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
@@ -59,8 +57,7 @@ pub(crate) async fn limits(
 /// Name, value, unit, meaning.
 type LimitEntry = (&'static str, u64, &'static str, &'static str);
 
-fn view(memory_budget: usize, watches: usize, allows: impl Fn(Feature) -> bool) -> LimitsView {
-    let leases = if allows(Feature::LeaseReserve) { GRANTED_LEASES_MAX } else { LEASES_MAX };
+fn view(memory_budget: usize, watches: usize) -> LimitsView {
     let what = "Memory for bodies, results and unsent events at this node; beyond it requests wait or get 503";
     let memory = ("memory_budget", u64::try_from(memory_budget).unwrap_or(u64::MAX), "bytes", what);
     let view = |(name, value, unit, what): LimitEntry| {
@@ -68,9 +65,12 @@ fn view(memory_budget: usize, watches: usize, allows: impl Fn(Feature) -> bool) 
     };
     let limits = sizes()
         .into_iter()
-        .chain([memory, ("leases", leases, "leases", "Active granted leases in any group")])
+        .chain([
+            memory,
+            ("leases", GRANTED_LEASES_MAX, "leases", "Active granted leases in any group"),
+        ])
         .chain(counts(watches))
-        .chain(records(allows(Feature::RequestsV2)))
+        .chain(records())
         .chain([overviews()])
         .chain([history_page()])
         .chain(http2())
@@ -134,19 +134,18 @@ fn sizes() -> Vec<LimitEntry> {
     ]
 }
 
-/// A client can rely on its record for `once_keep` while fewer than `once_records` follow it. Until an upgrade
-/// is finalized, that is the number of release 0.2.0.
-fn records(is_finalized: bool) -> Vec<LimitEntry> {
+/// A client can rely on its record for `once_keep` while fewer than `once_records` follow it.
+fn records() -> Vec<LimitEntry> {
     vec![
         (
             "once_records",
-            if is_finalized { NAMESPACE_RECORDS_MIN } else { IDEMPOTENCY_RECORDS_MAX },
+            NAMESPACE_RECORDS_MIN,
             "results",
             "Idempotency records of a namespace in any group",
         ),
         (
             "once_records_per_slot",
-            if is_finalized { NAMESPACE_RECORDS_PER_SLOT } else { 0 },
+            NAMESPACE_RECORDS_PER_SLOT,
             "results",
             "The same for each slot of the group, if that is more",
         ),
@@ -289,21 +288,4 @@ fn times() -> Vec<LimitEntry> {
         time("lease_ttl_min", LEASE_TTL_MIN, "Shortest TTL of a lease or key"),
         time("lease_ttl", LEASE_TTL_MAX, "Longest TTL of a lease or key"),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::TestApi;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_limit_of_records_is_the_one_that_holds_during_an_upgrade() {
-        let api = TestApi::new(8);
-        for (format, records) in [(2, 65_536), (3, 20_000_000)] {
-            api.world.edit_catalog(|catalog| catalog.finalized_format = format);
-            let answer = api.request("GET", "/v1/limits", "").await;
-            let view: LimitsView = serde_json::from_slice(&answer.body).unwrap();
-            assert_eq!(view.limits["once_records"].value, records);
-        }
-    }
 }

@@ -53,7 +53,7 @@ async fn respond(
     Ok(answer(state, request_ctx, Lineage { is_current, ..lineage }))
 }
 
-/// Returns the lineage as far as a node knows it; `None` until the upgrade from release 0.4.0 is finalized.
+/// Returns the lineage as far as a node knows it; `None` while the node is starting.
 pub fn local_lineage(service: &Service) -> Option<Lineage> {
     let (catalog, stored) = (service.catalog()?, BackupRecords(service).lineage()?);
     Some(Lineage {

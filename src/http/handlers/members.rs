@@ -12,7 +12,7 @@ use crate::ApiState;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::parse::refuse_query;
-use tetrarch_placement::{Catalog, Feature, NodeState};
+use tetrarch_placement::{Catalog, NodeState};
 use tetrarch_wire::{KV_SAFE_RETRIES, MembersView};
 
 /// Returns the addresses of the cluster's nodes.
@@ -30,9 +30,7 @@ pub(crate) async fn members(
     let catalog = state.service.catalog();
     let mut response =
         answer(state, request_ctx, catalog.as_deref().map(view_of).unwrap_or_default());
-    if catalog.is_some_and(|catalog| catalog.allows(Feature::StrictDeadlines)) {
-        response.headers_mut().insert(KV_SAFE_RETRIES, HeaderValue::from_static("?1"));
-    }
+    response.headers_mut().insert(KV_SAFE_RETRIES, HeaderValue::from_static("?1"));
     Ok(response)
 }
 

@@ -1,5 +1,5 @@
 //! Where replicas lie: removing or draining a node, moving a replica, the settings, and why a group is where it
-//! is. Also the end of an upgrade, which enables all that.
+//! is. Also the end of an upgrade.
 
 use std::time::Duration;
 

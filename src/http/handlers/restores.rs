@@ -22,10 +22,10 @@ use crate::request::parse::{media_type, refuse_query};
 use tetrarch_model::etcd::{GrantKind, KeyValue};
 use tetrarch_model::limits::{BLOCK_BYTES_MAX, BLOCK_ROWS_MAX};
 use tetrarch_model::load::{BlockRow, BlockRows};
+use tetrarch_placement::HomeChange;
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
-use tetrarch_placement::{Feature, HomeChange};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::NamespaceRequest;
@@ -53,8 +53,10 @@ pub(crate) async fn list(
             filling: restore.is_filling,
         }
     });
-    let supported = catalog.allows(Feature::Restores);
-    Ok(json(StatusCode::OK, &wire::RestoresView { supported, unfinished: unfinished.collect() }))
+    Ok(json(
+        StatusCode::OK,
+        &wire::RestoresView { supported: true, unfinished: unfinished.collect() },
+    ))
 }
 
 /// Starts or resumes a restore, and closes its namespaces to clients.

@@ -256,7 +256,7 @@ fn lines(
 ///
 /// This is not atomic: keys that are written meanwhile may remain. With an `Idempotency-Key`, neither
 /// the request nor a retry deletes a key that was written after the first attempt began. Eventual
-/// namespaces ignore the key, and so does a cluster whose upgrade is not finalized.
+/// namespaces ignore the key.
 #[cfg_attr(test, utoipa::path(
     delete,
     path = "/v1/ns/{ns}/keys",

@@ -217,13 +217,9 @@ fn decide(
     };
     let verdict = match admission.access() {
         Access::Open if !state.must_require_auth || enables_tokens(entry) => Ok(()),
-        Access::Open if state.service.catalog().is_none_or(|it| it.format() > 1) => {
+        Access::Open => {
             Err(unavailable("the cluster is starting, and does not require tokens yet: retry soon"))
         }
-        Access::Open => Err(unavailable(
-            "the cluster does not require tokens yet, as this node's settings specify: try again soon; after an \
-             upgrade from release 0.1.0, run `tetrarch cluster finalize` first",
-        )),
         access => check(&access, need, request.uri),
     };
     Some((admission, verdict))
@@ -264,7 +260,7 @@ fn is_for_nodes(entry: Option<&RouteEntry>, need: Need) -> bool {
     need == Need::Status || entry.is_some_and(|entry| entry.path == NODES_PATH)
 }
 
-/// Returns whether a request finalizes an upgrade. Without that the cluster cannot require tokens.
+/// Returns whether a request finalizes an upgrade. A catalog of format 1 cannot require tokens before that.
 fn enables_tokens(entry: Option<&RouteEntry>) -> bool {
     entry.is_some_and(|entry| entry.path == FINALIZE_PATH)
 }

@@ -67,11 +67,7 @@ async fn generated_token_is_returned_when_the_node_itself_has_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_announce_safe_retries_once_the_upgrade_is_finalized() {
-    let api = TestApi::new(8);
-    for (format, is_announced) in [(3, false), (4, true)] {
-        api.world.edit_catalog(|catalog| catalog.finalized_format = format);
-        let answer = api.request("GET", tetrarch_wire::MEMBERS_PATH, "").await;
-        assert_eq!(answer.headers.contains_key(tetrarch_wire::KV_SAFE_RETRIES), is_announced);
-    }
+async fn members_announce_safe_retries() {
+    let answer = TestApi::new(8).request("GET", tetrarch_wire::MEMBERS_PATH, "").await;
+    assert_eq!(answer.header(tetrarch_wire::KV_SAFE_RETRIES), "?1");
 }

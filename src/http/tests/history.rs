@@ -78,8 +78,6 @@ async fn reads_of_the_past_are_refused_with_a_reason() {
         let answer = api.request("GET", &format!("/v1/ns/{path}"), "").await;
         assert_eq!(answer.problem().code, code, "{path}");
     }
-    api.world.begin_upgrade(Default::default());
-    assert_eq!(api.request("GET", "/v1/ns/default/history?key=k", "").await.status, 409);
 }
 
 #[tokio::test(start_paused = true)]

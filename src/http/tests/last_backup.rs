@@ -6,23 +6,14 @@ use serde_json::json;
 
 use super::access::{ask, secure};
 use super::*;
-use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
 use tetrarch_wire::{BackupRecorded, BackupView, ClusterOverview, LAST_BACKUP_PATH, OVERVIEW_PATH};
 
 const LAST_SUCCESS: &str = "tetrarch_backup_last_success_timestamp_seconds";
 
-/// Returns a node that requires tokens, and whose upgrade is not finalized.
-fn unfinalized() -> TestApi {
+/// Returns a node that requires tokens.
+fn secured() -> TestApi {
     let api = TestApi::new(8);
     secure(&api.world);
-    api.world.edit_catalog(|catalog| catalog.finalized_format = 2);
-    api
-}
-
-fn finalized() -> TestApi {
-    let api = unfinalized();
-    let finalize = CatalogCommand::Finalize { format: CATALOG_FORMAT };
-    api.world.edit_catalog(|catalog| assert!(catalog.apply(&finalize).epoch().is_some()));
     api
 }
 
@@ -47,7 +38,7 @@ async fn metric(api: &TestApi, name: &str) -> Option<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn a_reported_backup_is_shown_and_changes_no_epoch() {
-    let api = finalized();
+    let api = secured();
     assert_eq!(metric(&api, LAST_SUCCESS).await, Some(0));
     let before = api.service.catalog();
     let answer = report(&api, json!({"place": "az://box/b?sig=secret", "every_s": 60})).await;
@@ -64,7 +55,7 @@ async fn a_reported_backup_is_shown_and_changes_no_epoch() {
 
 #[tokio::test(start_paused = true)]
 async fn a_recovered_cluster_has_no_backup_of_its_predecessor() {
-    let api = finalized();
+    let api = secured();
     assert_eq!(report(&api, json!({"place": "/b"})).await.status, 200);
     api.world.edit_catalog(|catalog| {
         catalog.cluster.0 += 1;
@@ -76,7 +67,7 @@ async fn a_recovered_cluster_has_no_backup_of_its_predecessor() {
 
 #[tokio::test(start_paused = true)]
 async fn backup_from_the_future_does_not_count_as_recent() {
-    let api = finalized();
+    let api = secured();
     assert_eq!(report(&api, json!({"place": "/b"})).await.status, 200);
     let mut last = tetrarch_admin::BackupRecords(&api.service).last_backup().unwrap();
     last.at_ms += 365 * 86_400_000;
@@ -88,7 +79,7 @@ async fn backup_from_the_future_does_not_count_as_recent() {
 
 #[tokio::test(start_paused = true)]
 async fn wrong_reports_of_backups_do_not_reach_the_log() {
-    let api = finalized();
+    let api = secured();
     for (members, status) in [
         (json!({"place": "/b", "cluster": "another"}), 409),
         (json!({"place": "/b", "every_s": 0}), 400),
@@ -98,9 +89,4 @@ async fn wrong_reports_of_backups_do_not_reach_the_log() {
         assert_eq!(report(&api, members.clone()).await.status, status, "{members}");
     }
     assert_eq!(api.world.proposals(), 0);
-    let old = unfinalized();
-    let refused = report(&old, json!({"place": "/b"})).await.problem();
-    assert!(refused.detail.contains("cluster finalize"), "{}", refused.detail);
-    assert_eq!(old.world.proposals(), 0, "release 0.2.0 could not read the entry");
-    assert_eq!(metric(&old, LAST_SUCCESS).await, None, "the cluster cannot know");
 }

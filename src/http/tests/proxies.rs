@@ -177,7 +177,7 @@ async fn eventual_patch_tried_elsewhere_with_a_key_is_made_once() {
 #[tokio::test(start_paused = true)]
 async fn patch_tried_elsewhere_is_only_replayed_before_finalization() {
     let api = TestApi::of_both();
-    api.world.edit_catalog(|catalog| catalog.placement = None);
+    api.world.edit_catalog(|catalog| catalog.finalized_format = 6);
     let (op, merge) = ("application/kv-op+json", "application/merge-patch+json");
     for (name, media_type, patch) in [
         ("counter", op, r#"{"add":1}"#),

@@ -87,7 +87,7 @@ pub(crate) async fn get(eventual: &EventualRequest, parts: &Parts) -> Result<Res
 }
 
 /// Refuses a linearizable write whose context may be from before a mode switch or a restore: it would overwrite
-/// values that its client has not seen. As in older releases, it ignores the context of another, current namespace.
+/// values that its client has not seen. It ignores the context of another, current namespace.
 pub(crate) fn reject_stale_context(state: &ApiState, headers: &HeaderMap) -> Result<(), HttpError> {
     if headers.get(KV_CONTEXT).is_some_and(HeaderValue::is_empty) {
         return Ok(());

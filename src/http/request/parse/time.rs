@@ -1,8 +1,8 @@
 //! Times as text: durations, RFC 3339, the dates of HTTP.
 //!
 //! Promises: a duration is read with the grammar of [`tetrarch_units`], and written with digits and
-//! one unit of `ms`, `s`, `m` and `h`, which clients of every release read. An instant out of range
-//! is shown as the end of the range, since instants are for people.
+//! one unit of `ms`, `s`, `m` and `h`. An instant out of range is shown
+//! as the end of the range, since instants are for people.
 
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
