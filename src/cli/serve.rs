@@ -208,7 +208,7 @@ pub struct RejectedNode(pub String);
 pub struct WrongSettings(pub String);
 
 fn start_log_lines(config: &Config) {
-    let filter = EnvFilter::new(tetrarch_config::with_moved_modules(&config.log_level));
+    let filter = EnvFilter::new(&config.log_level);
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| print::LogWriter);
     // A line that cannot be written is dropped. The report of that error would go to standard error too, and panic.
     let lines = lines.log_internal_errors(false);

@@ -41,7 +41,6 @@ use tetrarch_model::NodeId;
 pub use checks::Findings;
 pub use checks::resolve;
 pub use declaration::SettingArgs;
-pub use log_targets::with_moved_modules;
 pub use machine::Machine;
 pub use sample::sample;
 pub use security::{

@@ -273,7 +273,7 @@ pub(super) fn log_format(text: &str) -> Parsed<LogFormat> {
 }
 
 pub(super) fn log_filter(text: &str) -> Parsed<String> {
-    let text = log_targets::with_current_modules(text);
+    let text = log_targets::with_package_targets(text);
     let levels = ["off", "error", "warn", "info", "debug", "trace"];
     let is_one_word = !text.contains(['=', ',', ':']);
     if (is_one_word && !levels.contains(&text.as_str()))
