@@ -90,8 +90,7 @@ pub(crate) const PLACEMENT_VIEW: CallChannel<(), PlacementReport> =
 pub(crate) const MEMBER_LIST: CallChannel<(), Option<MemberList>> =
     CallChannel::postcard(20, Control);
 /// A request to hold back proposals for a moment, or to release them.
-pub(crate) const WRITE_HOLD: CallChannel<HoldRequest, ()> =
-    CallChannel::new(21, Control, HoldRequest::ENCODING, Encoding::POSTCARD);
+pub(crate) const WRITE_HOLD: CallChannel<HoldRequest, ()> = CallChannel::postcard(21, Control);
 /// The catalog format that a founding member knew.
 pub(crate) const FOUNDING_FORMAT: CallChannel<ClusterId, Option<u64>> =
     CallChannel::postcard(23, Data);
@@ -238,15 +237,8 @@ mod tests {
             AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let expected = to_7(1, &codec::encode_append(&append));
         assert_eq!(request(&RAFT_APPEND, &(group, append)), expected);
-        for refuses_leadership in [false, true] {
-            let asked = ReportsRequest {
-                refuses_leadership,
-                fitness: Some(Default::default()),
-                is_relayed: false,
-            };
-            let (channel, bytes) = request(&COMMIT_REPORTS, &asked);
-            assert_eq!((channel, &bytes[..2]), (4, &[1, u8::from(refuses_leadership)][..]));
-        }
+        let relayed = ReportsRequest { fitness: None };
+        assert_eq!(request(&COMMIT_REPORTS, &relayed), (4, vec![1, 0, 0, 1]));
         assert_eq!(request(&PURGED_NAMESPACES, &()), (7, vec![1]));
         let command = (group, Bytes::from_static(b"c"));
         assert_eq!(request(&RESHARD_PROPOSE, &command), (28, vec![1, 0, 7, 1, b'c']));
