@@ -62,17 +62,10 @@ class ChangeFeed {
     this.isLive = false;
   }
 
-  /** Opens a watch: in units if the cluster has them. A cursor fits only its own kind of watch. */
+  /** Opens a watch: in units, unless the namespace is eventual. A cursor fits only its own kind of watch. */
   async #connect(/** @type {AbortSignal} */ signal) {
-    const request = () => ask(withQuery(`${spacePath(this.ns)}/watch`, { prefix: this.prefix, units: this.isGrouped && "1", since: this.#cursor }), { headers: { accept: LINES }, signal });
-    if (this.#cursor) return request();
-    this.isGrouped = summaryOf(this.ns)?.mode !== "eventual";
-    return request().catch((error) => {
-      // 409 before the upgrade is finalized, and 400 from an older node behind the same proxy.
-      if (signal.aborted || !this.isGrouped || ![400, 409].includes(error.status)) throw error;
-      this.isGrouped = false;
-      return request();
-    });
+    if (!this.#cursor) this.isGrouped = summaryOf(this.ns)?.mode !== "eventual";
+    return ask(withQuery(`${spacePath(this.ns)}/watch`, { prefix: this.prefix, units: this.isGrouped && "1", since: this.#cursor }), { headers: { accept: LINES }, signal });
   }
 
   /** Reads one response, and returns why it has ended. */
@@ -140,8 +133,7 @@ function leaveChanges() {
 
 function changesPanel() {
   const { ns, prefix, units, failure, isLive, isGrouped } = changeFeed;
-  const manner = isGrouped ? "Each transaction is shown whole, in one block."
-    : summaryOf(ns)?.mode === "eventual" ? "This node may skip or repeat values." : "Transactions are not grouped, because the upgrade was not finalized when this watch began.";
+  const manner = isGrouped ? "Each transaction is shown whole, in one block." : "This node may skip or repeat values.";
   return el("section.sheet", { key: "feed", "aria-label": "Changes" },
     el("h1.wrapped", {}, "Changes of ", prefix ? ["the keys with the prefix ", el("code", {}, prefix)] : "all keys", ` in ${ns}`),
     el("a", { href: listAddress() }, "Stop watching"),

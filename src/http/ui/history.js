@@ -3,8 +3,6 @@
 
 /** The versions of a page. */
 const VERSIONS_PAGE = 20;
-/** The most versions that are kept from a watch. */
-const WATCHED_VERSIONS_MAX = 50;
 /** The most characters of a value in the list. */
 const VERSION_SHOWN_MAX = 2000;
 
@@ -19,8 +17,6 @@ const valueBytes = (/** @type {KeyRow} */ row) => (row.value64 ? fromBase64(row.
 class KeyHistory {
   /** @type {string | null} The time from which the history is complete. */
   earliest = null;
-  /** @type {KeyVersion[] | null} What a watch has sent, if the cluster cannot list versions: its upgrade is not finalized. */
-  watched = null;
   /** @type {string | null} The ETag of the version whose diff is shown. The id of an unchanged key is not stable. */
   compared = null;
 
@@ -33,31 +29,13 @@ class KeyHistory {
   constructor(ns, id, closed) {
     /** @type {ReadPage<KeyVersion>} */
     const readPage = async (cursor, signal) => {
-      if (this.watched) return { items: [] };
-      try {
-        const page = await askJson(withQuery(`${spacePath(ns)}/history`, { key64: id, limit: VERSIONS_PAGE, cursor }), { signal });
-        this.earliest = page.earliest;
-        return { items: page.versions, next: page.next };
-      } catch (error) {
-        if (![404, 409].includes(error.status) || error.code === "namespace_not_found") throw error;
-        this.watched = [];
-        return { items: [] };
-      }
+      const page = await askJson(withQuery(`${spacePath(ns)}/history`, { key64: id, limit: VERSIONS_PAGE, cursor }), { signal });
+      this.earliest = page.earliest;
+      return { items: page.versions, next: page.next };
     };
     this.rows = new Listing(readPage, { follows: false, pageSize: VERSIONS_PAGE });
     this.reload = coalesced(() => this.rows.refresh(), closed);
     closed.addEventListener("abort", () => this.rows.stop());
-  }
-
-  /**
-   * Adds a change from a watch of the whole history.
-   * @param {KeyRow & { type: string, group: number, index: number, seq?: number, previous?: KeyRow }} event
-   */
-  addWatched({ type: kind, group, index, seq, previous, ...row }) {
-    const { watched } = this;
-    if (previous && watched.length === 0) watched.push({ id: "initial", type: "put", time: previous.modified, initial: true, row: previous });
-    watched.unshift({ id: `${group}-${index}-${seq}`, type: kind, time: row.modified, row: kind === "put" ? row : null });
-    watched.length = Math.min(watched.length, WATCHED_VERSIONS_MAX);
   }
 }
 
@@ -67,19 +45,17 @@ function historyPanel() {
   /** @type {KeyHistory | null} */
   const past = entry.past;
   if (!past) return null;
-  const { rows, watched, earliest } = past;
+  const { rows, earliest } = past;
   const canWatch = may("watch", entry.ns, keyText(entry.id));
-  if (rows.failure?.code === "watch_off" || (watched && entry.watch === "off")) return note("The key cannot be watched, so the web UI shows no history and does not follow changes.");
-  if (watched && !canWatch) return note(`User ${access.user} lacks the watch permission, which shows the history and follows the key.`);
-  const versions = watched ?? rows.items;
-  const isEmpty = watched ? entry.watch === "live" : rows.isEmpty;
+  if (rows.failure?.code === "watch_off") return note("The key cannot be watched, so the web UI shows no history and does not follow changes.");
+  const versions = rows.items;
   return el("div.stack", { key: "history" }, el("h2", {}, "History"),
     note(entry.space.history && !isEtcd(entry.space) && `The namespace keeps the changes of the last ${entry.space.history}. `,
       earliest && !rows.next && ["This list is complete since ", moment(Date.parse(earliest)), ". "],
       !canWatch && `User ${access.user} lacks the watch permission, so changes by others appear only after a reload.`),
     rows.status(),
     versions.length > 0 ? el("ul.history.versions", { key: "versions" }, versions.map((version) => versionItem(past, version)))
-      : isEmpty ? el("p.faint", {}, "No changes in this period.") : watched && el("p.faint", {}, entry.failure ? "The history is not known." : "Loading…"),
+      : rows.isEmpty && el("p.faint", {}, "No changes in this period."),
     rows.moreButton("Older"));
 }
 

@@ -7,8 +7,8 @@ const NOTHING = {
   ns: "", id: null, name: null, space: null, row: null, siblings: [], context: null, group: null,
   text: null, type: "text/plain", isCrlf: false, ttl: "",
   isDirty: false, isBusy: false, message: null, theirs: null, past: null, work: null,
-  // `isRead`: a read has succeeded. `failure`: why the last read or watch has failed. `watch`: "live", "off" or null.
-  isStale: false, age: null, isRead: false, failure: null, watch: null,
+  // `isRead`: a read has succeeded. `failure`: why the last read or watch has failed. `isWatched`: a watch is open.
+  isStale: false, age: null, isRead: false, failure: null, isWatched: false,
 };
 const entry = { ...NOTHING };
 
@@ -159,39 +159,30 @@ async function poll(signal) {
 
 /** Reads the key again whenever it changes, until it is closed or its watch is refused. */
 async function followKey(signal) {
-  const { ns, id, past } = entry;
+  const { ns, id } = entry;
   const reload = coalesced(async () => {
     // The user's own write would look like a conflict.
     if (entry.isBusy) reload();
     else await readAgain(signal).catch(tell);
   }, signal);
-  // Where the watch continues, if it also has to supply the versions.
-  let since = "start";
   while (!signal.aborted) {
-    const watched = past?.watched;
     try {
-      for await (const event of lines(withQuery(`${spacePath(ns)}/watch`, { key64: id, ...(watched && { since, prev: "1" }) }), signal)) {
+      for await (const event of lines(withQuery(`${spacePath(ns)}/watch`, { key64: id }), signal)) {
         if (signal.aborted) return;
-        if (watched !== past?.watched || event.type === "end") break;
-        if (watched) since = event.cursor;
-        const isChange = isKeyChange(event);
-        if (isChange && watched) past.addWatched(event);
+        if (event.type === "end") break;
         // The key may also have changed before the watch began.
-        if (isChange || entry.watch !== "live") reload();
-        entry.watch = "live";
+        if (isKeyChange(event) || !entry.isWatched) reload();
+        entry.isWatched = true;
       }
-      if (!signal.aborted) entry.watch = null;
+      if (!signal.aborted) entry.isWatched = false;
     } catch (error) {
       if (signal.aborted) return;
       const isOff = ["watch_off", "forbidden"].includes(error.code) || (isEventual() && isFinal(error));
-      const isTrimmed = error.code === "history_trimmed";
-      Object.assign(entry, { watch: isOff ? "off" : null, failure: isOff || isTrimmed ? null : error });
+      Object.assign(entry, { isWatched: false, failure: isOff || error.code === "history_trimmed" ? null : error });
       draw();
       if (isOff || [401, 404].includes(error.status)) return;
-      // The changes in between are gone.
-      if (isTrimmed) since = "now";
     }
-    if (watched === past?.watched) await pause(1000);
+    await pause(1000);
   }
 }
 

@@ -99,8 +99,7 @@ function loadGraphs() {
       graph(view, { title: "Requests per second", least: 1, format: number, lines: kinds.map((kind) => [kind, `${kind}_per_s`, `${number(now?.[kind])} ${kind}/s`]) }),
       graph(view, { title: "Latency", least: 0.001, format: seconds, lines: [["latency", "p99_seconds", `p99 below ${seconds(now?.p99)}`]] })),
     view?.missing_nodes.length > 0 && el("p.message.warning.small", { key: "missing" },
-      `No data from ${nodeNames(view.missing_nodes)}: the graphs lack the requests that clients sent there, including earlier ones.`,
-      state.doc.upgrade && " Nodes share this data only after the upgrade is finalized."));
+      `No data from ${nodeNames(view.missing_nodes)}: the graphs lack the requests that clients sent there, including earlier ones.`));
 }
 
 /** Shows the events, the newest first. */
