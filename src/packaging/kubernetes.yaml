@@ -6,9 +6,6 @@
 #   kubectl apply -f kubernetes.yaml
 #   kubectl scale statefulset tetrarch --replicas=3
 # Do not apply it to a cluster without that Secret: see "Secure an open cluster" in the guide.
-# A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,
-# BEFORE you apply this file. Otherwise Kubernetes stops all pods but one.
-#   kubectl annotate statefulset tetrarch kubectl.kubernetes.io/last-applied-configuration-
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -107,7 +104,7 @@ spec:
           labelSelector: {matchLabels: {app: tetrarch}}
       containers:
         - name: tetrarch
-          image: YOUR-REGISTRY/tetrarch:0.7.0 # upgrading from 0.2.0? See the top of this file
+          image: YOUR-REGISTRY/tetrarch:0.7.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

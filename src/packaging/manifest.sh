@@ -12,9 +12,6 @@ cat <<'HEADER'
 #   kubectl apply -f kubernetes.yaml
 #   kubectl scale statefulset tetrarch --replicas=3
 # Do not apply it to a cluster without that Secret: see "Secure an open cluster" in the guide.
-# A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,
-# BEFORE you apply this file. Otherwise Kubernetes stops all pods but one.
-#   kubectl annotate statefulset tetrarch kubectl.kubernetes.io/last-applied-configuration-
 HEADER
 helm template tetrarch "$(dirname "$0")/chart" --set image.repository=YOUR-REGISTRY/tetrarch,nodes=0 |
-  sed '1d; /^# Source: /d; /^$/d; /YOUR-REGISTRY/s/$/ # upgrading from 0.2.0? See the top of this file/'
+  sed '1d; /^# Source: /d; /^$/d'

@@ -10,7 +10,7 @@ groups:
     rules:
       - alert: TetrarchClusterUnavailable
         # One alert for all causes, so that it stays while one turns into another: nodes are dead, frozen, starting,
-        # without a majority, or no longer targets. A node of release 0.2.0 counts as serving if it answers.
+        # without a majority, or no longer targets.
         # Homes do not count: they have an alert of their own.
         expr: >-
           count by (job) (last_over_time(up{job=~"tetrarch.*"}[1d]))
@@ -266,7 +266,7 @@ groups:
 
       - alert: TetrarchDiskNearlyFull
         expr: >-
-          (tetrarch_disk_available_bytes or tetrarch_disk_free_bytes) / tetrarch_disk_total_bytes < 0.1
+          tetrarch_disk_available_bytes / tetrarch_disk_total_bytes < 0.1
           or tetrarch_disk_free_inodes / tetrarch_disk_total_inodes < 0.1
         for: 10m
         labels:

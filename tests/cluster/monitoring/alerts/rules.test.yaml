@@ -264,7 +264,7 @@ tests:
       - {series: 'tetrarch_disk_free_bytes{instance="full"}', values: "40x20"}
       - {series: 'tetrarch_disk_available_bytes{instance="full"}', values: "9x20"}
       - {series: 'tetrarch_disk_total_bytes{instance="full"}', values: "100x20"}
-      - {series: 'tetrarch_disk_free_bytes{instance="fine"}', values: "30x20"}
+      - {series: 'tetrarch_disk_available_bytes{instance="fine"}', values: "30x20"}
       - {series: 'tetrarch_disk_total_bytes{instance="fine"}', values: "100x20"}
       - {series: 'tetrarch_log_fsync_seconds_bucket{instance="slow", le="0.5"}', values: "0+50x30"}
       - {series: 'tetrarch_log_fsync_seconds_bucket{instance="slow", le="1"}', values: "0+100x30"}
