@@ -18,7 +18,6 @@ use serde_json::json;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, confirm, print};
 use tetrarch_client::{Client, ClientError};
-use tetrarch_config::units::duration_for_node;
 use tetrarch_placement::{BuiltInRole, token_hash};
 use tetrarch_runtime::durable_files::sync_parent;
 use tetrarch_runtime::{Env, random_token};
@@ -220,7 +219,6 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
             done(&cluster, reply.epoch, &format!("user {user} is deleted"));
         }
         AuthCommand::CreateToken { cluster, ttl, label, out, user } => {
-            let ttl = ttl.as_deref().map(duration_for_node);
             let request = TokenRequest { user, label, ttl, token: Some(token()?) };
             let client = cluster.connection.client(env)?;
             let file = out.open(&request)?;

@@ -23,10 +23,7 @@ use serde_json::{Value, json};
 use super::{CommandError, ConnectionArgs, cluster_grid, confirm, print};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{
-    ChangeReply, ClusterOverview, FinalizeRequest, GroupExplanation, MoveRequest, OverviewDocument,
-    ReshardingView,
-};
+use tetrarch_wire::{ChangeReply, FinalizeRequest, GroupExplanation, MoveRequest, ReshardingView};
 
 pub(super) use settings::is_change;
 
@@ -266,17 +263,13 @@ fn accepted(
 
 async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), CommandError> {
     let Some(group) = group else {
-        let view = known_groups(client).await?.ok_or_else(|| {
-            CommandError::failed(
-                "this node runs release 0.2.0, which explains only single groups: name one, or ask an upgraded node",
-            )
-        })?;
+        let view = read_groups(client).await?;
         match json {
             true => print::json(&json!(view)),
             false => print::lines(format!(
                 "{}groups: {}",
                 resharding::draw(&view, None),
-                resharding::advice(&view, is_upgrading(client).await)
+                resharding::advice(&view)
             )),
         }
         return Ok(());
@@ -287,11 +280,11 @@ async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), 
         print::json(&json!(explained));
     } else {
         print::lines(explanation(&explained));
-        let Ok(Some(document)) = client.overview_document().await else { return Ok(()) };
+        let Ok(document) = client.overview_document().await else { return Ok(()) };
         if let Some(home) = document.homes.iter().find(|home| home.group == group) {
             print::line(format!("  home: of namespace {}, in zone {}", home.namespace, home.zone));
         } else if let Some(view) = document.resharding {
-            let advice = resharding::advice(&view, is_upgrading(client).await);
+            let advice = resharding::advice(&view);
             print::line(format!("  groups: {advice}"));
         }
     }
@@ -312,17 +305,9 @@ fn explanation(explained: &GroupExplanation) -> String {
     lines.join("\n")
 }
 
-/// Returns the number of groups; `None` from a node of release 0.2.0.
-async fn known_groups(client: &Client) -> Result<Option<ReshardingView>, CommandError> {
-    match client.resharding().await {
-        Err(error) if error.code() == Some("not_found") => Ok(None),
-        view => view.map(Some).map_err(|error| CommandError::read(&error)),
-    }
-}
-
-/// Returns whether an upgrade is known not to be finalized.
-async fn is_upgrading(client: &Client) -> bool {
-    client.cluster_status().await.is_ok_and(|status| status.upgrade.is_some())
+/// Returns the number of groups, and how it changes.
+async fn read_groups(client: &Client) -> Result<ReshardingView, CommandError> {
+    client.resharding().await.map_err(|error| CommandError::read(&error))
 }
 
 fn width() -> usize {
@@ -332,20 +317,6 @@ fn width() -> usize {
 
 async fn status_text(client: &Client, json: bool) -> Result<String, CommandError> {
     let document = client.overview_document().await.map_err(|error| CommandError::read(&error))?;
-    let known = document.as_ref().map(|document| &document.overview);
-    let backup = known.map(|all| last_backup::draw(&all.backup, all.wall_ms) + "\n");
-    let document = match document {
-        Some(document) => document,
-        // The node runs an older release.
-        None => {
-            let status = client.cluster_status().await;
-            let status = status.map_err(|error| CommandError::read(&error))?;
-            if json {
-                return as_json(&status);
-            }
-            OverviewDocument::new(ClusterOverview { status, ..ClusterOverview::default() }, None)
-        }
-    };
     if json {
         return as_json(&document);
     }
@@ -369,7 +340,7 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
         width(),
     );
     let problems = problems::draw(&overview, width());
-    let backup = backup.unwrap_or_default();
+    let backup = last_backup::draw(&overview.backup, overview.wall_ms) + "\n";
     let grid = grid.trim_end();
     let text = format!("{name}{grid}\n{homes}{resharding}{tolerance}{backup}{disks}{problems}");
     Ok(text.trim_end().to_owned())

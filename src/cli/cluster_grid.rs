@@ -89,17 +89,12 @@ pub(super) fn draw(
     line(&mut out, format!("cluster {cluster}, epoch {}{}", view.epoch, moving(status)));
     let reason = match &status.placement {
         Some(placement) => placement.waits_for.clone(),
-        None => Some(
-            "the leader of group 0 does not respond, or runs an older release: upgrade all nodes"
-                .to_owned(),
-        ),
+        None => needs_moves(view).then(|| "the leader of group 0 does not respond".to_owned()),
     };
     if let Some(upgrade) = &status.upgrade {
         line(&mut out, styled(AnsiColor::Yellow.on_default(), pending(upgrade)));
     }
-    // Without a driver, and in the first format, there is a reason also while nothing has to change.
-    let is_specific = status.placement.is_some() && status.upgrade.iter().all(|u| u.format > 1);
-    if let Some(reason) = reason.filter(|_| is_specific || needs_moves(view)) {
+    if let Some(reason) = reason {
         line(&mut out, styled(AnsiColor::Yellow.on_default(), format!("waiting: {reason}")));
     }
     for node in &view.nodes {
@@ -189,16 +184,12 @@ fn needs_moves(view: &ClusterView) -> bool {
 
 /// The groups without a majority, and the nodes that they need for one.
 fn stuck(view: &ClusterView, tolerance: Option<&ToleranceView>) -> Option<String> {
+    let without_majority = &tolerance?.groups_without_majority;
     let is_silent = |id: &u64| view.nodes.iter().any(|node| node.id == *id && !node.reachable);
     let (mut groups, mut missing) = (Vec::new(), BTreeSet::new());
     for group in &view.groups {
         let silent: Vec<u64> = group.voters.iter().copied().filter(is_silent).collect();
-        let lacks_majority = match tolerance {
-            Some(tolerance) => tolerance.groups_without_majority.contains(&group.id),
-            // A released node names only the union of the sets of voters.
-            None => 2 * (group.voters.len() - silent.len()) <= group.voters.len(),
-        };
-        if lacks_majority && !silent.is_empty() {
+        if without_majority.contains(&group.id) && !silent.is_empty() {
             groups.push(group.id.to_string());
             missing.extend(silent);
         }
@@ -331,7 +322,7 @@ mod tests {
 
     #[test]
     fn grid_shows_leaders_lag_and_unreachable_nodes() {
-        let text = plain(&draw(&view(5), None, &[], "http", 80));
+        let text = plain(&draw(&view(5), Some(&ToleranceView::default()), &[], "http", 80));
         assert!(text.contains("group    0  1  2  3  4"), "{text}");
         assert!(text.contains("node 1   ●  ·  ●  ·  ·"), "{text}");
         assert!(text.contains("node 2   ▿  ●  ▿  ●  ▿"), "{text}");
@@ -346,15 +337,11 @@ mod tests {
     fn groups_without_majority_name_the_missing_nodes() {
         let mut view = view(3);
         view.view.nodes[1].reachable = false;
-        view.view.groups[1].voters = vec![1];
-        let text = plain(&draw(&view, None, &[], "http", 80));
+        let mut tolerance = ToleranceView::default();
+        tolerance.groups_without_majority = vec![0, 2];
+        let text = plain(&draw(&view, Some(&tolerance), &[], "http", 80));
         assert!(text.contains("without a quorum: 0, 2;"), "{text}");
         assert!(text.contains("nodes respond: 2, 3"), "{text}");
-
-        let mut tolerance = ToleranceView::default();
-        tolerance.groups_without_majority = vec![2];
-        let text = plain(&draw(&view, Some(&tolerance), &[], "http", 80));
-        assert!(text.contains("without a quorum: 2;"), "the node knows the sets of voters: {text}");
     }
 
     #[test]
@@ -365,7 +352,7 @@ mod tests {
             let text = plain(&draw(&status, None, &[], "http", 80));
             assert!(text.contains("the upgrade is not finalized") && text.contains(part), "{text}");
         };
-        let upgrade = UpgradeView { format: 1, next_format: 2, ..UpgradeView::default() };
+        let upgrade = UpgradeView { format: 6, next_format: 7, ..UpgradeView::default() };
         let waits_for = Some("node 2 runs an older release".to_owned());
         shows(UpgradeView { waits_for, ..upgrade.clone() }, "finalized: node 2 runs an older");
         shows(UpgradeView { held_back_by: vec![1, 3], ..upgrade.clone() }, "of node 1, 3");

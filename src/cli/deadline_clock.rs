@@ -16,22 +16,13 @@ use tetrarch_client::Client;
 use tetrarch_runtime::{Env, Instant};
 use tetrarch_wire::{TimeSourceView, TimeView};
 
-/// The cluster time at one instant.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct DeadlineTime {
-    /// In milliseconds since 1970.
-    pub(super) now_ms: u64,
-    /// Whether a write can give both the time left and the full TTL that a renewal restores, as in `20s/60s`.
-    pub(super) resumes_ttls: bool,
-}
-
 /// Asks a cluster for its time.
 #[derive(Debug)]
 pub(super) struct DeadlineClock {
     client: Client,
     env: Env,
     /// The answer with the instant of its arrival, or why the time is unknown.
-    answer: OnceCell<Result<(DeadlineTime, Instant), String>>,
+    answer: OnceCell<Result<(u64, Instant), String>>,
 }
 
 impl DeadlineClock {
@@ -39,23 +30,22 @@ impl DeadlineClock {
         Self { client, env: env.clone(), answer: OnceCell::new() }
     }
 
-    /// Returns the time now, or why it is unknown and what to do.
-    pub(super) async fn now(&self) -> Result<DeadlineTime, String> {
-        let (time, at) = self.answer.get_or_init(|| self.ask()).await.clone()?;
+    /// Returns the time in milliseconds since 1970, or why it is unknown and what to do.
+    pub(super) async fn now_ms(&self) -> Result<u64, String> {
+        let (told_ms, at) = self.answer.get_or_init(|| self.ask()).await.clone()?;
         let passed_ms = u64::try_from(self.env.clock.now().since(at).as_millis()).unwrap_or(0);
-        Ok(DeadlineTime { now_ms: time.now_ms.saturating_add(passed_ms), ..time })
+        Ok(told_ms.saturating_add(passed_ms))
     }
 
-    async fn ask(&self) -> Result<(DeadlineTime, Instant), String> {
+    async fn ask(&self) -> Result<(u64, Instant), String> {
         let asked = self.client.cluster_time().await;
         let view = asked.map_err(|error| format!("cannot read the cluster's time: {error}"))?;
-        Ok((checked(view, self.env.clock.wall_ms())?, self.env.clock.now()))
+        Ok((checked(&view, self.env.clock.wall_ms())?, self.env.clock.now()))
     }
 }
 
-/// Returns the time that a node has told, if it can be trusted. A node of release 0.5.0 or older tells none.
-fn checked(view: Option<TimeView>, own_ms: u64) -> Result<DeadlineTime, String> {
-    let Some(view) = view else { return Ok(DeadlineTime { now_ms: own_ms, resumes_ttls: false }) };
+/// Returns the time that a node has told, if it can be trusted.
+fn checked(view: &TimeView, own_ms: u64) -> Result<u64, String> {
     let difference = Duration::from_millis(view.now_ms.abs_diff(own_ms));
     match view.source {
         TimeSourceView::OnlyNode if difference > ONLY_NODE_CLOCK_ERROR_MAX => Err(format!(
@@ -63,9 +53,7 @@ fn checked(view: Option<TimeView>, own_ms: u64) -> Result<DeadlineTime, String> 
              correct the wrong one",
             difference.as_secs()
         )),
-        TimeSourceView::OnlyNode | TimeSourceView::Majority => {
-            Ok(DeadlineTime { now_ms: view.now_ms, resumes_ttls: view.has_lease_log() })
-        }
+        TimeSourceView::OnlyNode | TimeSourceView::Majority => Ok(view.now_ms),
         _ => Err("keys have deadlines, and the clocks of no majority of the nodes agree: correct the clocks that \
                   `tetrarch cluster health` names, or start the stopped nodes"
             .to_owned()),
@@ -79,9 +67,7 @@ mod tests {
     #[test]
     fn no_single_clock_decides_a_deadline() {
         let (noon, hour) = (1_800_000_000_000, 3_600_000);
-        let now_ms = |source, own_ms| {
-            checked(Some(TimeView::new(noon, source, 6)), own_ms).ok().map(|time| time.now_ms)
-        };
+        let now_ms = |source, own_ms| checked(&TimeView::new(noon, source, 6), own_ms).ok();
         assert_eq!(now_ms(TimeSourceView::Majority, noon + hour), Some(noon));
         assert_eq!(now_ms(TimeSourceView::OnlyNode, noon + 900), Some(noon));
         assert_eq!(now_ms(TimeSourceView::OnlyNode, noon - hour), None);

@@ -17,7 +17,6 @@ use super::deadline_clock::DeadlineClock;
 use super::import::progress;
 use super::input::open;
 use super::lines::text_lines;
-use super::record_ops::USE_NS_EXPORT;
 use super::records::{Format, OCTETS, Record, bytes_of, record_json};
 use super::tsv::{self, table};
 use super::{CommandError, ConnectionArgs, print, quote};
@@ -107,14 +106,12 @@ struct ExportOutput {
     missing: u64,
     /// Keys whose deadline could not be read.
     unread: u64,
-    /// Maps that were written without the types of their fields.
-    untyped_maps: u64,
 }
 
 impl ExportOutput {
-    /// Fails if records were left out, are of another state, or lack something that an import needs.
+    /// Fails if records were left out, or are of another state.
     fn check_complete(&self) -> Result<(), CommandError> {
-        let Self { omitted, expiring, newer, unread, untyped_maps, .. } = *self;
+        let Self { omitted, expiring, newer, unread, .. } = *self;
         let mut faults = Vec::new();
         if omitted > 0 {
             faults.push(format!(
@@ -137,12 +134,6 @@ impl ExportOutput {
         if unread > 0 {
             faults.push(format!(
                 "{unread} keys were left out, since their TTLs changed too fast: export them with --keys"
-            ));
-        }
-        if untyped_maps > 0 {
-            faults.push(format!(
-                "any counters and sets in {untyped_maps} maps would be imported as plain values, since the node \
-                 did not tell their types: upgrade it, or {USE_NS_EXPORT}"
             ));
         }
         if faults.is_empty() { Ok(()) } else { Err(CommandError::failed(faults.join("\n"))) }
@@ -236,7 +227,7 @@ impl Source<'_> {
             .is_some_and(|namespace| namespace.data_type.as_deref() == Some("map"))
     }
 
-    /// Reads a page of maps with the types of their fields; `None` if the format or the node has no such types.
+    /// Reads a page of maps with the types of their fields; `None` if the format or the namespace has no such types.
     async fn map_page(
         &self,
         request: &ScanRequest,
@@ -248,7 +239,8 @@ impl Source<'_> {
         }
         match self.client.scan_map_page(&self.args.ns, request, cursor).await {
             Err(error)
-                if cursor.is_none()
+                if !self.has_maps()
+                    && cursor.is_none()
                     && matches!(error.code(), Some("invalid" | "mode_unsupported")) =>
             {
                 Ok(None)
@@ -284,11 +276,8 @@ impl Source<'_> {
         // Only the deadline of a lease is computed from the clock. A value of an eventual namespace stores its own.
         let has_lease = matches!(&key.exported, Exported::Value(row, _) | Exported::Newer(row, _) if row.lease.is_some());
         if has_deadline && has_lease && !self.args.drop_expiry {
-            self.clock.now().await.map_err(CommandError::failed)?;
+            self.clock.now_ms().await.map_err(CommandError::failed)?;
         }
-        output.untyped_maps += u64::from(
-            self.has_maps() && !self.args.raw && matches!(key.exported, Exported::Value(..)),
-        );
         output.add(key, self.args)
     }
 

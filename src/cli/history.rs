@@ -6,7 +6,6 @@ use clap::Args;
 use serde_json::json;
 
 use super::key::KeyArgs;
-use super::lists::failure;
 use super::{CommandError, print, quote};
 use crate::limits::HISTORY_VALUE_CHARS_MAX;
 use tetrarch_client::{At, from_text};
@@ -39,7 +38,7 @@ pub(super) async fn list(args: HistoryArgs, env: &Env) -> Result<(), CommandErro
     let (mut cursor, mut shown, mut width) = (None::<String>, 0, 10);
     let earliest = loop {
         let page = client.history_page_details(&namespace.ns, &key, cursor.as_deref()).await;
-        let page = page.map_err(|error| failure(&error))?;
+        let page = page.map_err(|error| CommandError::read(&error))?;
         for version in &page.versions {
             if shown == 0 && !namespace.json {
                 width = width.max(version.version.id.to_string().len());

@@ -28,19 +28,11 @@ pub(super) struct ImportTarget {
     ns: String,
     env: Env,
     data_type: OnceCell<Result<Option<String>, ClientError>>,
-    /// Whether the cluster may have nodes that ignore the deadline of a batch, once that has mattered.
-    ignores_deadlines: OnceCell<bool>,
 }
 
 impl ImportTarget {
     pub(super) fn new(client: Client, ns: String, env: &Env) -> Self {
-        Self {
-            client,
-            ns,
-            env: env.clone(),
-            data_type: OnceCell::new(),
-            ignores_deadlines: OnceCell::new(),
-        }
+        Self { client, ns, env: env.clone(), data_type: OnceCell::new() }
     }
 
     /// Returns the type of an eventual namespace, `None` for a linearizable one, or why the type is unknown.
@@ -61,24 +53,7 @@ impl ImportTarget {
     /// Returns whether the namespace is known to have reached its quota or a ceiling.
     pub(super) async fn is_at_quota(&self) -> bool {
         let Ok(document) = self.client.namespace_document(&self.ns).await else { return false };
-        // Nodes up to release 0.5.0 only tell the size.
-        let size = &document.view;
-        let is_too_large = size.bytes.zip(size.quota).is_some_and(|(bytes, quota)| bytes >= quota);
-        document.quota_reached.unwrap_or(is_too_large)
-    }
-
-    /// Finds out whether all nodes honour the deadline of a batch, on which the import is about to rely.
-    pub(super) async fn check_deadlines(&self) {
-        let ask = async || match self.client.cluster_time().await {
-            Ok(Some(time)) => !time.has_batch_deadlines(),
-            Ok(None) | Err(_) => true,
-        };
-        self.ignores_deadlines.get_or_init(ask).await;
-    }
-
-    /// Whether the import has relied on a deadline that a node may ignore.
-    pub(super) fn may_ignore_deadlines(&self) -> bool {
-        self.ignores_deadlines.get() == Some(&true)
+        document.quota_reached == Some(true)
     }
 
     /// Waits until every node has the writes that any node has now. The error begins with the `risk` of going on.

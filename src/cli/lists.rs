@@ -20,14 +20,8 @@ pub(super) struct LocksArgs {
     prefix: String,
 }
 
-pub(super) fn failure(error: &ClientError) -> CommandError {
-    match error.code() {
-        Some("not_found" | "method_not_allowed") => CommandError::failed(
-            "this node runs an earlier release, which has no such list: ask an upgraded node",
-        ),
-        _ if error.is_missing_lease() => super::lease::failure(error),
-        _ => CommandError::read(error),
-    }
+fn failure(error: &ClientError) -> CommandError {
+    if error.is_missing_lease() { super::lease::failure(error) } else { CommandError::read(error) }
 }
 
 pub(super) async fn leases(cluster: ClusterArgs, env: &Env) -> Result<(), CommandError> {

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::deadline_clock::{DeadlineClock, DeadlineTime};
+use super::deadline_clock::DeadlineClock;
 use super::import_target::ImportTarget;
 use super::journal::Journal;
 use super::omissions::Omissions;
@@ -125,11 +125,11 @@ impl Import {
     }
 
     /// Returns the cluster time if a record has a deadline. Stops the import if that time is unknown.
-    async fn time_for(&self, records: &[Record]) -> Option<DeadlineTime> {
+    async fn time_for(&self, records: &[Record]) -> Option<u64> {
         if records.iter().all(|record| record.expires_at_ms.is_none()) {
             return None;
         }
-        let time = self.clock.now().await;
+        let time = self.clock.now_ms().await;
         time.inspect_err(|reason| self.stop(format!("the import was stopped: {reason}"))).ok()
     }
 
@@ -242,13 +242,6 @@ impl Import {
         if !ignored.is_empty() {
             let counts: Vec<_> = ignored.iter().map(|(name, n)| format!("{name} {n}")).collect();
             print::note(format!("records with ignored fields: {}", counts.join(", ")));
-        }
-        if self.target.may_ignore_deadlines() {
-            print::note(
-                "warning: keys have several records, and a request for an earlier one may have had no response. Until \
-                 the cluster's upgrade is finalized, a node may still execute it: check the keys with `tetrarch kv \
-                 verify` once all nodes respond",
-            );
         }
         if not_text > 0 {
             print::note(format!(

@@ -9,7 +9,6 @@ use super::homes::{self, HomeChangeArgs, NewHomeArgs};
 use super::key::NameArgs;
 use super::{CommandError, ConnectionArgs, confirm, print};
 use tetrarch_client::Client;
-use tetrarch_config::units::duration_for_node;
 use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_units::{parse_duration, parse_size};
@@ -165,14 +164,14 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
                 layout: ordered.then(|| "ordered".to_owned()).or(layout),
                 limits,
                 quota: settings.quota,
-                history: settings.history.as_deref().map(duration_for_node),
+                history: settings.history,
             };
             create(&cluster, &request, &home.settings(), env).await?;
         }
         NsCommand::Set { cluster, settings, no_quota, home, name } => {
             let quota = if no_quota { Some(None) } else { settings.quota.map(Some) };
             let limits = settings.limits();
-            let history = settings.history.as_deref().map(duration_for_node);
+            let history = settings.history;
             let change = NamespaceChange { limits, quota, history, topology: settings.topology };
             set(&cluster, name.get(), &change, &home.settings(), env).await?;
         }

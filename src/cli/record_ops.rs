@@ -6,7 +6,7 @@
 //! number of *cells*: the elements of a set, or the fields of a map.
 //!
 //! A record's *deadline* is the wall time at which it expires. It is written as a TTL, counted from the cluster's
-//! present time, a [`DeadlineTime`].
+//! present time, `now_ms`.
 //!
 //! Promises: the first operation of a record replaces all that its key holds, so writing a record again adds nothing
 //! twice. Relies on its caller to send each operation only after the one before it was acknowledged.
@@ -17,7 +17,6 @@ use std::time::Duration;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-use super::deadline_clock::DeadlineTime;
 use super::records::Record;
 use super::source::DROP_EXPIRY;
 use crate::limits::{IMPORT_PATCH_CELLS_MAX, IMPORT_PUT_CELLS_BYTES_MAX};
@@ -67,29 +66,29 @@ fn patch_of(record: &Record, change: Op) -> BatchOp {
     line(Op { patch, patch64, ..change })
 }
 
-/// Returns the put of a record that has not expired. `time` is needed only if the record has a deadline.
-pub(super) fn put_of(record: &Record, time: Option<DeadlineTime>) -> BatchOp {
+/// Returns the put of a record that has not expired. `now_ms` is needed only if the record has a deadline.
+pub(super) fn put_of(record: &Record, now_ms: Option<u64>) -> BatchOp {
     let mut op = ops::put(&record.key, &record.value);
     op.content_type.clone_from(&record.content_type);
     op.ttl = match record.expires_at_ms {
-        Some(_) => time.and_then(|time| ttl_text(record, time)),
+        Some(_) => now_ms.and_then(|now_ms| ttl_text(record, now_ms)),
         None => record.ttl_ms.map(|ms| format!("{}ms", within_ttl_limits(ms))),
     };
     line(op)
 }
 
 /// Returns the `ttl` of a record with a deadline: the time left, such as `20000ms`. If the record has its full TTL,
-/// which a renewal restores, and the cluster accepts that, it follows: `20000ms/60000ms`.
-fn ttl_text(record: &Record, time: DeadlineTime) -> Option<String> {
-    let left_ms = within_ttl_limits(record.expires_at_ms?.saturating_sub(time.now_ms));
+/// which a renewal restores, it follows: `20000ms/60000ms`.
+fn ttl_text(record: &Record, now_ms: u64) -> Option<String> {
+    let left_ms = within_ttl_limits(record.expires_at_ms?.saturating_sub(now_ms));
     Some(match record.ttl_ms.map(within_ttl_limits) {
-        Some(ttl_ms) if time.resumes_ttls && ttl_ms > left_ms => format!("{left_ms}ms/{ttl_ms}ms"),
+        Some(ttl_ms) if ttl_ms > left_ms => format!("{left_ms}ms/{ttl_ms}ms"),
         _ => format!("{left_ms}ms"),
     })
 }
 
-fn outlasts_longest_ttl(record: &Record, time: DeadlineTime) -> bool {
-    let left_ms = record.expires_at_ms.map_or(0, |at| at.saturating_sub(time.now_ms));
+fn outlasts_longest_ttl(record: &Record, now_ms: u64) -> bool {
+    let left_ms = record.expires_at_ms.map_or(0, |at| at.saturating_sub(now_ms));
     Duration::from_millis(left_ms) > limits::LEASE_TTL_MAX + EXPORT_CLOCK_AHEAD_MAX
 }
 
@@ -118,13 +117,13 @@ pub(super) fn is_addition(line: &BatchOp) -> bool {
 pub(super) fn ops_of(
     record: &Record,
     data_type: Option<&str>,
-    time: Option<DeadlineTime>,
+    now_ms: Option<u64>,
 ) -> Result<Vec<BatchOp>, String> {
     match (data_type, &record.field_types) {
         (Some(name @ ("counter" | "set" | "map")), _) if record.expires() => {
             Err(format!("a {name} cannot expire; {DROP_EXPIRY}"))
         }
-        _ if time.is_some_and(|time| outlasts_longest_ttl(record, time)) => Err(format!(
+        _ if now_ms.is_some_and(|now_ms| outlasts_longest_ttl(record, now_ms)) => Err(format!(
             "expires_at_ms is beyond the longest TTL, 366 days: check that it is in milliseconds; {DROP_EXPIRY}"
         )),
         (Some("counter"), _) => {
@@ -138,7 +137,7 @@ pub(super) fn ops_of(
              \"field_types\":{} if all are plain"
                 .to_owned(),
         ),
-        _ => Ok(vec![put_of(record, time)]),
+        _ => Ok(vec![put_of(record, now_ms)]),
     }
 }
 

@@ -102,7 +102,7 @@ pub(super) async fn run(args: TopArgs, env: &Env) -> Result<(), CommandError> {
 /// Adds the trace of a node to the report, unless another address has led to that node.
 async fn record(client: &Client, args: &TopArgs, report: &Mutex<Report>) {
     let request = TraceRequest { lasts: Some(args.duration), ..TraceRequest::default() };
-    let (head, is_per_key, lines) = match client.trace_keys(&args.namespace.ns, &request).await {
+    let (head, lines) = match client.trace_keys(&args.namespace.ns, &request).await {
         Ok(trace) => trace,
         Err(error) => {
             let known = &mut report.lock().error;
@@ -115,13 +115,6 @@ async fn record(client: &Client, args: &TopArgs, report: &Mutex<Report>) {
         return;
     }
     report.lock().running.insert(node);
-    if !is_per_key {
-        let lacks = "the keys of scans, transactions, batches and etcd's API";
-        report
-            .lock()
-            .warnings
-            .push(format!("node {node} has an older release, which does not record {lacks}"));
-    }
     let (mut lines, mut missed) = (std::pin::pin!(lines), 0);
     while let Ok(Some(line)) = lines.try_next().await {
         let mut report = report.lock();

@@ -142,7 +142,7 @@ async fn expected(
     let mut now_ms = 0;
     if last.values().any(|record| record.expires_at_ms.is_some()) {
         let clock = DeadlineClock::new(args.connection.client(env)?, env);
-        now_ms = clock.now().await.map_err(CommandError::failed)?.now_ms;
+        now_ms = clock.now_ms().await.map_err(CommandError::failed)?;
     }
     let keys = last.into_iter().filter_map(|(key, record)| Some((key, record.expected(now_ms)?)));
     Ok((keys.collect(), malformed))

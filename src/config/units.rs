@@ -36,16 +36,6 @@ pub fn duration_or_zero(text: &str) -> Result<Duration, UnitError> {
     milliseconds(text).map(Duration::from_millis)
 }
 
-/// Converts a duration to the form that nodes of all releases accept: digits and one of `ms`, `s`,
-/// `m` and `h`. A text that is no duration stays as it is, and the node refuses it.
-pub fn duration_for_node(text: &str) -> String {
-    let is_digits = |number: &str| number.bytes().all(|byte| byte.is_ascii_digit());
-    match milliseconds(text) {
-        Ok(ms) if !number_of_one_unit(text).is_some_and(is_digits) => format!("{ms}ms"),
-        _ => text.to_owned(),
-    }
-}
-
 /// Parses a duration, including zero, to milliseconds.
 fn milliseconds(text: &str) -> Result<u64, UnitError> {
     let duration = match parse_duration(text) {
@@ -167,24 +157,6 @@ mod tests {
     }
 
     #[test]
-    fn nodes_get_digits_and_one_unit() {
-        for (text, sent) in [
-            ("720h", "720h"),
-            ("0s", "0s"),
-            ("0", "0ms"),
-            ("90", "90000ms"),
-            ("+5s", "5000ms"),
-            ("1.5s", "1500ms"),
-            ("1h30m", "5400000ms"),
-            ("30d", "2592000000ms"),
-            ("1us", "1ms"),
-            ("soon", "soon"),
-        ] {
-            assert_eq!(duration_for_node(text), sent);
-        }
-    }
-
-    #[test]
     fn plain_numbers_have_the_unit_of_the_flag() {
         let size = size_in(MIB, 9..=1024);
         assert_eq!((size("16"), size("1GiB")), (Ok(16 << 20), Ok(1 << 30)));
@@ -213,7 +185,7 @@ mod tests {
 
         #[test]
         fn no_text_causes_a_panic(text in "([0-9]{0,21}(\\.[0-9]{0,21})? ?(ns|ms|s|m|h|d|y|PiB|)){1,3}") {
-            drop((duration(&text), duration_for_node(&text)));
+            drop(duration(&text));
             drop((DAYS.parse(&text, &(0..=u64::MAX)), MIB.parse(&text, &(0..=u64::MAX))));
         }
     }

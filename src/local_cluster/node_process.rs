@@ -131,7 +131,7 @@ impl NodeProcess {
         for setting in SECURITY_SETTINGS.iter().chain(unset) {
             command.env_remove(format!("TETRARCH_{setting}"));
         }
-        // A local cluster has no members but its founders. Older releases would refuse a flag.
+        // A local cluster has no members but its founders.
         command.env("TETRARCH_FOUNDING_WAIT", "0s");
         let variable = format!("TETRARCH_{WORKER_THREADS}");
         // An empty variable counts as absent.

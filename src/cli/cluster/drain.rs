@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::accepted;
 use crate::cluster_grid::count_of_groups;
 use crate::{CommandError, print};
-use tetrarch_client::{Client, ClientError};
+use tetrarch_client::Client;
 use tetrarch_wire::GroupLeft;
 
 /// The polling interval while leadership leaves the node.
@@ -24,7 +24,7 @@ pub(super) async fn drain(
     wait_max: Duration,
     json: bool,
 ) -> Result<(), CommandError> {
-    let epoch = client.drain_node(node).await.map_err(|error| refusal(&error))?.epoch;
+    let epoch = client.drain_node(node).await.map_err(|error| CommandError::write(&error))?.epoch;
     let incomplete = |why: String| CommandError {
         code: CommandError::APPLIED,
         text: format!("node {node} was drained, but {why}"),
@@ -41,18 +41,8 @@ pub(super) async fn drain(
 }
 
 pub(super) async fn undrain(client: &Client, node: u64, json: bool) -> Result<(), CommandError> {
-    let reply = client.undrain_node(node).await.map_err(|error| refusal(&error))?;
+    let reply = client.undrain_node(node).await.map_err(|error| CommandError::write(&error))?;
     accepted(Ok(reply), &format!("node {node} may lead again"), json!({"node": node}), json)
-}
-
-fn refusal(error: &ClientError) -> CommandError {
-    match error.code() {
-        Some("not_found") => CommandError::failed(
-            "the node that got the request runs a release without drains: upgrade all nodes, then run \
-             `tetrarch cluster finalize`",
-        ),
-        _ => CommandError::write(error),
-    }
 }
 
 /// Returns the groups that are left once none can move any more, or after `wait_max`.
@@ -68,7 +58,7 @@ async fn wait(
         let document = document.map_err(|error| format!("its groups are not known: {error}"))?;
         let is_late = began.elapsed() >= wait_max;
         // The node that responds may not have learned of the drain yet.
-        if let Some(document) = document.filter(|it| it.overview.status.view.epoch >= epoch) {
+        if document.overview.status.view.epoch >= epoch {
             let drain = document.drained.into_iter().find(|drain| drain.node == node);
             let left = drain.ok_or("it was undrained or removed meanwhile")?.groups_left;
             if is_late || left.iter().all(|group| group.blocked_by.is_some()) {

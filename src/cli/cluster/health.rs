@@ -16,8 +16,7 @@ pub(super) const UNKNOWN: u8 = 12;
 /// Returns the overview of a node, or why there is none.
 async fn overview(client: &Client) -> Result<ClusterOverview, String> {
     match client.overview_document().await {
-        Ok(Some(document)) => Ok(document.overview),
-        Ok(None) => Err("this node runs release 0.1.0, which reports no problems".to_owned()),
+        Ok(document) => Ok(document.overview),
         Err(error) => Err(CommandError::read(&error).text),
     }
 }

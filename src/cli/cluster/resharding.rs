@@ -26,17 +26,11 @@ pub(super) fn draw(view: &ReshardingView, percent: Option<u64>) -> String {
     )
 }
 
-/// Returns what an automatic number of groups would gain, or that there is nothing to gain. During an upgrade
-/// the cluster would refuse the change.
-pub(super) fn advice(view: &ReshardingView, is_upgrading: bool) -> String {
+/// Returns what an automatic number of groups would gain, or that there is nothing to gain.
+pub(super) fn advice(view: &ReshardingView) -> String {
     let ReshardingView { wanted, leaders, .. } = *view;
     let order = "`tetrarch cluster set --groups auto` changes that without downtime";
-    if is_upgrading {
-        format!(
-            "{} for {leaders} nodes that may lead; their number cannot change until the upgrade is finalized",
-            view.groups
-        )
-    } else if view.groups != wanted {
+    if view.groups != wanted {
         format!("{} now, and {wanted} are wanted: see `tetrarch cluster status`", view.groups)
     } else if view.auto {
         format!("their number follows the nodes that may lead: {wanted} for {leaders}")
@@ -61,11 +55,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn auto_is_recommended_only_after_an_upgrade() {
+    fn auto_is_recommended_for_more_groups_than_leaders() {
         let view =
             ReshardingView { groups: 12, wanted: 12, leaders: 3, ..ReshardingView::default() };
-        assert!(advice(&view, false).contains("--groups auto"));
-        assert!(!advice(&view, true).contains("--groups auto"));
+        assert!(advice(&view).contains("--groups auto"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
-use super::{known_groups, tolerance};
+use super::{read_groups, tolerance};
 use crate::{CommandError, ConnectionArgs, confirm, print};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_config::units::MIB;
@@ -96,12 +96,6 @@ pub(super) async fn run(args: SetArgs, env: &Env) -> Result<(), CommandError> {
         leader_zone: args.leader_zone.map(|choice| choice.0),
         copy_bytes_per_s: args.copy_mib_per_s.map(|choice| choice.0),
     };
-    if (groups.is_some() || name.is_some()) && known_groups(client).await?.is_none() {
-        return Err(CommandError::failed(
-            "this node runs release 0.2.0, which cannot change the number of groups or the name: upgrade all nodes, then run \
-             `tetrarch cluster finalize`; nothing was changed",
-        ));
-    }
     if let Some(replicas) = change.replicas {
         confirm_fewer_replicas(client, replicas).await?;
     }
@@ -154,13 +148,12 @@ fn failure(error: &ClientError, changed: &[&str]) -> CommandError {
 async fn show(client: &Client, json: bool) -> Result<(), CommandError> {
     let name = client.cluster_name().await.map_err(|error| CommandError::read(&error))?;
     let now = client.cluster_settings().await.map_err(|error| CommandError::read(&error))?;
-    let groups = known_groups(client).await?;
-    let wanted =
-        groups.as_ref().map(|view| if view.auto { json!("auto") } else { json!(view.wanted) });
+    let groups = read_groups(client).await?;
     if json {
         let mut all = json!(now);
         if let Some(all) = all.as_object_mut() {
-            all.extend(wanted.map(|it| ("groups".to_owned(), it)));
+            let wanted = if groups.auto { json!("auto") } else { json!(groups.wanted) };
+            all.insert("groups".to_owned(), wanted);
             all.extend(name.map(|it| ("name".to_owned(), it.into())));
         }
         print::json(&all);
@@ -174,14 +167,10 @@ async fn show(client: &Client, json: bool) -> Result<(), CommandError> {
     print::line(format!("replace-after   {after}"));
     print::line(format!("leader-zone     {}", leader_zone.as_deref().unwrap_or("any")));
     print::line(format!("copy-mib-per-s  {rate}"));
-    if let Some(view) = groups {
-        print::line(format!(
-            "groups          {}",
-            if view.auto { "auto".to_owned() } else { view.wanted.to_string() }
-        ));
-        if view.state != "done" {
-            print::note("the groups change in the background; `tetrarch cluster status --watch` shows the progress".to_owned());
-        }
+    let wanted = if groups.auto { "auto".to_owned() } else { groups.wanted.to_string() };
+    print::line(format!("groups          {wanted}"));
+    if groups.state != "done" {
+        print::note("the groups change in the background; `tetrarch cluster status --watch` shows the progress".to_owned());
     }
     Ok(())
 }

@@ -38,8 +38,7 @@ pub(super) async fn run(
                 namespaces.push(compare_namespace(client, one.name).await);
             }
             // Equal digests do not show that a node has found its rows damaged.
-            let overview = client.overview_document().await?;
-            let problems = overview.into_iter().flat_map(|document| document.overview.problems);
+            let problems = client.overview_document().await?.overview.problems.into_iter();
             for problem in problems.filter(|problem| problem.code == "namespace_diverged") {
                 let name = problem.namespace.unwrap_or_default();
                 if let Some(one) = namespaces.iter_mut().find(|one| one.namespace == name) {

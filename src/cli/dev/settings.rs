@@ -24,12 +24,11 @@ pub(super) struct DevSettings {
     pub(super) nodes: u64,
     pub(super) groups: Option<u64>,
     base_port: u16,
-    /// Whether the cluster uses TLS and requires tokens. Left out if not, so that older releases can
-    /// read the file.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the cluster uses TLS and requires tokens.
+    #[serde(default)]
     pub(super) secure: bool,
-    /// The names of the regions. Left out if there are none, for the same reason.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The names of the regions.
+    #[serde(default)]
     regions: Vec<String>,
     /// The round trip time between them.
     rtt_ms: Option<u64>,
@@ -284,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn secure_flag_is_stored_only_when_set() {
+    fn secure_flag_is_stored_and_off_by_default() {
         let [dir, secure_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let resolve = |dir: &tempfile::TempDir, secure| {
             DevSettings::resolve(dir.path(), GivenSettings { secure, ..Default::default() })
@@ -294,8 +293,7 @@ mod tests {
         let plain = resolve(&dir, false);
         assert!(!plain.secure);
         plain.save(dir.path()).unwrap();
-        let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
-        assert_eq!(text, "nodes = 3\nbase_port = 7101\n", "older releases refuse unknown fields");
+        assert_eq!(resolve(&dir, false), plain);
 
         resolve(&secure_dir, true).save(secure_dir.path()).unwrap();
         assert!(resolve(&secure_dir, false).secure && resolve(&secure_dir, true).secure);

@@ -78,7 +78,6 @@ impl WriteOrder {
         replacement: Replacement,
     ) -> Result<(), String> {
         let Some(deadline) = self.wait_for_deadline().await else { return Ok(()) };
-        target.check_deadlines().await;
         match (target.data_type().await, replacement) {
             (Ok(None), _) => {}
             (Ok(Some("lww")) | Err(_), Replacement::Put) => {

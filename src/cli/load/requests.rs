@@ -110,7 +110,7 @@ impl Import {
             add(&self.counts.not_applied, records.len() as u64);
             return Vec::new();
         }
-        let now_ms = time.map_or(0, |time| time.now_ms);
+        let now_ms = time.unwrap_or(0);
         let mut writes = Vec::new();
         for record in records {
             let action = action(record.expires_at_ms, record.has_earlier, now_ms);

@@ -33,10 +33,5 @@ impl OpenTargetArgs {
 
 /// Returns whether a cluster serves clients without credentials.
 pub(crate) async fn is_open(client: &Client) -> Result<bool, ClientError> {
-    match client.auth_self().await {
-        Ok(own) => Ok(own.user.is_none()),
-        // Release 0.1.0 has no authentication.
-        Err(error) if error.code() == Some("not_found") => Ok(true),
-        Err(error) => Err(error),
-    }
+    Ok(client.auth_self().await?.user.is_none())
 }
