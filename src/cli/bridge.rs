@@ -251,10 +251,7 @@ impl Bridge {
         let (from, into) = (source.client(), target.client());
         let has_requests = from.exports_requests().await.map_err(source_error)?
             && into.exports_requests().await.map_err(target_error)?;
-        let is_extended = has_requests
-            || (from.has_extended_exports().await.map_err(source_error)?
-                && into.has_extended_exports().await.map_err(target_error)?);
-        let copy = begin_export(from, &source.ns, since, is_extended, has_requests).await;
+        let copy = begin_export(from, &source.ns, since, has_requests).await;
         let copy = copy.map_err(source_error)?;
         let imported = into.import_copy(&target.ns, copy.into_stream()).await;
         self.report(to as usize, &imported.map_err(target_error)?);

@@ -2,7 +2,7 @@
 //! directly.
 //!
 //! Promises: a file with the requested name exists only when it contains the complete export, and it replaces only
-//! an earlier export. A file has the lengths of TTLs unless its receiver cannot decode them.
+//! an earlier export. A file has idempotency records unless its receiver cannot decode them.
 
 use std::io::Write;
 use std::path::Path;
@@ -21,7 +21,7 @@ use super::namespaces::ClusterArgs;
 use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, bridge, print};
 use tetrarch_client::{Client, ClientError, Copy};
-use tetrarch_eventual::export::{CounterCheck, ExportDowngrade, ExportFormatError};
+use tetrarch_eventual::export::{ExportFormatError, RequestFilter};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::own_files::{FileKind, NewFile};
 use tetrarch_wire::ImportView;
@@ -72,9 +72,8 @@ pub(super) struct ExportArgs {
     /// same name.
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
-    /// Writes a file that `ns import` of an older release can read. A TTL that `ttl=keep` has kept is then
-    /// shorter in the copy. Fails while a counter could get a wrong value in that format.
-    #[arg(long)]
+    /// Is refused, with the reason.
+    #[arg(long, hide = true)]
     old_format: bool,
     #[command(flatten)]
     other: OtherClusterArgs,
@@ -89,13 +88,12 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
             let (ns, file) = operands.get();
             let client = cluster.connection.client(env)?;
             let chunks = chunks(&file).await?;
-            let downgrade = downgrade_for(&client).await;
+            let takes_requests = client.exports_requests().await;
             let damage = Arc::new(OnceLock::new());
-            let chunks = match downgrade.map_err(|error| CommandError::write(&error))? {
-                None => chunks.left_stream(),
-                Some(downgrade) => {
-                    downgraded(chunks, downgrade, Arc::clone(&damage)).right_stream()
-                }
+            let chunks = if takes_requests.map_err(|error| CommandError::write(&error))? {
+                chunks.left_stream()
+            } else {
+                without_requests(chunks, Arc::clone(&damage)).right_stream()
             };
             let imported = match as_new {
                 true => client.import_copy_as_new(&ns, chunks).await,
@@ -121,28 +119,30 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
 }
 
 async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
+    if args.old_format {
+        return Err(CommandError::usage(
+            "--old-format is not supported, since such a file can give counters wrong values: omit it, and import \
+             the file into a cluster of release 0.6.0 or newer",
+        ));
+    }
     let connection = &args.cluster.connection;
     let (ns, target) = args.operands.get();
-    let (mut receiver_takes_extended, mut receiver_takes_requests) = (!args.old_format, true);
+    let mut receiver_takes_requests = true;
     let since = match (args.since, &args.since_of) {
         (None, Some(endpoint)) => {
             let clients = args.other.clients(connection, std::slice::from_ref(endpoint), env)?;
             let other = clients.first().expect("each endpoint has a client");
             let failed = |error| CommandError::failed(other_cluster::error_text(endpoint, &error));
             let vector = other.vector(&ns).await.map_err(failed)?.vector;
-            receiver_takes_extended &= other.has_extended_exports().await.map_err(failed)?;
             receiver_takes_requests = other.exports_requests().await.map_err(failed)?;
             Some(vector)
         }
         (since, _) => since,
     };
     let client: Client = connection.client(env)?;
-    let is_extended = receiver_takes_extended
-        && client.has_extended_exports().await.map_err(|error| CommandError::read(&error))?;
-    let has_requests = is_extended
-        && receiver_takes_requests
+    let has_requests = receiver_takes_requests
         && client.exports_requests().await.map_err(|error| CommandError::read(&error))?;
-    let copy = begin_export(&client, &ns, since.as_deref(), is_extended, has_requests).await;
+    let copy = begin_export(&client, &ns, since.as_deref(), has_requests).await;
     let copy =
         copy.map_err(|error| with_alternative(CommandError::read(&error), &error, "export", &ns))?;
     let bytes = if target == Path::new("-") {
@@ -158,52 +158,32 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         print::note(json!({"bytes": bytes}));
     } else {
         print::note(format!("{bytes} bytes"));
-        if is_extended && args.since_of.is_none() {
-            print::note(
-                "to import it with an older release of `tetrarch`, export it with --old-format",
-            );
-        }
     }
     Ok(())
 }
 
-/// Begins an export, as an extended file with or without idempotency records, or in the format of all releases.
+/// Begins an export, with or without idempotency records.
 pub(super) async fn begin_export(
     client: &Client,
     ns: &str,
     since: Option<&str>,
-    is_extended: bool,
     has_requests: bool,
 ) -> Result<Copy, ClientError> {
     if has_requests {
         client.export_copy_with_requests(ns, since).await
-    } else if is_extended {
+    } else {
         client.export_extended_copy(ns, since).await
-    } else {
-        client.export_copy(ns, since).await
     }
 }
 
-/// Returns the conversion that a file needs for a cluster whose upgrade is not finalized.
-async fn downgrade_for(client: &Client) -> Result<Option<ExportDowngrade>, ClientError> {
-    if client.exports_requests().await? {
-        Ok(None)
-    } else if client.has_extended_exports().await? {
-        Ok(Some(ExportDowngrade::without_requests()))
-    } else {
-        Ok(Some(ExportDowngrade::new(CounterCheck::WhileImported)))
-    }
-}
-
-/// Converts a file for a cluster that cannot decode all of it. A damaged file ends at the damage, which is
+/// Drops the idempotency records, for a cluster that cannot decode them. A damaged file ends at the damage, which is
 /// stored in `damage`. The node then refuses it as cut off, and says whether it has applied a part.
-fn downgraded(
+fn without_requests(
     chunks: impl Stream<Item = std::io::Result<Bytes>>,
-    downgrade: ExportDowngrade,
     damage: Arc<OnceLock<ExportFormatError>>,
 ) -> impl Stream<Item = std::io::Result<Bytes>> {
-    chunks.scan(downgrade, move |downgrade, chunk| {
-        let converted = match chunk.map(|chunk| downgrade.push(&chunk)) {
+    chunks.scan(RequestFilter::default(), move |filter, chunk| {
+        let converted = match chunk.map(|chunk| filter.push(&chunk)) {
             Ok(Ok(converted)) => Some(Ok(converted)),
             Ok(Err(error)) => {
                 damage.get_or_init(|| error);

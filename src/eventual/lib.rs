@@ -13,9 +13,9 @@
 //! the catalog for the list of namespaces. docs/internals/replication.md defines the rules R1 to R12.
 
 mod clock_offsets;
-mod compat;
 pub mod export;
 mod first_sync;
+mod legacy;
 pub mod limits;
 pub mod metrics;
 pub mod shard;

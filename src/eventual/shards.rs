@@ -139,11 +139,6 @@ pub(crate) fn shard_settings(
             Some(_) => AccessMode::ReadOnly,
         },
         replica_state,
-        stores_duplicates: catalog.allows(Feature::RequestsV2),
-        tracks_removals: catalog.allows(Feature::TrackedRemovals),
-        allows_ttls: catalog.allows(Feature::EventualTtls),
-        stores_ttl_lengths: catalog.allows(Feature::TtlLengths),
-        records_resets: catalog.allows(Feature::CounterResets),
         syncs_requests: catalog.allows(Feature::SyncedRequests),
         epoch: catalog.epoch,
     }

@@ -5,7 +5,6 @@
 //! index. They are refused if any is missing: after a gap in the history, a restore, or the start of the lease log.
 //! Relies on: checkpoints (`storage`).
 
-mod lease_lookup;
 pub(crate) mod limits;
 mod relay;
 mod relay_server;
@@ -28,14 +27,13 @@ use tetrarch_model::rows::{
     DATA, ETCD_PARTITION, HISTORY_GAP_KEY, LEASE_LOG_KEY, TOTALS_KEY, kind_rows,
 };
 use tetrarch_model::{GroupId, GroupTotals, NodeId, split_data_key};
-use tetrarch_placement::{Catalog, Feature, RejectionCode};
+use tetrarch_placement::{Catalog, RejectionCode};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_service::access::admission::catalog_behind;
 use tetrarch_service::error::{ErrorKind, ExpiredCursor, ServiceError};
 use tetrarch_service::etcd::deletions::EtcdDeletions;
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::local_groups::LocalGroups;
-use tetrarch_service::replica_read::ttl_states::recorded_ttls;
 use tetrarch_service::replica_read::{read_index, scan_error};
 use tetrarch_service::request::Context;
 use tetrarch_service::{Coordinator, internal};
@@ -127,21 +125,14 @@ impl Jobs {
         // After the changes, so that it knows every gap among them.
         let catalog = Arc::clone(&self.service.newest_routes(context).await?.catalog);
         check_generations(&catalog, group, after)?;
-        let has_lease_log = catalog.allows(Feature::LeaseLog);
-        let ended = recorded_ttls(&found.changes);
-        let now_ms = self.service.env().cluster_time().ms;
         let changes = changed_rows(group, found.changes)?;
-        let mut page = ChangePage { group: group.0, last: found.upto, changes };
+        let page = ChangePage { group: group.0, last: found.upto, changes };
         let groups = Arc::clone(&self.coordinator.groups);
         // These read rows that are not in memory.
         let complete = move || {
             check_no_gap(&*groups, group, after)?;
             check_served(&*groups, &page)?;
-            if has_lease_log {
-                check_lease_log(&*groups, group, after)?;
-            } else {
-                lease_lookup::add_leases(&*groups, &mut page, &ended, now_ms)?;
-            }
+            check_lease_log(&*groups, group, after)?;
             Ok(page)
         };
         self.service.env().tasks.blocking(complete).await

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use tetrarch_model::floor::{FLOOR_MAX, floor_above, short_floor_above};
+use tetrarch_placement::Catalog;
 use tetrarch_placement::restore::{RestoreCommand, RestoreTarget};
-use tetrarch_placement::{Catalog, Feature};
 use tetrarch_service::error::{ErrorKind, ServiceError};
 
 /// The floors of a restore.
@@ -17,8 +17,8 @@ pub(crate) struct Floors {
 
 impl Floors {
     /// Chooses the floors of a restore that begins now. `above` is the highest revision or fencing token that its
-    /// backups know of. Only a namespace with a number of its own in `etcd_above` can get a short floor: the copy of
-    /// release 0.3.0 relies on the other kind.
+    /// backups know of. Only a namespace with a number of its own in `etcd_above` can get a short floor: the backups
+    /// of release 0.3.0 have none.
     pub(crate) fn choose(
         catalog: &Catalog,
         targets: &BTreeMap<String, RestoreTarget>,
@@ -30,10 +30,7 @@ impl Floors {
             let own = etcd_above.get(name).copied();
             let known = catalog.etcd_floor_of_name(name).max(own.unwrap_or(0));
             above = above.max(known);
-            if own.is_some()
-                && target.layout.is_unpartitioned_etcd()
-                && catalog.allows(Feature::ShortFloors)
-            {
+            if own.is_some() && target.layout.is_unpartitioned_etcd() {
                 short.extend(short_floor_above(known, wall_ms).map(|floor| (name.clone(), floor)));
             }
         }
@@ -62,18 +59,20 @@ mod tests {
     use tetrarch_model::floor::{FLOOR_MARGIN, SHORT_REVISION_MAX, short_floor_at};
     use tetrarch_model::{ClusterId, Incarnation, NodeId};
     use tetrarch_placement::restore::RestoreSource;
-    use tetrarch_placement::{CatalogCommand, CatalogReply, Mode, NamespaceLimits};
+    use tetrarch_placement::{
+        CatalogCommand, CatalogReply, Mode, NamespaceLimits, SERVING_FORMAT_MIN,
+    };
 
     use super::*;
     use tetrarch_placement::Layout;
 
     const NOW_MS: u64 = 1_800_000_000_000;
 
-    fn founded(format: u64) -> Catalog {
+    fn founded() -> Catalog {
         let (mut catalog, cluster) = (Catalog::default(), ClusterId(1));
         let nodes = vec![(NodeId(1), "node-1:7001".to_owned(), Incarnation(1))];
         catalog.apply(&CatalogCommand::FoundInFormat {
-            format,
+            format: SERVING_FORMAT_MIN,
             cluster,
             nodes,
             groups: 1,
@@ -112,21 +111,20 @@ mod tests {
     }
 
     #[test]
-    fn a_floor_is_short_if_nodes_client_layout_and_source_allow_it() {
-        assert_eq!(restore(&mut founded(4), Layout::Etcd, Some(9), NOW_MS), short_floor_at(NOW_MS));
-        for (format, layout, own) in [
-            (3, Layout::Etcd, Some(9)),
-            (4, Layout::Etcd, None),
-            (4, Layout::Kubernetes, Some(9)),
-            (4, Layout::Etcd, Some(NOW_MS * 999)),
+    fn a_floor_is_short_if_client_layout_and_source_allow_it() {
+        assert_eq!(restore(&mut founded(), Layout::Etcd, Some(9), NOW_MS), short_floor_at(NOW_MS));
+        for (layout, own) in [
+            (Layout::Etcd, None),
+            (Layout::Kubernetes, Some(9)),
+            (Layout::Etcd, Some(NOW_MS * 999)),
         ] {
-            assert_eq!(restore(&mut founded(format), layout, own, NOW_MS), NOW_MS * 1_000);
+            assert_eq!(restore(&mut founded(), layout, own, NOW_MS), NOW_MS * 1_000);
         }
     }
 
     #[test]
     fn a_deleted_namespace_of_the_layout_kubernetes_is_exceeded() {
-        let mut catalog = founded(4);
+        let mut catalog = founded();
         restore(&mut catalog, Layout::Kubernetes, None, NOW_MS);
         // Its revisions follow the clock also if it was never restored.
         catalog.floors.clear();
@@ -137,7 +135,7 @@ mod tests {
     #[test]
     fn a_replaced_or_deleted_namespace_is_exceeded_whatever_the_clock() {
         for (is_deleted, own) in [(false, Some(9)), (true, Some(9)), (false, None), (true, None)] {
-            let mut catalog = founded(4);
+            let mut catalog = founded();
             let first = restore(&mut catalog, Layout::Etcd, own, NOW_MS);
             if is_deleted {
                 catalog.apply(&CatalogCommand::DeleteNamespace { name: "n".to_owned() });

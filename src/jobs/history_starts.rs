@@ -15,7 +15,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use self::limits::{HISTORY_STARTS_ATTEMPT_MAX, HISTORY_STARTS_TICK};
 use crate::Jobs;
 use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
+use tetrarch_placement::{Catalog, CatalogCommand, ReshardCommand};
 use tetrarch_runtime::limits::AGREED_CLOCKS_SPREAD_MS;
 use tetrarch_runtime::{ClusterTime, CollectBTree, boxed};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
@@ -51,10 +51,8 @@ impl Jobs {
             let are_ended = except.is_empty() && has_all;
             let asked = match catalog.lacks_last_unmarked() {
                 true if are_ended => fenced.into_keys().collect(),
-                false if catalog.allows(Feature::VersionDetails) => {
-                    groups_to_erase(catalog, &except)
-                }
-                _ => Vec::new(),
+                true => Vec::new(),
+                false => groups_to_erase(catalog, &except),
             };
             let indexes = self.service.indexes(&asked, &self.history_starts_context()).await?;
             // Of clocks that disagree, the latest one is the safe choice.
@@ -106,7 +104,6 @@ impl Jobs {
 fn command_due(catalog: &Catalog, time: ClusterTime) -> Option<CatalogCommand> {
     if let Some(now_ms) = time.majority_ms()
         && catalog.has_time_after(now_ms.saturating_add(AGREED_CLOCKS_SPREAD_MS))
-        && catalog.allows(Feature::HistoryGenerations)
     {
         return Some(CatalogCommand::RepairTimes { epoch: catalog.epoch, now_ms });
     }
@@ -139,7 +136,7 @@ fn groups_to_erase(catalog: &Catalog, except: &BTreeSet<NamespaceId>) -> Vec<Gro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tetrarch_placement::{Layout, NamespaceEntry};
+    use tetrarch_placement::{Layout, NamespaceEntry, SERVING_FORMAT_MIN};
     use tetrarch_service::testing::World;
 
     #[tokio::test(start_paused = true)]
@@ -151,7 +148,10 @@ mod tests {
             catalog.namespaces.insert("ordered".to_owned(), entry);
             catalog.next_namespace = NamespaceId(id.0 + 1);
             catalog.finalized_format = 3;
-            catalog.apply(&CatalogCommand::Finalize { format: 4 }).epoch().unwrap();
+            catalog
+                .apply(&CatalogCommand::Finalize { format: SERVING_FORMAT_MIN })
+                .epoch()
+                .unwrap();
         });
         let service = Jobs::new(world.service(1, true));
         let catalog = || world.catalog.borrow().clone().unwrap();

@@ -1,6 +1,4 @@
 //! Answers the requests of other nodes for mode switches and for the reads of backups.
-//!
-//! `docs/internals/peer-protocol.md` says what older releases do with each channel.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,8 +21,7 @@ pub(crate) const SWITCH_FREEZE: CallChannel<FreezeRequest, FreezeReply> =
 pub(crate) const SWITCH_PROGRESS: CallChannel<u64, Progress> =
     CallChannel::new(19, Data, Encoding::tagged::<1>(), Encoding::POSTCARD_EXACT);
 
-/// A request of that driver for the page of a replica's idempotency records after a hash. Needs catalog
-/// format 3.
+/// A request of that driver for the page of a replica's idempotency records after a hash.
 pub(crate) const SWITCH_RECORDS: CallChannel<(NamespaceId, Option<u64>), RecordPage> =
     CallChannel::new(19, Data, Encoding::tagged::<2>(), Encoding::POSTCARD_EXACT);
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::legacy;
 use super::numbers::{NewStart, short_number_above};
 use super::plan::highest_floor;
 use super::salvage::{GroupRows, invalid};
@@ -15,7 +16,7 @@ use tetrarch_model::etcd::rows::partition_of_row;
 use tetrarch_model::etcd::{Partition, PartitionId, deleting_partitions};
 use tetrarch_model::floor::is_short_floor;
 use tetrarch_model::{Effect, NamespaceId, NamespaceUsage, rows};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::StorageError;
 
@@ -41,8 +42,7 @@ pub(super) fn short_floors(
     counters: &BTreeMap<NamespaceId, u64>,
     wall_ms: u64,
 ) -> BTreeMap<NamespaceId, u64> {
-    // Otherwise release 0.3.0 may have restored or recovered them since, with a floor of the other kind.
-    let is_safe = old.allows(Feature::ShortFloors);
+    let is_safe = legacy::allows_short_floors(old);
     let entries = old.entries().filter(|entry| is_safe && entry.layout.is_unpartitioned_etcd());
     let floors = entries.filter_map(|entry| {
         let known = old.floor_of(entry.id).max(counters.get(&entry.id).copied().unwrap_or(0));

@@ -16,6 +16,7 @@ mod etcd;
 mod homes;
 mod inspect;
 mod keys;
+mod legacy;
 mod loss;
 mod numbers;
 mod owner;

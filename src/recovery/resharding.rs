@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::RecoveryError;
+use super::legacy;
 use super::salvage::{GroupRows, invalid};
 use super::source::Source;
 use super::survivor::Survivor;
@@ -170,10 +171,9 @@ pub(super) fn refill(
     let locate = |id, key: &[u8]| {
         layouts.get(&id).map(|layout| (slot_of(id, *layout, key), layout.is_ordered()))
     };
-    let allows_records_v3 = catalog.allows(tetrarch_placement::Feature::RecordsV3);
+    let allows_records_v3 = legacy::copies_outcomes(catalog);
     // No lease clock runs during a recovery.
-    let copy_clock =
-        catalog.allows(tetrarch_placement::Feature::TtlIndex).then_some::<&dyn Fn() -> u64>(&|| 0);
+    let copy_clock = legacy::has_ttl_index(catalog).then_some::<&dyn Fn() -> u64>(&|| 0);
     let exporter = Exporter { view: &parent, locate: &locate, allows_records_v3, copy_clock };
     let mut sequence = 0;
     let mut import = |rows: Vec<MovedRow>, summary: Option<Summary>| {

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tetrarch::model::eventual::{
-    Cell, Dot, FieldChange, FieldEdit, FieldKind, KeyChange, KeyWrite, Member, Members, Op, Vector,
+    Cell, Dot, FieldChange, FieldEdit, FieldKind, KeyChange, KeyWrite, Member, Members, Op, OpKind,
+    Vector,
 };
 
 use super::counters::Writes;
@@ -143,7 +144,7 @@ impl Chain {
     fn transfer(&mut self, from: usize, to: usize, is_import: bool) {
         let mut source = self.replicas[from].state.clone();
         if is_import && self.has_old_tools && self.rng.bool() {
-            if !downgrade(&mut source) {
+            if !source.drop_reset_records() {
                 return;
             }
             self.old_imports += 1;
@@ -192,7 +193,7 @@ impl Chain {
         self.replicate(cluster);
         for at in self.staying(cluster) {
             let ops = self.replicas[at].remove_markers(self.now);
-            self.reclaimed += ops.iter().filter(|op| !op.has_reset()).count() as u64;
+            self.reclaimed += ops.iter().filter(|op| !puts_record(op)).count() as u64;
         }
     }
 
@@ -252,22 +253,15 @@ impl Chain {
     }
 }
 
+/// Returns whether an operation puts the record of a reset.
+fn puts_record(op: &Op) -> bool {
+    let OpKind::Write { changes, .. } = &op.kind else { return false };
+    changes.iter().filter_map(|change| change.put.as_ref()).any(|put| put.content.reset().is_some())
+}
+
 fn counter_of(state: &State, key: &[u8]) -> Cell {
     let counter = state.fields(key).into_iter().find(|(field, _)| field.kind == FieldKind::Counter);
     counter.map(|(_, cell)| cell).unwrap_or_default()
-}
-
-/// Converts a state as an export in the old format does. Returns `false` if that export is refused.
-fn downgrade(state: &mut State) -> bool {
-    if !state.cells.values().flat_map(BTreeMap::values).all(Cell::can_downgrade) {
-        return false;
-    }
-    state.ops.iter_mut().for_each(Op::downgrade);
-    for fields in state.cells.values_mut() {
-        fields.values_mut().for_each(Cell::downgrade);
-        fields.retain(|_, cell| *cell != Cell::default());
-    }
-    true
 }
 
 /// Prepares the rows of an import as a shard does.

@@ -77,8 +77,8 @@ impl BrokenRule {
         }
     }
 
-    /// Returns whether a history tracks removals. The others are those of a cluster whose upgrade is
-    /// not finalized.
+    /// Returns whether a history tracks removals. The others are those of old logs, and of shards that have too
+    /// many markers.
     pub const fn tracks_removals(self, seed: u64) -> bool {
         matches!(self, Self::Nothing | Self::HoldsEarly) && !seed.is_multiple_of(4)
     }

@@ -19,7 +19,7 @@ use crate::limits::{
 use crate::shard::types::{SnapshotPage, SyncHeads};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::codec::{self, CodecError, DecodeBudget, Shortage};
-use tetrarch_model::eventual::{Actor, Cell, DataType, KeyedRequest, Op, Record, Vector};
+use tetrarch_model::eventual::{Actor, DataType, KeyedRequest, Op, Record, Vector};
 
 /// The format version that this release writes.
 pub const COPY_VERSION: u8 = 1;
@@ -77,70 +77,6 @@ pub(crate) enum ExportSection {
     End,
 }
 
-impl ExportSection {
-    /// Returns whether it has a value with a deadline, which release 0.3.0 cannot decode.
-    pub(super) fn has_deadline(&self) -> bool {
-        match self {
-            Self::Ops(ops) => ops.iter().any(Op::has_deadline),
-            Self::Page(page) => {
-                let versions = page.entries.iter().flat_map(|(_, _, cell)| {
-                    cell.live.values().chain(cell.removed_unseen.values().map(|mark| &mark.version))
-                });
-                let lost = page.lost.iter().filter_map(|lost| lost.content.as_ref());
-                versions.map(|it| &it.content).chain(lost).any(|it| it.deadline_ms().is_some())
-            }
-            Self::Head(_) | Self::Requests(_) | Self::End => false,
-        }
-    }
-
-    /// Returns whether it has the record of a counter's reset, which release 0.5.0 cannot decode.
-    pub(super) fn has_reset(&self) -> bool {
-        match self {
-            Self::Ops(ops) => ops.iter().any(Op::has_reset),
-            Self::Page(page) => {
-                page.entries.iter().any(|(_, _, cell)| cell.resets().next().is_some())
-            }
-            Self::Head(_) | Self::Requests(_) | Self::End => false,
-        }
-    }
-
-    /// Drops the lengths of TTLs and the records of counter resets, which release 0.5.0 cannot decode.
-    pub(super) fn downgrade(&mut self) {
-        match self {
-            Self::Ops(ops) => ops.iter_mut().for_each(Op::downgrade),
-            Self::Page(page) => page.downgrade(),
-            Self::Head(_) | Self::Requests(_) | Self::End => {}
-        }
-    }
-}
-
-/// Fails if a counter needs a record that a downgrade drops.
-pub(super) fn check_downgrade(key: &[u8], cell: &Cell) -> Result<(), ExportFormatError> {
-    if cell.can_downgrade() {
-        return Ok(());
-    }
-    Err(ExportFormatError::needs_reset(key))
-}
-
-impl SnapshotPage {
-    /// Fails if [`Self::downgrade`] could change the value of a counter.
-    pub(super) fn check_downgrade(&self) -> Result<(), ExportFormatError> {
-        self.entries.iter().try_for_each(|(key, _, cell)| check_downgrade(key, cell))
-    }
-
-    /// Converts all cells and lost values to what release 0.5.0 can decode.
-    pub(super) fn downgrade(&mut self) {
-        for (_, _, cell) in &mut self.entries {
-            cell.downgrade();
-        }
-        self.entries
-            .retain(|(_, _, cell)| !cell.live.is_empty() || !cell.removed_unseen.is_empty());
-        for content in self.lost.iter_mut().filter_map(|lost| lost.content.as_mut()) {
-            content.omit_ttl_length();
-        }
-    }
-}
-
 /// Why an export file cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportFormatError {
@@ -156,25 +92,12 @@ pub enum ExportFormatError {
     /// The decoded form of a section is larger than allowed.
     #[error("a section of it needs more than {SECTION_DECODED_BYTES_MAX} bytes of memory")]
     NeedsMemory,
-    /// It cannot be converted for an older cluster, since a counter of this key depends on the record of a reset.
-    #[error(
-        "a counter in the key {0:?} was deleted during an addition or replaced by an integer, and could get a wrong \
-         value in the old format: upgrade and finalize the receiving cluster, and restore again or import a new \
-         export. Or copy the values with `tetrarch kv export` and `tetrarch kv import`"
-    )]
-    NeedsReset(String),
     /// It ends too early.
     #[error("its end is missing: it was cut off")]
     Cut,
     /// A section is undamaged, but this release does not know its format.
     #[error(transparent)]
     Unknown(#[from] CodecError),
-}
-
-impl ExportFormatError {
-    pub(super) fn needs_reset(key: &[u8]) -> Self {
-        Self::NeedsReset(String::from_utf8_lossy(key).into_owned())
-    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -18,27 +18,27 @@
 //! once.
 //!
 //! Relies on the writer being a replica of a namespace of the same type, and on actors being unique
-//! across clusters and namespaces. `naming` deals with those of older releases, which are not.
+//! across clusters and namespaces. `legacy` deals with those of older releases, which are not.
 
 mod checks;
 mod contents;
-mod downgrade;
 mod forgotten;
 pub(crate) mod format;
 mod offline;
 mod reader;
+mod request_filter;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use crate::compat::export_naming::MergedSources;
-pub use crate::compat::export_naming::{ImportOptions, NameConflict};
+pub(crate) use crate::legacy::export_naming::MergedSources;
+pub use crate::legacy::export_naming::{ImportOptions, NameConflict};
 pub use checks::ImportRules;
 pub use contents::{ExportCheck, ExportContents};
-pub use downgrade::{CounterCheck, ExportDowngrade};
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
 pub use reader::{
     ImportClient, ImportError, ImportErrorKind, ImportSummary, import, import_within,
 };
+pub use request_filter::RequestFilter;
 pub use writer::{ExportRequest, NamespaceExport};

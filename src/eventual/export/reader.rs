@@ -17,7 +17,7 @@ use super::forgotten::revived_counters;
 use super::format::{
     ExportFormatError, ExportHeader, ExportReader, ExportSection, Frame, NamespaceOrigin,
 };
-use crate::compat::export_naming::{self, ImportOptions, NameConflict};
+use crate::legacy::export_naming::{self, ImportOptions, NameConflict};
 use crate::limits::{
     EXPORT_RATE_MIN, EXPORT_STALL_MAX, EXPORT_TURN_MAX, SECTION_DECODED_BYTES_FIRST,
     SECTION_DECODED_BYTES_MAX,
@@ -68,17 +68,6 @@ pub enum ImportErrorKind {
         /// The type of the namespace.
         ours: DataType,
     },
-    /// Some nodes of this cluster may not know values with a TTL.
-    #[error(
-        "it has keys with a ttl, which need a finalized upgrade here: run `tetrarch cluster finalize`"
-    )]
-    TtlNotFinalized,
-    /// Some nodes of this cluster may not know the records of counter resets.
-    #[error(
-        "it has deletes of counters, which need a finalized upgrade here: run `tetrarch cluster finalize`, or use the \
-         `tetrarch` of this node's release, which converts the file"
-    )]
-    ResetNotFinalized,
     /// A merge would drop or double writes.
     #[error(transparent)]
     Names(#[from] NameConflict),
@@ -321,21 +310,12 @@ impl Importer<'_> {
 
     async fn part(
         &mut self,
-        mut section: ExportSection,
+        section: ExportSection,
         rules: ImportRules,
     ) -> Result<(), ImportErrorKind> {
         const ORDER: ImportErrorKind =
             ImportErrorKind::Damaged(ExportFormatError::Broken("its sections are out of order"));
         let shard = &self.sync.shard;
-        if !shard.settings().allows_ttls && section.has_deadline() {
-            return Err(ImportErrorKind::TtlNotFinalized);
-        }
-        if !shard.settings().records_resets && section.has_reset() {
-            return Err(ImportErrorKind::ResetNotFinalized);
-        }
-        if !shard.settings().stores_ttl_lengths {
-            section.downgrade();
-        }
         if let Some(head) = self.undecided.take() {
             let sources = &self.sync.merged_sources;
             let naming =

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::ExportDowngrade;
+use super::RequestFilter;
 use super::format::{
     COPY_VERSION, ExportFormatError, ExportHeader, ExportReader, ExportSection, ExportWriter,
     NamespaceOrigin,
@@ -157,5 +157,5 @@ fn conversion_for_release_0_6_leaves_out_only_the_records() {
         sections.push(writer.end());
         sections.concat()
     };
-    assert_eq!(ExportDowngrade::without_requests().push(&file(true)).unwrap(), file(false));
+    assert_eq!(RequestFilter::default().push(&file(true)).unwrap(), file(false));
 }

@@ -15,14 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{ExportHeader, ExportWriter, NamespaceOrigin, START};
-use crate::compat::export_naming::proven_since;
-use crate::decode_op;
+use crate::legacy::export_naming::proven_since;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
 use crate::shard::request_sync::RequestPage;
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage, SyncHeads};
 use crate::stream::limits::STREAM_BATCH_BYTES;
-use tetrarch_model::eventual::{Dot, Head, Vector, encode_op, rows};
+use tetrarch_model::eventual::{Head, Vector, rows};
 use tetrarch_storage::state::CheckpointRows;
 
 /// What an export file is to contain.
@@ -30,8 +29,6 @@ use tetrarch_storage::state::CheckpointRows;
 pub struct ExportRequest {
     /// What the receiver has already.
     pub since: Vector,
-    /// Whether the file has the lengths of TTLs and the records of counter resets. Releases up to 0.5.0 cannot read these.
-    pub is_extended: bool,
     /// Whether a file of rows has the idempotency records of its writes. Release 0.6.0 cannot read these.
     pub has_requests: bool,
 }
@@ -40,7 +37,6 @@ pub struct ExportRequest {
 pub struct NamespaceExport {
     shard: Shard,
     since: Vector,
-    is_extended: bool,
     has_requests: bool,
     vector: Vector,
     /// Bytes that are encoded and not yet returned.
@@ -110,7 +106,7 @@ impl NamespaceExport {
         request: ExportRequest,
         may_use_log: bool,
     ) -> Self {
-        let ExportRequest { since, is_extended, has_requests } = request;
+        let ExportRequest { since, has_requests } = request;
         let since = proven_since(&shard, since);
         let vector = (*shard.vector()).clone();
         let head = ExportHeader {
@@ -135,7 +131,7 @@ impl NamespaceExport {
             }
             None => RemainingExport::AllRows { head: Box::new(head) },
         };
-        Self { shard, since, is_extended, has_requests, vector, ready, remaining: Some(remaining) }
+        Self { shard, since, has_requests, vector, ready, remaining: Some(remaining) }
     }
 
     /// Returns what a replica has, at least, after it has imported the whole file.
@@ -156,8 +152,7 @@ impl NamespaceExport {
     ///
     /// # Errors
     ///
-    /// When the log or the rows cannot be read, or a counter needs an extended file. The file
-    /// then has no end section.
+    /// When the log or the rows cannot be read. The file then has no end section.
     pub async fn next(&mut self) -> Result<Option<Bytes>, LogUnavailable> {
         if let Some(ready) = self.ready.pop_front() {
             return Ok(Some(ready));
@@ -213,11 +208,7 @@ impl NamespaceExport {
         from: Option<Bytes>,
     ) -> Result<(), ReadError> {
         let read = Arc::clone(&rows);
-        let mut page = self.shard.tasks().blocking(move || read.page(from)).await?;
-        if !self.is_extended {
-            page.check_downgrade().map_err(|error| ReadError { reason: error.to_string() })?;
-            page.downgrade();
-        }
+        let page = self.shard.tasks().blocking(move || read.page(from)).await?;
         let next = page.to.clone();
         self.ready.push_back(writer.page(page));
         self.remaining = Some(match next {
@@ -228,22 +219,6 @@ impl NamespaceExport {
         Ok(())
     }
 
-    /// Returns whether the file has an operation. One that is not extended ends at its vector: only up to there is it
-    /// known that no counter needs the record of a reset.
-    fn includes(&self, dot: Dot) -> bool {
-        !self.since.covers(dot) && (self.is_extended || self.vector.covers(dot))
-    }
-
-    /// Returns a record of the log as the file has it.
-    fn exported(&self, record: Bytes) -> Result<Bytes, ReadError> {
-        if self.is_extended {
-            return Ok(record);
-        }
-        let mut op = decode_op(&record)?;
-        op.downgrade();
-        Ok(encode_op(&op))
-    }
-
     /// Returns the next operations that the receiver lacks, and the log index at which to continue.
     async fn read(&self, mut from: u64, to: u64) -> Result<(Vec<Bytes>, u64), LogUnavailable> {
         loop {
@@ -252,8 +227,8 @@ impl NamespaceExport {
                 return Err(LogUnavailable::Trimmed);
             }
             let next = part.next;
-            let lacking = part.ops.into_iter().filter(|op| self.includes(op.dot));
-            let ops = lacking.map(|op| self.exported(op.bytes)).collect::<Result<Vec<_>, _>>()?;
+            let lacking = part.ops.into_iter().filter(|op| !self.since.covers(op.dot));
+            let ops: Vec<Bytes> = lacking.map(|op| op.bytes).collect();
             // An empty result means that nothing is left.
             if !ops.is_empty() || next > to {
                 return Ok((ops, next));

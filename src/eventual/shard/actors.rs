@@ -30,7 +30,7 @@ pub(crate) fn latest_actor(vector: &Vector, member: Member) -> Option<Actor> {
 /// Returns a new run of the same data directory, which no namespace has heard of. That holds for an
 /// old copy of the directory too, whatever its clock says.
 ///
-/// The run is higher than all that the vector has, as releases up to 0.3.0 require, by a random
+/// The run is higher than all that the vector has, so that the highest is the latest, by a random
 /// step. That is one of 2^26 at first, and one of 2^23 after 100 runs: the steps shrink so that the
 /// numbers last for millions of runs.
 pub(crate) fn next_actor(vector: &Vector, actor: Actor, env: &Env) -> Actor {

@@ -34,8 +34,6 @@ pub struct ShardStats {
     pub marks: u64,
     /// Open markers of removals that are not recorded as lost.
     pub open_removals: u64,
-    /// Counters with the record of a reset that an export in the old format must not drop.
-    pub extended_counters: u64,
     /// Writes to registers that the visible values do not build on.
     pub without_effect: u64,
     /// Recorded losses.
@@ -63,7 +61,6 @@ impl ShardStats {
             siblings: u64::from(is_register && cell.live.len() > 1),
             marks: cell.removed_unseen.iter().filter(|(dot, mark)| mark.by != **dot).count() as u64,
             open_removals: 0,
-            extended_counters: u64::from(!cell.can_downgrade()),
             expiring: u64::from(cell.has_deadline()),
             without_effect: if is_register { cell.without_effect() } else { 0 },
             lost: 0,
@@ -80,7 +77,6 @@ impl ShardStats {
         self.expiring = f(self.expiring, other.expiring);
         self.marks = f(self.marks, other.marks);
         self.open_removals = f(self.open_removals, other.open_removals);
-        self.extended_counters = f(self.extended_counters, other.extended_counters);
         self.without_effect = f(self.without_effect, other.without_effect);
         self.lost = f(self.lost, other.lost);
         self.loss_record_bytes = f(self.loss_record_bytes, other.loss_record_bytes);

@@ -41,9 +41,6 @@ impl WriteBatch {
             return Ok(());
         }
         self.duplicates += 1;
-        if !self.retention.stores_duplicates {
-            return Ok(());
-        }
         writes.sort_unstable();
         let hlc = request.executions().map(|execution| execution.hlc).fold(first.hlc, Ord::min);
         let found = Duplicate { key: request.key.clone(), writes, hlc };

@@ -159,9 +159,6 @@ impl ShardInner {
         let KeyChange::PutWithTtl { ttl, .. } = &write.change else {
             return Ok(if write.context.is_some() { self.expiry_time_ms() } else { 0 });
         };
-        if !self.settings.read().allows_ttls {
-            return Err(WriteError::TtlNotFinalized);
-        }
         let earliest = |age_max| self.peer_times(age_max).0.into_iter().min();
         let compared_ms = earliest(CLOCK_SAMPLE_KEPT).or_else(|| earliest(Duration::MAX));
         let now_ms = self.expiry_time_ms();

@@ -42,8 +42,6 @@ pub(crate) struct Retention {
     removed: Arc<BTreeSet<Member>>,
     /// Whether some requests with duplicates still have to be checked for a take-back.
     pub(crate) has_unchecked_duplicates: bool,
-    /// Whether duplicates get rows.
-    pub(crate) stores_duplicates: bool,
 }
 
 impl Retention {
@@ -94,7 +92,7 @@ impl ShardInner {
     /// Returns what decides now which records are kept.
     pub(crate) fn retention(&self) -> Retention {
         let settings = self.settings.read();
-        let (nodes, stores_duplicates) = (Arc::clone(&settings.nodes), settings.stores_duplicates);
+        let nodes = Arc::clone(&settings.nodes);
         let removed = Arc::clone(&settings.removed);
         drop(settings);
         let (live, now) = (self.live.read(), self.env.clock.now());
@@ -105,7 +103,6 @@ impl ShardInner {
             nodes: Some(nodes),
             removed,
             has_unchecked_duplicates: false,
-            stores_duplicates,
         }
     }
 }

@@ -294,9 +294,7 @@ impl ShardWorker {
         let can_confirm = self.confirmed_members == Some(settings.members.version);
         OpOrigin {
             observed: ack.filter(|_| can_confirm).map(|ack| &ack.vector),
-            tracks_removals: settings.tracks_removals,
-            stores_ttl_lengths: settings.stores_ttl_lengths,
-            records_resets: settings.records_resets,
+            tracks_removals: true,
             is_syncing: batch.writes.is_syncing(),
             ..OpOrigin::new(actor, &head.vector)
         }

@@ -155,7 +155,7 @@ impl WriteBatch {
     /// outranked.
     fn record_loss(&mut self, lost: &LostRecord) -> Result<(), ReadError> {
         let LostRecord { key, field, dot, .. } = lost;
-        // A cluster of release 0.3.0 takes an open marker among imported rows for a loss.
+        // Rows of release 0.3.0 may record an open marker, which it had imported, as a loss.
         if lost.by == *dot {
             return Ok(());
         }

@@ -95,17 +95,7 @@ pub struct ShardSettings {
     pub access_mode: AccessMode,
     /// What clients may do, as far as this node is concerned.
     pub replica_state: ReplicaState,
-    /// Whether the catalog allows the rows of duplicate writes, which release 0.2.0 does not know.
-    pub stores_duplicates: bool,
-    /// Whether the catalog allows the markers of removals, which release 0.3.0 does not make.
-    pub tracks_removals: bool,
-    /// Whether the catalog allows values with a deadline, which release 0.3.0 cannot decode.
-    pub allows_ttls: bool,
-    /// Whether the catalog allows values with the length of their TTL, which release 0.5.0 cannot decode.
-    pub stores_ttl_lengths: bool,
-    /// Whether it allows the records of counter resets, which that release cannot decode either.
-    pub records_resets: bool,
-    /// Whether it allows idempotency records in state syncs, which release 0.6.0 cannot decode.
+    /// Whether the catalog allows idempotency records in state syncs, which release 0.6.0 cannot decode.
     pub syncs_requests: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,

@@ -43,7 +43,7 @@ impl OfflineShard {
     ) -> Result<Self, ReadError> {
         let group = crate::storage_group_id(namespace);
         let shard_rows = ShardRows { state: state.clone(), group, data_type, member };
-        replay(&shard_rows, log, false)?;
+        replay(&shard_rows, log)?;
         Ok(Self(shard_rows))
     }
 

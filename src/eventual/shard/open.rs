@@ -79,7 +79,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
     } = shard_config;
     let group = crate::storage_group_id(namespace);
     let shard_rows = ShardRows { state, group, data_type, member };
-    let index = replay(&shard_rows, &log, settings.stores_duplicates)?;
+    let index = replay(&shard_rows, &log)?;
     let (head, local_head) = load_heads(&shard_rows)?;
     let log_start = log_start(&log, &shard_rows, &local_head)?;
     let (actor, last) = actors(&shard_rows, &head, &local_head, &env);
@@ -182,11 +182,7 @@ pub(crate) fn load_heads(shard_rows: &ShardRows) -> Result<(Head, LocalHead), Re
 }
 
 /// Applies the log entries that the rows lack; returns the index of the last entry.
-pub(super) fn replay(
-    shard_rows: &ShardRows,
-    log: &impl ShardLog,
-    stores_duplicates: bool,
-) -> Result<u64, ReadError> {
+pub(super) fn replay(shard_rows: &ShardRows, log: &impl ShardLog) -> Result<u64, ReadError> {
     let found = log.group_state(shard_rows.group);
     let purged = found.purged.as_ref().map_or(0, |mark| mark.index);
     let applied = shard_rows.state.applied(shard_rows.group).map_or(0, |applied| applied.index);
@@ -209,7 +205,6 @@ pub(super) fn replay(
                 WriteBatch::new(shard_rows.clone(), head, local_head)
             }
         };
-        folding.retention.stores_duplicates = stores_duplicates;
         for entry in &entries {
             if let Some(record) = pieces.take(Record::decode(&entry.bytes)?)? {
                 folding.apply(&record)?;

@@ -106,11 +106,6 @@ pub enum WriteError {
     /// The namespace is being switched to the other mode.
     #[error("the namespace is being switched to the other mode; retry when the switch is done")]
     Switching,
-    /// Some nodes may not know values with a TTL.
-    #[error(
-        "a ttl in an eventual namespace needs a finalized upgrade: run `tetrarch cluster finalize`"
-    )]
-    TtlNotFinalized,
     /// The other nodes would remove the value long before its TTL is over.
     #[error(
         "the clock of this node is at least {behind_ms} ms behind those of the others, so the key would expire \

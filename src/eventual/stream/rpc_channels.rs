@@ -41,11 +41,7 @@ fn encode_state((digest, status): &(ReplicaDigest, ReplicaStatus)) -> Bytes {
 
 fn decode_state(bytes: &Bytes) -> Result<(ReplicaDigest, ReplicaStatus), CodecError> {
     let (digest, rest) = codec::decode("digest of a replica", bytes)?;
-    let status = match rest.is_empty() {
-        // Release 0.1.0 does not know incomplete replicas.
-        true => ReplicaStatus { is_complete: true, epoch: Some(u64::MAX), cells: 0 },
-        false => codec::decode("status of a replica", &rest)?.0,
-    };
+    let (status, _) = codec::decode("status of a replica", &rest)?;
     Ok((digest, status))
 }
 

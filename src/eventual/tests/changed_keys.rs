@@ -132,7 +132,8 @@ async fn move_waits_for_what_was_shown_and_repeats_nothing() {
 #[tokio::test(start_paused = true)]
 async fn move_is_refused_if_a_sync_has_passed_over_what_was_shown() {
     let [a, b] = [1, 2].map(|node| TestNode::new(node, DataType::Lww, 2).open());
-    a.shard.set_settings(ShardSettings { tracks_removals: false, ..settings(2) });
+    // Beyond this limit a deletion leaves no marker.
+    a.shard.inner.live.write().digests.stats.open_removals = crate::limits::OPEN_REMOVALS_MAX;
     a.put(&key(0), "value").await;
     let mut mirror = Mirror::of(&a);
     a.write(&key(0), KeyChange::Delete).await.unwrap();

@@ -273,16 +273,12 @@ async fn put_keeps_a_deadline_only_on_request_and_until_it_passes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ttl_needs_a_register_and_a_finalized_upgrade() {
+async fn ttl_needs_a_register() {
     for data_type in [DataType::Counter, DataType::Set, DataType::Map] {
         let replica = TestNode::new(1, data_type, 1).open();
         let refused = replica.write("k", put_of("{}", Ttl::of_ms(1_000))).await.unwrap_err();
         assert!(matches!(refused, WriteError::Refused(OpRejection::Unsupported { .. })));
     }
-    let replica = TestNode::new(1, DataType::Lww, 1).open();
-    replica.shard.set_settings(ShardSettings { allows_ttls: false, ..settings(1) });
-    let refused = replica.write("k", put_of("v", Ttl::of_ms(1_000))).await.unwrap_err();
-    assert_eq!(refused, WriteError::TtlNotFinalized);
 }
 
 /// Lets so many keys expire, in rounds that need two steps each.

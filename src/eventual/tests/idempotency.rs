@@ -147,17 +147,6 @@ async fn reuse_of_an_expired_key_is_no_duplicate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn duplicate_has_no_row_before_the_upgrade_is_finalized() {
-    let replicas = counters(2);
-    replicas[0].shard.set_settings(ShardSettings { stores_duplicates: false, ..settings(2) });
-    replicas[0].add(1).await;
-    replicas[1].add(1).await;
-    heal(&replicas).await;
-    assert_eq!(replicas[0].duplicates().await.len(), 0);
-    assert_eq!(replicas[0].shard.inner.counts.duplicates.load(Ordering::Relaxed), 1);
-}
-
-#[tokio::test(start_paused = true)]
 async fn duplicates_are_bounded_and_come_in_pages() {
     use crate::shard::rows::{DUPLICATE_COUNT_KEY, IdempotencyRow, all_duplicates};
     use crate::shard::write_batch::WriteBatch;

@@ -87,13 +87,12 @@ async fn limit_of_a_large_map_counts_the_writes_of_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_key_is_deleted_also_before_finalization() {
-    for (data_type, tracks_removals) in [(DataType::Set, false), (DataType::Map, true)] {
+async fn large_key_is_deleted_in_parts_and_leaves_one_marker() {
+    for data_type in [DataType::Set, DataType::Map] {
         let all = two_with_large_key(data_type).await;
-        all[0].shard.set_settings(ShardSettings { tracks_removals, ..settings(2) });
         all[0].write("k", KeyChange::Delete).await.unwrap();
         assert!(all[0].ops_for(&all[1]).unwrap().len() > 2);
-        assert_eq!(all[0].shard.stats().cells, u64::from(tracks_removals));
+        assert_eq!(all[0].shard.stats().cells, 1);
         heal(&all).await;
         assert_equal(&all);
         assert_eq!(all[1].shard.stats().cells, 0);

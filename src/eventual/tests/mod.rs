@@ -119,11 +119,6 @@ fn settings(nodes: u64) -> ShardSettings {
         limits: NamespaceLimits::default(),
         access_mode: super::AccessMode::ReadWrite,
         replica_state: super::ReplicaState::Complete,
-        stores_duplicates: true,
-        tracks_removals: true,
-        allows_ttls: true,
-        stores_ttl_lengths: true,
-        records_resets: true,
         syncs_requests: true,
         epoch: 1,
     }

@@ -131,15 +131,10 @@ async fn write_after_a_removal_is_no_conflict() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removal_is_untracked_before_finalization_and_beyond_the_limit() {
+async fn removal_is_untracked_beyond_the_limit() {
     let all = three_with(DataType::Lww, put("1")).await;
     let shard = &all[0].shard;
-    shard.set_settings(ShardSettings { tracks_removals: false, ..settings(3) });
-    all[0].change(KeyChange::Delete).await;
-    assert_eq!(shard.stats().cells, 0);
-    shard.set_settings(settings(3));
     shard.inner.live.write().digests.stats.open_removals = OPEN_REMOVALS_MAX;
-    all[0].change(put("2")).await;
     all[0].change(KeyChange::Delete).await;
     assert_eq!((shard.stats().cells, shard.inner.counts.untracked.load(Ordering::Relaxed)), (0, 1));
 }

@@ -5,7 +5,7 @@
 //!                              <-- Head, Piece, Piece, ..., End
 //! ```
 //!
-//! Promises: one hop at most, and only when all nodes know the channel. A stream without its `End` fails.
+//! Promises: one hop at most. A stream without its `End` fails.
 //! The buffers of a relay are reserved in the memory budget. A piece is passed on only when this node's
 //! catalog is as new as the group demands, so that a revoked token reads nothing newer.
 
@@ -27,7 +27,7 @@ use tetrarch_eventual::export::ExportRequest;
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::PeerStream;
-use tetrarch_placement::{Feature, NodeState};
+use tetrarch_placement::NodeState;
 use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::eventual::EventualNamespace;
@@ -47,11 +47,25 @@ pub(crate) struct RelayRequest {
 /// What a node reads for another one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Read {
-    Rows { group: GroupId },
-    Changes { group: GroupId, after: u64 },
-    Vector { namespace: String },
-    Export { namespace: String, since: Vector },
-    ExtendedExport { namespace: String, since: Vector },
+    Rows {
+        group: GroupId,
+    },
+    Changes {
+        group: GroupId,
+        after: u64,
+    },
+    Vector {
+        namespace: String,
+    },
+    /// The same as `Export`. Only nodes of release 0.6.0 send it.
+    PlainExport {
+        namespace: String,
+        since: Vector,
+    },
+    Export {
+        namespace: String,
+        since: Vector,
+    },
 }
 
 /// A message of the node that reads.
@@ -172,15 +186,7 @@ impl Jobs {
             let export = local.export(name, request).await?;
             (export.vector().clone(), streams::export(export, self.service.memory().clone()))
         } else {
-            let ExportRequest { since, is_extended, .. } = request;
-            let namespace = name.to_owned();
-            let catalog = self.service.catalog();
-            let is_known = catalog.is_some_and(|catalog| catalog.allows(Feature::TtlLengths));
-            let read = if is_extended && is_known {
-                Read::ExtendedExport { namespace, since }
-            } else {
-                Read::Export { namespace, since }
-            };
+            let read = Read::Export { namespace: name.to_owned(), since: request.since };
             self.relay(node, read, context).await?
         };
         Ok((vector, holding(pieces, permit)))
@@ -214,8 +220,7 @@ impl Jobs {
     /// Returns the other nodes that can relay a group, the likeliest first; `None` if there is none.
     fn remote_replicas(&self, group: GroupId) -> Option<Vec<NodeId>> {
         let transport = &self.coordinator.transport;
-        let catalog =
-            self.service.catalog().filter(|catalog| catalog.allows(Feature::BackupRelay))?;
+        let catalog = self.service.catalog()?;
         let entry = catalog.groups.get(&group)?;
         let others = likeliest_first([None; 2], entry).filter(|node| *node != self.service.node());
         let (mut others, unconnected): (Vec<_>, Vec<_>) =
@@ -294,11 +299,6 @@ impl Jobs {
                 "node {node} is not in the cluster: `tetrarch cluster status` lists its nodes"
             );
             return Err(ErrorKind::Invalid { reason }.into());
-        }
-        if !catalog.allows(Feature::BackupRelay) {
-            let reason =
-                format!("nodes relay only after the upgrade is finalized: ask node {node}");
-            return Err(unavailable(reason));
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ impl Jobs {
         let context = Context::new(self.service.env().clock.now() + timeout, "relay");
         let group = match &request.read {
             Read::Rows { group } | Read::Changes { group, .. } => Some(*group),
-            Read::Vector { .. } | Read::Export { .. } | Read::ExtendedExport { .. } => None,
+            Read::Vector { .. } | Read::Export { .. } | Read::PlainExport { .. } => None,
         };
         let (vector, mut pieces) = match self.read_here(request.read, &context).await {
             Ok(read) => read,
@@ -78,7 +78,6 @@ impl Jobs {
         read: Read,
         context: &Context,
     ) -> Result<(Vector, Pieces), ServiceError> {
-        let is_extended = matches!(read, Read::ExtendedExport { .. });
         match read {
             Read::Rows { group } => {
                 let permit =
@@ -104,9 +103,9 @@ impl Jobs {
                 let vector = self.local_namespace(&namespace, context).await?.vector();
                 Ok((Vector::clone(&vector), stream::empty().boxed()))
             }
-            Read::Export { namespace, since } | Read::ExtendedExport { namespace, since } => {
+            Read::Export { namespace, since } | Read::PlainExport { namespace, since } => {
                 let local = self.local_namespace(&namespace, context).await?;
-                let request = ExportRequest { since, is_extended, has_requests: false };
+                let request = ExportRequest { since, has_requests: false };
                 let export = local.export(&namespace, request).await?;
                 Ok((
                     export.vector().clone(),

@@ -102,9 +102,7 @@ impl SeedSettings {
     ) -> Result<Op, String> {
         if row.lease.is_some() && lifetime.is_none() {
             let reason = match has_ttl(&row) {
-                true => {
-                    "it has a time to live, which needs the type lww or mv and a finalized upgrade"
-                }
+                true => "it has a time to live, which needs the type lww or mv",
                 false => "it is attached to a lease",
             };
             return Err(reason.to_owned());
@@ -118,7 +116,7 @@ impl SeedSettings {
         let value_bytes_max = self.value_bytes_max;
         let write = KeyWrite { key, change, context: None, idempotency_key: None, value_bytes_max };
         let vector = Vector([(self.actor, nth.saturating_sub(1))].into());
-        let origin = OpOrigin { stores_ttl_lengths: true, ..OpOrigin::new(self.actor, &vector) };
+        let origin = OpOrigin::new(self.actor, &vector);
         let kind = match local(self.data_type, &EmptyNamespace, origin, &write) {
             Ok(kind) => kind,
             Err(LocalError::Refused(rejection)) => return Err(rejection.to_string()),

@@ -165,7 +165,7 @@ impl CopyJob<'_> {
                 op: WriteOp::Put {
                     value: plain.value.clone(),
                     content_type: plain.content_type.clone(),
-                    expiry: key_expiry(plain.lifetime, now_ms, &routes.catalog),
+                    expiry: key_expiry(plain.lifetime, now_ms),
                 },
                 return_row: ReturnRow::Nothing,
             };

@@ -134,7 +134,7 @@ fn check_key_converts(
             let actor = Actor::default();
             let settings =
                 SeedSettings { actor, data_type, value_bytes_max, began_ms: to.began_ms };
-            let is_carried = has_ttl(&row) && takes_ttls(catalog, to.data_type);
+            let is_carried = has_ttl(&row) && takes_ttls(to.data_type);
             let longest = Lifetime { deadline_ms: u64::MAX, ttl_ms: Some(u64::MAX) };
             settings.op(1, key.clone(), row, is_carried.then_some(longest)).map(drop)
         }

@@ -18,7 +18,7 @@ use tetrarch_model::inherited::{InheritedChange, InheritedRecord};
 use tetrarch_model::records::{GROUP_COUNTS_KEY, Origins};
 use tetrarch_model::rows::{IDEMPOTENCY, RECORD, namespace_rows};
 use tetrarch_model::{ApplyError, Command, GroupId, NamespaceId, NodeId};
-use tetrarch_placement::{Feature, Mode};
+use tetrarch_placement::Mode;
 use tetrarch_service::replica_read::{
     PageQuery, ReplicaQuery, RowFields, read_index, read_page, scan_error,
 };
@@ -55,12 +55,9 @@ impl RecordPage {
 }
 
 impl CopyJob<'_> {
-    /// Copies the idempotency records, once the upgrade is finalized.
+    /// Copies the idempotency records.
     pub(in crate::mode_switch) async fn copy_records(&self) -> Result<(), JobError> {
         let catalog = Arc::clone(&self.routes.catalog);
-        if !catalog.allows(Feature::RequestsV2) {
-            return Ok(());
-        }
         // Also without records of its own the old namespace may have inherited some.
         self.add(Vec::new()).await?;
         if self.from.mode == Mode::Linearizable {

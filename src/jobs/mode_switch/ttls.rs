@@ -24,7 +24,7 @@ use super::key_reader::StoredKey;
 use crate::limits::{SWITCH_CALL_MAX, SWITCH_STEP_MAX, SWITCH_TICK, SWITCH_TTL_READS};
 use tetrarch_model::eventual::{DataType, Lifetime};
 use tetrarch_model::{KeyExpiry, LeaseId, Row, data_key};
-use tetrarch_placement::{Catalog, Feature, Mode, ModeSwitchStep};
+use tetrarch_placement::{Mode, ModeSwitchStep};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::ReadMode;
 use tetrarch_service::cursor::SnapshotPosition;
@@ -39,15 +39,14 @@ pub(super) fn has_ttl(row: &Row) -> bool {
 }
 
 /// Returns whether the keys of an eventual namespace of this type can have a TTL.
-pub(super) fn takes_ttls(catalog: &Catalog, data_type: Option<DataType>) -> bool {
-    matches!(data_type, Some(DataType::Lww | DataType::Mv)) && catalog.allows(Feature::EventualTtls)
+pub(super) const fn takes_ttls(data_type: Option<DataType>) -> bool {
+    matches!(data_type, Some(DataType::Lww | DataType::Mv))
 }
 
 /// Returns the expiry of a linearizable key with this lifetime.
-pub(super) fn key_expiry(lifetime: Option<Lifetime>, now_ms: u64, catalog: &Catalog) -> KeyExpiry {
+pub(super) fn key_expiry(lifetime: Option<Lifetime>, now_ms: u64) -> KeyExpiry {
     let Some(Lifetime { deadline_ms, ttl_ms }) = lifetime else { return KeyExpiry::None };
     let left_ms = within_ttl_limits(deadline_ms.saturating_sub(now_ms));
-    let ttl_ms = ttl_ms.filter(|_| catalog.allows(Feature::LeaseLog));
     KeyExpiry::of_copy(left_ms, ttl_ms.map(within_ttl_limits))
 }
 
@@ -59,7 +58,7 @@ impl CopyJob<'_> {
     /// Returns whether a key is linearizable, and keeps its TTL in the new namespace.
     pub(super) fn carries_ttl(&self, stored: &StoredKey) -> bool {
         matches!(stored, StoredKey::Row(row) if has_ttl(row))
-            && takes_ttls(&self.routes.catalog, self.switch.to.data_type)
+            && takes_ttls(self.switch.to.data_type)
     }
 
     /// Returns the bounds of the present time.
@@ -126,11 +125,7 @@ impl CopyJob<'_> {
             until: context(&self.service.coordinator).deadline,
         };
         let began_ms = self.service.env().cluster_time().ms;
-        let expiries = if self.routes.catalog.allows(Feature::VersionDetails) {
-            deadlines.read(&versions).await?
-        } else {
-            vec![Expiry::Unrecorded; versions.len()]
-        };
+        let expiries = deadlines.read(&versions).await?;
         let mut expiries = stream::iter(keys.into_iter().zip(expiries))
             .map(|(key, expiry)| self.completed(key, expiry))
             .buffered(SWITCH_TTL_READS);
@@ -140,14 +135,13 @@ impl CopyJob<'_> {
                 let now_ms = self.service.env().cluster_time().ms;
                 let agreed_ms = *self.agreed_time_ms()?.end();
                 let deadline_ms = agreed_ms.saturating_add(deadline_ms.saturating_sub(now_ms));
-                let ttl_ms = ttl_ms.filter(|_| self.routes.catalog.allows(Feature::TtlLengths));
                 lifetimes.insert(key, Lifetime { deadline_ms, ttl_ms });
             }
         }
         Ok(lifetimes)
     }
 
-    /// Reads a key again if the history does not tell its deadline, as with `history: 0s` or before catalog format 5. The
+    /// Reads a key again if the history does not tell its deadline, as with `history: 0s`. The
     /// namespace is frozen, so the key has the same value or has expired. Only then does the deadline stay unknown.
     async fn completed(&self, key: Bytes, expiry: Expiry) -> Result<(Bytes, Expiry), JobError> {
         if expiry.deadline_ms().is_some() {

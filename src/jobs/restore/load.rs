@@ -15,7 +15,7 @@ use crate::Jobs;
 use tetrarch_model::load::{BlockRow, Load, encode_block};
 use tetrarch_model::{Action, Command, GroupId, NamespaceSpec, Reply, Slot};
 use tetrarch_placement::restore::is_restore_alias;
-use tetrarch_placement::{Catalog, Feature, Mode, slot_of};
+use tetrarch_placement::{Catalog, Mode, slot_of};
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
@@ -41,7 +41,7 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// When the upgrade is not finalized, another run has taken over, or a row is invalid: nothing is written then.
+    /// When another run has taken over, or a row is invalid: nothing is written then.
     /// After an unknown outcome, any of the rows may be.
     ///
     /// # Panics
@@ -59,9 +59,6 @@ impl Jobs {
             let reason = "only a restore writes blocks: put the `prefix` of its run in front of the namespace";
             return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
         }
-        let has_full_ttls = rows.iter().any(|row| row.full_ttl_ms.is_some());
-        let feature = if has_full_ttls { Feature::LeaseLog } else { Feature::RestoreBlocks };
-        self.service.require_format(feature.min_format(), context).await?;
         let routes = self.coordinator.linearizable_routing_table(alias, context).await?;
         let entries = divide(&routes, alias, rows)?;
         let waits = FullDiskWaits::default();
@@ -133,7 +130,7 @@ impl Jobs {
 fn loaded_groups(catalog: &Catalog, run: u64) -> BTreeSet<GroupId> {
     let restores = catalog.restores.unfinished.iter();
     restores
-        .filter(|(_, restore)| restore.run == run && catalog.allows(Feature::RestoreBlocks))
+        .filter(|(_, restore)| restore.run == run)
         .filter_map(|(name, _)| catalog.namespaces.get(name))
         .filter(|entry| entry.mode == Mode::Linearizable && !entry.layout.is_etcd())
         .flat_map(|entry| catalog.groups_of(entry))

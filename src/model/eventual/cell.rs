@@ -107,7 +107,7 @@ pub enum Content {
     Element,
     /// A value that is no longer kept. Only in versions that were removed unseen.
     ValueDropped,
-    /// A register's value that has a deadline. Needs catalog format 4.
+    /// A register's value that has a deadline.
     Expiring {
         /// The bytes.
         value: Bytes,
@@ -116,7 +116,7 @@ pub enum Content {
         /// When the value expires, in milliseconds since 1970.
         deadline_ms: u64,
     },
-    /// A register's value that has a deadline and the length of its TTL. Needs catalog format 6.
+    /// A register's value that has a deadline and the length of its TTL.
     ExpiringWithTtl {
         /// The bytes.
         value: Bytes,
@@ -127,7 +127,7 @@ pub enum Content {
         /// The TTL in milliseconds, which a renewal gives the key after a switch to the linearizable mode.
         ttl_ms: u64,
     },
-    /// The record of a counter's reset. Never a live version. Needs catalog format 6.
+    /// The record of a counter's reset. Never a live version.
     Reset(CounterReset),
 }
 

@@ -14,8 +14,7 @@
 //! arrive](super::late_additions).
 //!
 //! Promises: the value depends on the cell alone. A version that does not say where its series began is never reduced,
-//! so the operations of releases up to 0.5.0 keep their meaning. Those releases can store every addition, but no
-//! record.
+//! so the operations of releases up to 0.5.0 keep their meaning.
 
 use std::collections::BTreeMap;
 
@@ -34,14 +33,14 @@ pub(super) fn series_start(own: Dot, ancestor_writes: u64) -> u64 {
     ancestor_writes.checked_sub(SERIES_OFFSET).unwrap_or(own.counter)
 }
 
-/// The record of a reset. Needs catalog format 6.
+/// The record of a reset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CounterReset {
     /// For each actor, the last addition that was seen and the subtotal with it.
     pub subtotals: Vec<(Dot, i64)>,
     /// The integer that the same operation has put in the counter's place. Concurrent additions count from it.
     pub base: Option<i64>,
-    /// Whether it replaces an equal record that an addition has needed; see [`downgrade`](super::downgrade).
+    /// Whether it replaces an equal record that an addition has needed; see [`Cell::resets_to_reissue`].
     pub is_reissued: bool,
 }
 
@@ -154,30 +153,11 @@ impl Cell {
         }
         CounterReset { subtotals: last.into_values().collect(), base: None, is_reissued: false }
     }
-
-    /// Copies into an imported cell those of this cell's records that it has not taken over, and returns that cell. Its
-    /// cluster may have got them in the format of release 0.5.0, and a merge would take their absence for a removal.
-    pub fn lend_resets(&self, imported: Option<Self>) -> Option<Self> {
-        let mut imported = imported.unwrap_or_default();
-        let imported_seen: Vec<Dot> =
-            imported.resets().flat_map(|(_, reset)| reset.seen()).collect();
-        let is_taken_over = |seen: Dot| {
-            imported_seen.iter().any(|later| later.actor == seen.actor && *later >= seen)
-        };
-        for (dot, mark) in &self.removed_unseen {
-            let Some(reset) = mark.version.content.reset() else { continue };
-            // That format never drops a record with a base.
-            if reset.base.is_none() && !reset.seen().all(is_taken_over) {
-                imported.removed_unseen.insert(*dot, mark.clone());
-            }
-        }
-        imported.present()
-    }
 }
 
 impl CounterReset {
     /// Returns the last addition of each actor that the reset has seen.
-    fn seen(&self) -> impl Iterator<Item = Dot> {
+    pub(super) fn seen(&self) -> impl Iterator<Item = Dot> {
         self.subtotals.iter().map(|(dot, _)| *dot)
     }
 

@@ -1,6 +1,6 @@
 //! Deletes a set or a map, in parts if it is too large for one operation.
 //!
-//! A part is an untracked removal of some cells, which every release can apply. The usual deletion of
+//! A part is an untracked removal of some cells. The usual deletion of
 //! what is left follows the parts. Only that operation has the idempotency key and the marker, so a
 //! retry continues an interrupted deletion, and a deletion has one fate.
 //!

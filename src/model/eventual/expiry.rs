@@ -17,7 +17,7 @@ use super::cell::{Cell, Content};
 use super::cell_reader::CellReader;
 use super::dot::{Dot, Hlc};
 use super::make_op::local;
-use super::op::{Op, OpKind};
+use super::op::OpKind;
 use super::read::{KeyContent, KeyView};
 use super::request::{DataType, KeyChange, KeyWrite, LocalError, OpOrigin};
 use tetrarch_runtime::CollectBTree;
@@ -111,17 +111,6 @@ impl Content {
             _ => self.deadline_ms()?.checked_sub(written.ms()),
         }
     }
-
-    /// Drops the length of the TTL, which releases up to 0.5.0 cannot decode.
-    pub fn omit_ttl_length(&mut self) {
-        if let Self::ExpiringWithTtl { value, content_type, deadline_ms, .. } = self {
-            *self = Self::Expiring {
-                value: std::mem::take(value),
-                content_type: content_type.take(),
-                deadline_ms: *deadline_ms,
-            };
-        }
-    }
 }
 
 impl Cell {
@@ -174,15 +163,6 @@ impl KeyView {
             KeyContent::Siblings(all) => last(all.iter().map(|sibling| sibling.deadline_ms)),
             KeyContent::Missing | KeyContent::Text(_) | KeyContent::Json(_) => None,
         }
-    }
-}
-
-impl Op {
-    /// Returns whether the operation puts a value with a deadline.
-    pub fn has_deadline(&self) -> bool {
-        let OpKind::Write { changes, .. } = &self.kind else { return false };
-        let mut puts = changes.iter().filter_map(|change| change.put.as_ref());
-        puts.any(|put| put.content.deadline_ms().is_some())
     }
 }
 

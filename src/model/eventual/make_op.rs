@@ -73,14 +73,10 @@ fn register<V: CellReader>(
         KeyChange::PutWithTtl { value, content_type, ttl } => {
             builder.fits("value", value.len())?;
             let (value, content_type) = (value.clone(), content_type.clone());
-            let mut content = match ttl.lifetime(ty, cell.as_ref(), builder.origin.now_ms) {
+            Some(match ttl.lifetime(ty, cell.as_ref(), builder.origin.now_ms) {
                 Some(lifetime) => Content::expiring(value, content_type, lifetime),
                 None => Content::Value { value, content_type },
-            };
-            if !builder.origin.stores_ttl_lengths {
-                content.omit_ttl_length();
-            }
-            Some(content)
+            })
         }
         KeyChange::Delete => None,
         _ => return Err(unsupported(ty, "put and delete whole values").into()),

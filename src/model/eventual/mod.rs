@@ -26,13 +26,13 @@ mod counter;
 mod deletion;
 pub mod digest;
 mod document;
-mod downgrade;
 mod expiry;
 pub mod fate;
 mod hidden;
 pub mod identity;
 mod keyed_request;
 mod late_additions;
+mod legacy;
 pub mod limits;
 pub mod make_op;
 mod map_summary;
@@ -43,7 +43,6 @@ mod patch_reader;
 pub mod read;
 pub mod record;
 pub mod removal;
-mod renaming;
 pub mod request;
 pub mod rows;
 mod take_back;
@@ -66,6 +65,7 @@ pub use fate::{
 pub use hidden::{Hidden, HiddenFinder};
 pub use keyed_request::{KeyedRequest, RequestWrite, WritePurpose};
 pub use late_additions::ForgottenAddition;
+pub use legacy::renaming::Renaming;
 pub use make_op::local;
 pub use map_summary::MapSummary;
 pub use merge::{drop_recorded, merge_cell};
@@ -76,7 +76,6 @@ pub use record::{
     is_piece,
 };
 pub use removal::{StableRemovals, stable_removals, survivor};
-pub use renaming::Renaming;
 pub use request::{
     DataType, FieldChange, FieldEdit, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection,
 };

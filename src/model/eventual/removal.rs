@@ -13,9 +13,7 @@
 //! The deletion of a whole set or map has one marker, in the cell [`Field::whole_key`], for which all cells
 //! of the key count as one.
 //!
-//! Promises: markers change no value that a read returns. Release 0.3.0 applies the same operations with
-//! the same live versions, but makes no markers, so its digests of losses would differ. Relies on its
-//! caller to track removals only when no member runs that release.
+//! Promises: markers change no value that a read returns.
 
 use super::cell::{Cell, Content, RemovedUnseen, Version};
 use super::cell_reader::CellReader;
@@ -112,7 +110,7 @@ pub struct StableRemovals {
 }
 
 /// Decides the open removals of a cell without live versions; [`stable_losses`](super::stable_losses) has
-/// those of other cells. A marker, and the [reissue](super::downgrade) of a reset's record, is left to the member that
+/// those of other cells. A marker, and the [reissue](Cell::resets_to_reissue) of a reset's record, is left to the member that
 /// made it, or else to the first member. The cells of the key must be of one moment, which they are not during a state
 /// sync.
 ///

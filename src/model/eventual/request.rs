@@ -170,9 +170,8 @@ pub struct OpOrigin<'a> {
     pub observed: Option<&'a Vector>,
     /// Whether removals leave [markers](super::removal).
     pub tracks_removals: bool,
-    /// Whether a value that expires has the length of its TTL.
-    pub stores_ttl_lengths: bool,
-    /// Whether the reset of a counter leaves a record, and an addition says where its subtotal began.
+    /// Whether the reset of a counter leaves a record, and an addition says where its subtotal began. Only
+    /// tests turn it off, to make the operations that old logs and exports have.
     pub records_resets: bool,
     /// Whether a state sync is incomplete, so that the cells of a key may be of different moments.
     pub is_syncing: bool,
@@ -190,8 +189,7 @@ impl<'a> OpOrigin<'a> {
             vector,
             observed: None,
             tracks_removals: false,
-            stores_ttl_lengths: false,
-            records_resets: false,
+            records_resets: true,
             is_syncing: false,
             now_ms: 0,
             lead_ms: 0,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 
 use super::EventualNamespace;
-use crate::error::{ErrorKind, ServiceError};
+use crate::error::ServiceError;
 use crate::memory::{Purpose, Reservation};
 use tetrarch_eventual::export::{
     ExportRequest, ImportClient, ImportError, ImportErrorKind, ImportOptions, ImportRules,
@@ -49,7 +49,7 @@ impl EventualNamespace {
     ///
     /// # Errors
     ///
-    /// When this node has not received the namespace yet, or the format cannot hold the value of a counter.
+    /// When this node has not received the namespace yet.
     #[boxed]
     pub async fn export(
         &self,
@@ -57,26 +57,9 @@ impl EventualNamespace {
         request: ExportRequest,
     ) -> Result<NamespaceExport, ServiceError> {
         self.check_received()?;
-        let is_extended = request.is_extended;
-        self.check_format(is_extended)?;
         let (shard, name, cluster) = (self.shard.clone(), name.to_owned(), self.cluster);
         let begin = move || NamespaceExport::begin(shard, &name, cluster, request);
-        let export = self.coordinator.env.tasks.blocking(begin).await;
-        // The export has the writes that arrived meanwhile.
-        self.check_format(is_extended)?;
-        Ok(export)
-    }
-
-    /// Refuses the format without the records of resets while a counter needs one.
-    fn check_format(&self, is_extended: bool) -> Result<(), ServiceError> {
-        if is_extended || self.shard.stats().extended_counters == 0 {
-            return Ok(());
-        }
-        let reason = "an export in the old format could give wrong values to counters that were deleted during an \
-            addition, or replaced by an integer: use the `tetrarch` of this node's release without --old-format, or \
-            add extended=1 to the request. If the receiving cluster is older, upgrade and finalize it first, or copy \
-            the values with `tetrarch kv export` and `tetrarch kv import`";
-        Err(ErrorKind::Invalid { reason: reason.to_owned() }.into())
+        Ok(self.coordinator.env.tasks.blocking(begin).await)
     }
 
     /// Imports an export file while it arrives.

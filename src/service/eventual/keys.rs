@@ -401,7 +401,6 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::TooLarge { .. } => ErrorKind::Rejected { code: ErrorCode::TooLarge, reason },
         WriteError::Quota => ErrorKind::Rejected { code: ErrorCode::QuotaExceeded, reason },
         WriteError::Reader => ErrorKind::Rejected { code: ErrorCode::ReadReplica, reason },
-        WriteError::TtlNotFinalized => ErrorKind::ModeUnsupported { reason },
         WriteError::Switching => ErrorKind::Switching,
         WriteError::Restore { .. } => {
             ErrorKind::Rejected { code: ErrorCode::NothingToRestore, reason }

@@ -161,19 +161,21 @@ async fn bridges_and_export_files_keep_the_lengths_of_ttls() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("sessions.copy");
     let file = file.to_str().unwrap();
-    for (name, flags) in [("by-file", &[][..]), ("old-format", &["--old-format"])] {
-        create(&other, eventual(name)).await;
-        run(&one, &[&["ns", "export", "sessions", file], flags].concat()).await;
-        run(&other, &["ns", "import", name, file]).await;
-    }
+    let endpoint = one.url(1);
+    let old_format = ["ns", "export", "sessions", file, "--old-format", "--endpoint", &endpoint];
+    let refused = tetrarch(&old_format).await;
+    assert!(!refused.success && refused.stderr.contains("omit it"), "{refused:?}");
+    create(&other, eventual("by-file")).await;
+    run(&one, &["ns", "export", "sessions", file]).await;
+    run(&other, &["ns", "import", "by-file", file]).await;
     create(&other, eventual("sessions")).await;
     run(&one, &["ns", "bridge", "sessions", "--once", "--to", &other.url(1)]).await;
 
-    for (name, has_length) in [("sessions", true), ("by-file", true), ("old-format", false)] {
+    for name in ["sessions", "by-file"] {
         run(&other, &["ns", "switch", name, "--to", "linearizable", "--wait"]).await;
         let path = format!("/v1/ns/{name}/keys?deadlines=1");
         let page = other.api.get_path(&other.url(1), &path).await.unwrap().text();
-        assert_eq!(page.contains(r#""ttl_ms":3600000"#), has_length, "{name}: {page}");
+        assert!(page.contains(r#""ttl_ms":3600000"#), "{name}: {page}");
     }
 }
 

@@ -50,7 +50,7 @@ impl OfflineShard {
         }
         shard.rebuild_open_cells(lost)?;
         shard.rebuild_deadlines(lost)?;
-        replay(&shard.0, log, false)?;
+        replay(&shard.0, log)?;
         let all = rows::all_cells();
         let mut cells: Vec<Range<Bytes>> = within(lost, &all).collect();
         if !matches!(data_type, DataType::Lww | DataType::Mv) {

@@ -18,12 +18,7 @@ use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
 pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
-    export_of(
-        world,
-        node,
-        ExportRequest { since: since.clone(), is_extended: false, has_requests: false },
-    )
-    .await
+    export_of(world, node, ExportRequest { since: since.clone(), has_requests: false }).await
 }
 
 /// Exports operations while the log has them, even all of them, as releases up to 0.6.0 do.
@@ -200,39 +195,10 @@ fn mismatched_import_is_refused_before_merging() {
         assert_eq!(import(&other, 1, &all).await.unwrap().applied, 0);
         assert_eq!(other.value(1, "late").as_deref(), Some("v"));
         until("it is everywhere", || other.value(3, "late").is_some()).await;
-        let allow_ttls = |world: &World, allows_ttls| {
-            let shard = world.shard(1);
-            let settings = crate::ShardSettings {
-                allows_ttls,
-                stores_ttl_lengths: allows_ttls,
-                ..shard.settings()
-            };
-            shard.set_settings(settings);
-        };
-        allow_ttls(&one, true);
         let put = KeyChange::put("v".into(), None, Some(Ttl::of_ms(3_600_000)));
         one.write(1, "expires", put).await.unwrap();
-        let with_ttl = export(&one, 1, &before).await;
-        allow_ttls(&other, false);
-        assert!(matches!(
-            why(import(&other, 1, &with_ttl).await),
-            ImportErrorKind::TtlNotFinalized
-        ));
-        allow_ttls(&other, true);
-        import(&other, 1, &with_ttl).await.unwrap();
+        import(&other, 1, &export(&one, 1, &before).await).await.unwrap();
         assert_eq!(other.shard(1).stats().expiring, 1);
-        // Release 0.5.0 can decode this file, since it lacks the length of the TTL.
-        let encoded = tetrarch_model::codec::encode(&3_600_000_u64, &[]).slice(1..);
-        assert!(!with_ttl.concat().windows(encoded.len()).any(|bytes| bytes == encoded));
-
-        // A restore into that release makes the same file from the export of a backup.
-        let request =
-            ExportRequest { since: (*before).clone(), is_extended: true, has_requests: false };
-        let with_lengths = export_of(&one, 1, request).await.concat();
-        assert_ne!(with_lengths, with_ttl.concat());
-        let mut downgrade = export::ExportDowngrade::new(export::CounterCheck::WhileImported);
-        let pieces = with_lengths.chunks(7).map(|piece| downgrade.push(piece).unwrap());
-        assert_eq!(pieces.collect::<Vec<_>>().concat(), with_ttl.concat());
     });
 }
 
@@ -298,69 +264,10 @@ fn all_seeds() {
     ]);
 }
 
-/// Converts an extended export of node 1 for an older cluster.
-async fn downgrade(world: &World) -> Result<Bytes, ExportFormatError> {
-    let request =
-        ExportRequest { since: Vector::default(), is_extended: true, has_requests: false };
-    let file = export_of(world, 1, request).await.concat();
-    export::ExportDowngrade::new(export::CounterCheck::WhileImported).push(&file)
-}
-
-#[test]
-fn old_format_is_refused_while_a_counter_needs_a_reset() {
-    for_seeds(0..1, |seed| async move {
-        let world = World::new(seed, 2, DataType::Counter, Topology::Mesh).await;
-        world.add(2, "hits", 1_000).await;
-        world.converge().await;
-        for shard in [world.shard(1), world.shard(2)] {
-            shard.set_settings(crate::ShardSettings { records_resets: true, ..shard.settings() });
-        }
-        let begin = || {
-            NamespaceExport::begin_as(
-                world.shard(1),
-                "space",
-                world.homes(),
-                Default::default(),
-                true,
-            )
-        };
-        let mut begun_before = begin();
-        let reset = world.write(1, "hits", KeyChange::Delete);
-        tokio::join!(reset, world.add(2, "hits", 1)).0.unwrap();
-        world.converge().await;
-        assert_eq!(world.value(1, "hits").as_deref(), Some("1"));
-        assert_eq!(world.shard(1).stats().extended_counters, 1);
-        let refused = Err(ExportFormatError::NeedsReset("hits".to_owned()));
-        assert_eq!(downgrade(&world).await, refused);
-
-        let mut earlier = Vec::new();
-        while let Some(bytes) = begun_before.next().await.unwrap() {
-            earlier.push(bytes);
-        }
-        let other = World::apart(seed, 1, 100, DataType::Counter, Topology::Mesh).await;
-        import(&other, 1, &earlier).await.unwrap();
-        assert_eq!(other.value(1, "hits").as_deref(), Some("1000"));
-
-        world.pass(Duration::from_secs(2)).await;
-        world.trim(1);
-        let mut of_rows = begin();
-        assert!(of_rows.is_rows());
-        assert!(of_rows.next().await.unwrap_err().to_string().contains("hits"));
-        assert_eq!(downgrade(&world).await, refused);
-
-        world.write(1, "hits", KeyChange::Delete).await.unwrap();
-        assert_eq!(world.shard(1).stats().extended_counters, 0);
-        downgrade(&world).await.unwrap();
-    });
-}
-
 /// Exports what the receiver lacks, as a node does.
 async fn export_for(from: &World, receiver: &World) -> Vec<Bytes> {
-    let request = ExportRequest {
-        since: (*receiver.shard(1).vector()).clone(),
-        is_extended: true,
-        has_requests: false,
-    };
+    let request =
+        ExportRequest { since: (*receiver.shard(1).vector()).clone(), has_requests: false };
     written(NamespaceExport::begin(from.shard(1), "space", from.homes(), request)).await
 }
 
@@ -377,7 +284,7 @@ fn full_export_has_no_deleted_or_overwritten_value() {
             // The receiver's own writes do not make the export a partial one.
             other.put(1, "own", "v").await;
             let file = export_for(&one, &other).await;
-            let text = String::from_utf8_lossy(&file.concat()).into_owned();
+            let text = String::from_utf8_lossy_owned(file.concat());
             assert!(text.contains("current") && !text.contains("secret"), "{text:?}");
             import(&other, 1, &file).await.unwrap();
             assert_eq!(other.value(1, "kept").as_deref(), Some("current"));

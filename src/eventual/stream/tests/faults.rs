@@ -237,6 +237,21 @@ fn convergence_report_names_lagging_and_unreachable() {
 }
 
 #[test]
+fn convergence_is_unknown_if_no_other_node_responds() {
+    for_seeds(0..1, |seed| async move {
+        let mut world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
+        world.put(1, "k", "v").await;
+        world.converge().await;
+        world.kill(2).await;
+        world.kill(3).await;
+        let run = world.run(1);
+        let deadline = run.env.clock.now() + Duration::from_secs(5);
+        let found = run.streams.convergence(SPACE, deadline).await.unwrap();
+        assert_eq!(found.state, ConvergenceState::Unknown, "{found:?}");
+    });
+}
+
+#[test]
 fn wrong_clock_delays_no_write() {
     for_seeds(0..2, |seed| async move {
         // One against one: neither node can tell which clock is wrong.

@@ -238,7 +238,8 @@ fn successor_receives_a_namespace_with_links() {
         let topology = Topology::Links(vec![link(1, 2), link(2, 1)]);
         let mut world = World::new(seed, 2, DataType::Lww, topology).await;
         world.change(|catalog| {
-            (catalog.placement, catalog.finalized_format) = (Some(PlacementState::default()), 3);
+            catalog.placement = Some(PlacementState::default());
+            catalog.finalized_format = tetrarch_placement::SERVING_FORMAT_MIN;
         });
         world.put(1, "old", "v").await;
         world.join(3).await;

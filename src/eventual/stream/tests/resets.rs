@@ -5,16 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 
-use super::copies::export_of;
+use super::copies::export;
 use super::for_seeds;
 use super::world::{SPACE, World, until};
-use crate::ShardSettings;
-use crate::export::{
-    self, CounterCheck, ExportDowngrade, ExportFormatError, ExportRequest, ImportErrorKind,
-    ImportOptions,
-};
+use crate::decode_op;
+use crate::export::{self, ImportErrorKind, ImportOptions};
 use crate::limits::STABILITY_LOOK_ROWS;
-use tetrarch_model::eventual::{DataType, KeyChange, Vector};
+use tetrarch_model::eventual::{DataType, KeyChange, Op, OpKind};
 use tetrarch_placement::Topology;
 
 /// Longer than a cluster needs to acknowledge a delete and remove its record.
@@ -22,14 +19,7 @@ const ACK_TIME: Duration = Duration::from_secs(10);
 
 /// Returns a cluster of one node. Those with the same `homes` are copies of one data directory.
 async fn cluster(seed: u64, homes: u32) -> World {
-    let world = World::apart(seed, 1, homes, DataType::Counter, Topology::Mesh).await;
-    let shard = world.shard(1);
-    shard.set_settings(ShardSettings {
-        records_resets: true,
-        stores_ttl_lengths: true,
-        ..shard.settings()
-    });
-    world
+    World::apart(seed, 1, homes, DataType::Counter, Topology::Mesh).await
 }
 
 async fn carry_with(
@@ -37,17 +27,7 @@ async fn carry_with(
     to: &World,
     options: ImportOptions,
 ) -> Result<(), ImportErrorKind> {
-    let since = (*to.shard(1).vector()).clone();
-    let file =
-        export_of(from, 1, ExportRequest { since, is_extended: true, has_requests: false }).await;
-    import(to, file, options).await
-}
-
-async fn import(
-    to: &World,
-    file: Vec<Bytes>,
-    options: ImportOptions,
-) -> Result<(), ImportErrorKind> {
+    let file = export(from, 1, &to.shard(1).vector()).await;
     let pieces = stream::iter(file.into_iter().map(Ok::<Bytes, String>));
     let sync = to.run(1).streams.namespace_sync(SPACE).unwrap();
     export::import(&sync, to.homes(), options, pieces).await.map(drop).map_err(|error| error.why)
@@ -128,29 +108,34 @@ async fn delete_beside_addition(seed: u64) -> (World, World) {
     (deleting, adding)
 }
 
+/// Returns the operations of a cluster as an export of release 0.6.0 has them that is not extended.
+fn ops_without_records(world: &World) -> Vec<Op> {
+    let shard = world.shard(1);
+    let mut ops = Vec::new();
+    let mut next = 1;
+    while next <= shard.log_tail() {
+        let page = shard.read_ops(next, 1 << 20).unwrap();
+        ops.extend(page.ops.iter().map(|logged| decode_op(&logged.bytes).unwrap()));
+        next = page.next;
+    }
+    for op in &mut ops {
+        let OpKind::Write { changes, .. } = &mut op.kind else { continue };
+        for change in changes {
+            change.put.take_if(|put| put.content.reset().is_some());
+        }
+    }
+    ops
+}
+
 #[test]
 fn clusters_agree_after_a_delete_in_the_old_format() {
     for_seeds(0..1, |seed| async move {
         let (here, there) = delete_beside_addition(seed).await;
-        let since = (*there.shard(1).vector()).clone();
-        let old_file =
-            export_of(&here, 1, ExportRequest { since, is_extended: false, has_requests: false })
-                .await;
-        import(&there, old_file, ImportOptions::default()).await.unwrap();
+        there.shard(1).receive(ops_without_records(&here)).await.unwrap();
         assert_eq!(there.value(1, "hits").as_deref(), Some("1001"));
 
         carry(&there, &here).await;
         here.pass(ACK_TIME).await;
-        // The file has the reissued record, but not the addition that uses it.
-        let since = (*there.shard(1).vector()).clone();
-        let file =
-            export_of(&here, 1, ExportRequest { since, is_extended: true, has_requests: false })
-                .await
-                .concat();
-        let without_end = &file[..file.len() - 1];
-        let converted = ExportDowngrade::new(CounterCheck::WhileImported).push(without_end);
-        assert_eq!(converted, Err(ExportFormatError::NeedsReset("hits".to_owned())));
-
         carry(&here, &there).await;
         for world in [&here, &there] {
             assert_eq!(world.value(1, "hits").as_deref(), Some("1"));
@@ -159,56 +144,5 @@ fn clusters_agree_after_a_delete_in_the_old_format() {
         let at_rest = here.shard(1).vector();
         here.pass(ACK_TIME).await;
         assert_eq!(here.shard(1).vector(), at_rest, "the record is reissued only once");
-    });
-}
-
-#[test]
-fn cluster_that_is_not_finalized_refuses_the_record_of_a_delete() {
-    for_seeds(0..1, |seed| async move {
-        for is_rows in [false, true] {
-            let (here, _there) = delete_beside_addition(seed).await;
-            if is_rows {
-                here.pass(ACK_TIME).await;
-                here.trim(1);
-            }
-            let older = cluster(seed + 2, 200).await;
-            let shard = older.shard(1);
-            shard.set_settings(ShardSettings { records_resets: false, ..shard.settings() });
-            let refused = carry_with(&here, &older, ImportOptions::default()).await;
-            assert!(matches!(refused, Err(ImportErrorKind::ResetNotFinalized)), "{refused:?}");
-        }
-    });
-}
-
-#[test]
-fn downgrade_finds_a_delete_and_its_addition_in_different_files() {
-    for_seeds(0..1, |seed| async move {
-        for is_rows in [false, true] {
-            let (deleting, adding) = delete_beside_addition(seed).await;
-            for (first, second) in [(&deleting, &adding), (&adding, &deleting)] {
-                if is_rows {
-                    first.pass(ACK_TIME).await;
-                    first.trim(1);
-                }
-                let mut downgrade = ExportDowngrade::new(CounterCheck::BeforeImport);
-                let whole = ExportRequest {
-                    since: Vector::default(),
-                    is_extended: true,
-                    has_requests: false,
-                };
-                downgrade.push(&export_of(first, 1, whole).await.concat()).unwrap();
-
-                let since = (*first.shard(1).vector()).clone();
-                let rest = export_of(
-                    second,
-                    1,
-                    ExportRequest { since, is_extended: true, has_requests: false },
-                )
-                .await;
-                downgrade.begin_file();
-                let refused = Err(ExportFormatError::NeedsReset("hits".to_owned()));
-                assert_eq!(downgrade.push(&rest.concat()), refused);
-            }
-        }
     });
 }

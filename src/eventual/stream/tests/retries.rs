@@ -18,12 +18,7 @@ const REQUESTS: u64 = 20;
 async fn cluster(seed: u64, nodes: u64, homes: u32) -> World {
     let world = World::apart(seed, nodes, homes, DataType::Counter, Topology::Mesh).await;
     for shard in (1..=nodes).map(|node| world.shard(node)) {
-        shard.set_settings(ShardSettings {
-            records_resets: true,
-            stores_ttl_lengths: true,
-            syncs_requests: true,
-            ..shard.settings()
-        });
+        shard.set_settings(ShardSettings { syncs_requests: true, ..shard.settings() });
     }
     world
 }
@@ -45,7 +40,7 @@ async fn execute_all(world: &World, node: u64) {
 
 async fn carry(from: &World, to: &World) -> export::ImportSummary {
     let since = (*to.shard(1).vector()).clone();
-    let request = ExportRequest { since, is_extended: true, has_requests: true };
+    let request = ExportRequest { since, has_requests: true };
     let pieces = stream::iter(export_of(from, 1, request).await.into_iter().map(Ok));
     let sync = to.run(1).streams.namespace_sync(SPACE).unwrap();
     export::import(&sync, to.homes(), ImportOptions::default(), pieces).await.unwrap()

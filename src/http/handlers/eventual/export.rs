@@ -67,9 +67,10 @@ pub(crate) async fn export(
     let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::EXPORT.eventual_names())?;
     let node = node_of(&query, &eventual)?;
+    // Every export is extended, so only the form of this parameter is checked.
+    query.flag(&EXTENDED)?;
     let wanted = ExportRequest {
         since: query.get(&SINCE_VECTOR)?.unwrap_or_default(),
-        is_extended: query.flag(&EXTENDED)?,
         has_requests: query.flag(&REQUESTS)?,
     };
     if wanted.has_requests && node != state.service.node() {
@@ -191,11 +192,9 @@ fn import_error(error: ImportError) -> HttpError {
     let ImportError { why, partially_applied: partly } = error;
     let code = match &why {
         ImportErrorKind::Damaged(_) => ErrorCode::CopyDamaged,
-        ImportErrorKind::Type { .. }
-        | ImportErrorKind::Names(_)
-        | ImportErrorKind::Revives(_)
-        | ImportErrorKind::ResetNotFinalized
-        | ImportErrorKind::TtlNotFinalized => ErrorCode::CopyMismatch,
+        ImportErrorKind::Type { .. } | ImportErrorKind::Names(_) | ImportErrorKind::Revives(_) => {
+            ErrorCode::CopyMismatch
+        }
         ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
         ImportErrorKind::Deletes => ErrorCode::Forbidden,
         ImportErrorKind::TooLarge { .. } => ErrorCode::TooLarge,

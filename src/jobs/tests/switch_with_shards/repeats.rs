@@ -171,21 +171,6 @@ async fn inherited_records_are_removed_after_their_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn switch_copies_no_records_until_the_upgrade_is_finalized() {
-    let world = World::inline();
-    world.edit_catalog(|catalog| catalog.placement = None);
-    let (world, services) = cluster_in(world, &MemoryNetwork::new(7), None).await;
-    // Only a namespace with default settings can switch before that.
-    world.edit_catalog(|catalog| {
-        let entry = catalog.namespaces.get_mut(NAME).unwrap();
-        entry.history_ms = tetrarch_placement::limits::HISTORY_MS_DEFAULT;
-    });
-    assert_eq!(write(&services[0], keyed(&services[0], "key", 1)).await, Ok(()));
-    switch_over(&world, &services).await;
-    assert_eq!(write(&services[0], keyed(&services[0], "key", 1)).await, Ok(()));
-}
-
-#[tokio::test(start_paused = true)]
 async fn deletion_of_a_range_is_not_executed_again_after_a_switch() {
     let (world, services) = cluster(None).await;
     let [service, ..] = &services;

@@ -11,6 +11,13 @@ fn pair(ty: DataType, writes: [KeyChange; 2]) -> (Replica, Replica) {
     (a, b)
 }
 
+/// Leaves what an export without the records of resets has.
+fn drop_records(replica: &mut Replica) {
+    for cell in replica.cells.values_mut() {
+        cell.removed_unseen.retain(|_, mark| mark.version.content.reset().is_none());
+    }
+}
+
 #[test]
 fn deletion_removes_exactly_the_additions_that_it_saw() {
     let ty = DataType::Counter;
@@ -64,7 +71,7 @@ fn import_without_records_leaves_those_of_the_importer() {
     a.write(ty, KeyChange::Delete).unwrap();
     a.take(&b.write(ty, KeyChange::Add(1)).unwrap());
     let mut file = a.clone();
-    file.cells.values_mut().for_each(Cell::downgrade);
+    drop_records(&mut file);
     assert_eq!(file.shown(ty), "1001");
     let (field, cell) = file.all().remove(0);
     file.set(field.clone(), a.cells[&field].lend_resets(Some(cell)));
@@ -78,7 +85,7 @@ fn import_with_another_record_leaves_that_of_the_importer() {
     let (mut a, mut b) = pair(ty, [KeyChange::Add(400), KeyChange::Add(600)]);
     a.write(ty, KeyChange::Delete).unwrap();
     let mut file = Replica { node: 3, ..a.clone() };
-    file.cells.values_mut().for_each(Cell::downgrade);
+    drop_records(&mut file);
     file.write(ty, KeyChange::Add(5)).unwrap();
     file.write(ty, KeyChange::Delete).unwrap();
     let (field, cell) = file.all().remove(0);
@@ -86,17 +93,6 @@ fn import_with_another_record_leaves_that_of_the_importer() {
     a.merge(&file);
     a.take(&b.write(ty, KeyChange::Add(1)).unwrap());
     assert_eq!(a.shown(ty), "1");
-}
-
-#[test]
-fn base_is_never_downgraded() {
-    let ty = DataType::Map;
-    let add = |by| edit("n", FieldEdit::Add(by));
-    let (mut a, _) = pair(ty, [add(10), add(20)]);
-    a.write(ty, put(r#"{"n":30}"#)).unwrap();
-    assert!(!a.cells.values().all(Cell::can_downgrade));
-    a.write(ty, KeyChange::Delete).unwrap();
-    assert!(a.cells.values().all(Cell::can_downgrade));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Decides when a peer gets a state sync only because its records of lost writes differ.
 //!
-//! Releases 0.1.0 and 0.2.0 leave these records out of state syncs, and no log brings them later. A node
+//! Releases 0.1.0 and 0.2.0 left these records out of state syncs, and no log brings them later. A node
 //! cannot tell from the digests which side lacks records, so each side sends its own. Promises: the pauses
-//! between repairs grow, since each reads all rows, and a peer of those releases never sends its records.
+//! between repairs grow, since each reads all rows.
 
 use std::time::Duration;
 

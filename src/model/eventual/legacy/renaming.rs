@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cell::{Cell, Content, RemovedUnseen};
-use super::dot::{Actor, Dot, Vector};
-use super::fate::{LostRecord, Member, StabilityAck};
-use super::op::{Op, OpKind};
 use crate::NamespaceId;
+use crate::eventual::cell::{Cell, Content, RemovedUnseen};
+use crate::eventual::dot::{Actor, Dot, Vector};
+use crate::eventual::fate::{LostRecord, Member, StabilityAck};
+use crate::eventual::op::{Op, OpKind};
 use tetrarch_runtime::CollectBTree;
 
 /// The way from the dots of one namespace to those of another.
