@@ -77,8 +77,7 @@ impl<R: BufRead> Lines<R> {
 
     /// The text of a line without its line end.
     pub(super) fn text<'a>(&self, line: &'a [u8]) -> &'a [u8] {
-        let text = line.strip_suffix(&[self.end]).unwrap_or(line);
-        text.strip_suffix(b"\r").unwrap_or(text)
+        line.trim_suffix(&[self.end]).trim_suffix(b"\r")
     }
 }
 

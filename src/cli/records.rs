@@ -157,7 +157,7 @@ impl<R: BufRead> Records<R> {
                 self.is_exact = true;
             }
             let text = match self.is_exact {
-                true => line.strip_suffix(b"\n").unwrap_or(&line),
+                true => line.trim_suffix(b"\n"),
                 false => self.dialect.without_empty_columns(self.lines.text(&line)),
             };
             if tsv::is_blank(text) {
@@ -297,7 +297,7 @@ impl Dialect {
 
     /// The text of a record without the tabs of its empty columns.
     pub(super) fn without_empty_columns(self, text: &[u8]) -> &[u8] {
-        (0..self.empty_columns).fold(text, |text, _| text.strip_suffix(b"\t").unwrap_or(text))
+        (0..self.empty_columns).fold(text, |text, _| text.trim_suffix(b"\t"))
     }
 }
 

@@ -37,7 +37,7 @@ impl Declaration {
         is_switch: bool,
     ) -> Self {
         let doc = doc_lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
-        let doc = doc.strip_suffix('.').unwrap_or(&doc);
+        let doc = doc.trim_suffix('.');
         let help = doc.replace("[default]", &format!("[default: {sample}]"));
         let name = name_of_key(key);
         Self { variable: variable(&name), name, key, value_name, help, sample, is_switch }

@@ -140,7 +140,7 @@ fn origin(text: &str) -> Option<String> {
     if address.is_empty() || !address.chars().all(is_allowed) {
         return None;
     }
-    Some(format!("{scheme}://{}", address.strip_suffix(usual_port).unwrap_or(address)))
+    Some(format!("{scheme}://{}", address.trim_suffix(usual_port)))
 }
 
 pub(super) fn backup_place(text: &str) -> Parsed<Location> {

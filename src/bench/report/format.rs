@@ -21,7 +21,7 @@ pub(super) fn share(value: f64) -> String {
     let percent = value * 100.0;
     if percent == 0.0 || percent >= 99.995 || percent.abs() >= 10.0 {
         let text = format!("{percent:.1}");
-        return format!("{} %", text.strip_suffix(".0").unwrap_or(&text));
+        return format!("{} %", text.trim_suffix(".0"));
     }
     format!("{} %", digits(percent))
 }
@@ -29,7 +29,7 @@ pub(super) fn share(value: f64) -> String {
 /// Formats a share for an axis.
 pub(super) fn axis_share(value: f64) -> String {
     let text = format!("{:.1}", value * 100.0);
-    format!("{} %", text.strip_suffix(".0").unwrap_or(&text))
+    format!("{} %", text.trim_suffix(".0"))
 }
 
 /// Formats milliseconds for an axis.

@@ -26,7 +26,7 @@ impl FromStr for Address {
             return Err(FORM);
         }
         let as_ip = |host: &str| {
-            let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+            let bare = host.strip_circumfix('[', ']');
             bare.unwrap_or(host).parse::<IpAddr>().ok()
         };
         let (host, port) = match text.rsplit_once(':').filter(|_| as_ip(text).is_none()) {

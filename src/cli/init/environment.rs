@@ -32,13 +32,13 @@ pub(super) fn normalize(text: &str) -> Result<String, usize> {
 }
 
 fn assignment(line: &str) -> Option<String> {
-    let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
+    let (name, value) = line.trim_prefix("export ").split_once('=')?;
     let (name, value) = (name.trim(), value.trim());
     let is_name = name.starts_with(|c: char| !c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let value = match value.chars().next() {
         Some(quote @ ('"' | '\'')) => {
-            value.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(quote))?
+            value.strip_circumfix(quote, quote).filter(|inner| !inner.contains(quote))?
         }
         _ if value.contains(char::is_whitespace) => return None,
         _ => value,

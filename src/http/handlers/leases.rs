@@ -122,8 +122,8 @@ fn id(uri: &Uri, behind: &str) -> Result<LeaseId, HttpError> {
 
 /// Returns the lease id in a path, whatever the query is.
 pub(crate) fn id_in(path: &str, behind: &str) -> Result<LeaseId, HttpError> {
-    let rest = path.strip_prefix(LEASES_PATH).and_then(|rest| rest.strip_prefix('/'));
-    let raw = rest.and_then(|rest| rest.strip_suffix(behind)).unwrap_or_default();
+    let rest = path.strip_prefix(LEASES_PATH);
+    let raw = rest.and_then(|rest| rest.strip_circumfix('/', behind)).unwrap_or_default();
     lease_id(&segment(raw)?)
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn key(headers: &HeaderMap) -> Result<Option<(Bytes, Option<Bytes>)>,
 
 /// Returns the content of a quoted string (RFC 8941); `None` if the text is not one.
 fn unquoted(text: &str) -> Option<String> {
-    let mut inner = text.strip_prefix('"')?.strip_suffix('"')?.chars();
+    let mut inner = text.strip_circumfix('"', '"')?.chars();
     let mut content = String::with_capacity(text.len());
     while let Some(letter) = inner.next() {
         content.push(match letter {

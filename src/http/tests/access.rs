@@ -200,7 +200,7 @@ async fn every_operation_is_decided_for_every_kind_of_token() {
     for (path, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             let operation = operation["operationId"].as_str().unwrap();
-            let who = decision(operation.strip_suffix("64").unwrap_or(operation));
+            let who = decision(operation.trim_suffix("64"));
             let mut uri = path.replace("{ns}", "default").replace(['{', '}'], "");
             match operation {
                 "get_route" => uri += "?ns=default&key=k",

@@ -193,7 +193,7 @@ async fn until_closed(stream: &mut impl ClientStream) -> String {
         }
         answer.extend_from_slice(&bytes[..count]);
     }
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy_owned(answer)
 }
 
 fn low_limits() -> ConnectionLimits {

@@ -264,7 +264,7 @@ fn errors_of(entry: &RouteEntry, operation: &Operation) -> BTreeMap<u16, Vec<&'s
 /// Adds what every operation has: its errors, and the common headers.
 fn finish(path: &str, method: &str, codes: BTreeMap<u16, Vec<&str>>, operation: &mut Value) {
     let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
-    let known = id.strip_suffix("64").unwrap_or(&id);
+    let known = id.trim_suffix("64");
     let probe = !path.starts_with("/v1/");
     if !probe {
         let timeout = json!({

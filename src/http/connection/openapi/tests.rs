@@ -88,7 +88,7 @@ fn openapi_is_well_formed() {
         assert!(ids.insert(id.clone()), "{id} occurs twice");
         assert!(operation["summary"].is_string(), "{id} has no summary");
         let named: BTreeSet<&str> =
-            path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
+            path.split('/').filter_map(|part| part.strip_circumfix('{', '}')).collect();
         let parameters = operation["parameters"].as_array().cloned().unwrap_or_default();
         let in_path: BTreeSet<&str> = parameters
             .iter()

@@ -196,7 +196,7 @@ impl ParameterSet {
 
 /// Returns the documented parameters of an operation: those of its path, then those of its set.
 pub(crate) fn documented(path: &str, operation: &str) -> Vec<Declaration> {
-    let in_path = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let in_path = path.split('/').filter_map(|part| part.strip_circumfix('{', '}'));
     let in_path = in_path.filter_map(|name| path::ALL.iter().find(|one| one.name() == name));
     let set = sets::BY_OPERATION.iter().find(|(id, _)| *id == operation);
     let others = set.into_iter().flat_map(|(_, set)| set.0).filter(|one| one.is_documented);

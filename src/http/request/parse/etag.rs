@@ -145,7 +145,7 @@ pub(crate) fn single(text: &str) -> Result<EntityTag, HttpError> {
     if text.starts_with("W/") {
         return Err(HttpError::invalid(format!("{text:?} cannot be a condition: {WEAK}")));
     }
-    let inner = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let inner = text.strip_circumfix('"', '"');
     inner.and_then(|inner| parse_own_tag(inner.as_bytes())).map(|named| named.tag).ok_or_else(
         || {
             HttpError::invalid(format!(
