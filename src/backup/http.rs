@@ -29,10 +29,6 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::header::{DATE, HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode, Uri};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connect, HttpConnector as TcpConnector};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
@@ -44,11 +40,13 @@ use time::format_description::well_known::Rfc2822;
 use tokio::time::Instant;
 
 use super::limits::{
-    CONNECT_MAX, CONNECTIONS_IDLE_MAX, REDIRECTS_MAX, REQUEST_MAX, TRANSFER_LATE, TRANSFER_MAX,
-    TRANSFER_RETRY_FOR, TRANSFER_TRIES,
+    CONNECT_MAX, CONNECTIONS_IDLE_MAX, REDIRECTS_MAX, REQUEST_MAX, REQUEST_WAIT_MAX, TRANSFER_LATE,
+    TRANSFER_MAX, TRANSFER_RETRY_FOR, TRANSFER_TRIES,
 };
 use super::store_errors::CertificateRefused;
 use progress::WatchedBody;
+use tetrarch_client::HttpVersion;
+use tetrarch_client::connections::{Connections, Resolver, Settings, request_body};
 use tetrarch_tls::{ClientFiles, ClientTls, refusal_reason};
 
 type Request = hyper::Request<Bytes>;
@@ -77,7 +75,7 @@ pub(super) struct Connector {
 impl HttpConnector for Connector {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(Requests {
-            plain: client(tcp()),
+            plain: connections(None),
             encrypted: OnceLock::new(),
             google_metadata: self.google_metadata.clone(),
             needs_md5: AtomicBool::new(false),
@@ -85,26 +83,23 @@ impl HttpConnector for Connector {
     }
 }
 
-fn tcp() -> TcpConnector {
-    let mut tcp = TcpConnector::new();
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(CONNECT_MAX));
-    tcp
-}
-
-fn client<C: Connect + Clone>(connector: C) -> Client<C, WatchedBody> {
-    Client::builder(TokioExecutor::new())
-        .pool_timer(TokioTimer::new())
-        .timer(TokioTimer::new())
-        .pool_max_idle_per_host(CONNECTIONS_IDLE_MAX)
-        .build(connector)
+fn connections(tls: Option<ClientTls>) -> Connections {
+    Connections::new(&Settings {
+        version: HttpVersion::Http1,
+        source: None,
+        tls,
+        resolver: Resolver::default(),
+        connect_max: CONNECT_MAX,
+        connect_tls_max: REQUEST_WAIT_MAX,
+        idle_max: CONNECTIONS_IDLE_MAX,
+    })
 }
 
 #[derive(Debug)]
 struct Requests {
-    plain: Client<TcpConnector, WatchedBody>,
+    plain: Connections,
     /// Created for the first `https` request: a machine without authorities can use other stores.
-    encrypted: OnceLock<Client<HttpsConnector<TcpConnector>, WatchedBody>>,
+    encrypted: OnceLock<Connections>,
     google_metadata: Vec<String>,
     /// Whether the store has demanded a checksum, as a bucket with Object Lock does.
     needs_md5: AtomicBool,
@@ -181,15 +176,12 @@ impl Requests {
     }
 
     async fn send(&self, request: Request) -> Result<Response, HttpError> {
-        let encrypted = match request.uri().scheme_str() {
-            Some("https") => Some(self.encrypted()?),
-            _ => None,
+        let connections = match request.uri().scheme_str() {
+            Some("https") => self.encrypted()?,
+            _ => &self.plain,
         };
-        let send = |request| async move {
-            let sent = match encrypted {
-                Some(client) => client.request(request),
-                None => self.plain.request(request),
-            };
+        let send = |request: hyper::Request<WatchedBody>| async move {
+            let sent = connections.send(request.map(request_body));
             sent.await.map_err(|error| match tls_error(&error).filter(|_| error.is_connect()) {
                 Some(refused @ rustls::Error::InvalidCertificate(_)) => {
                     fatal(CertificateRefused(refusal_reason(refused)))
@@ -201,7 +193,7 @@ impl Requests {
         progress::exchange(request, send).await
     }
 
-    fn encrypted(&self) -> Result<&Client<HttpsConnector<TcpConnector>, WatchedBody>, HttpError> {
+    fn encrypted(&self) -> Result<&Connections, HttpError> {
         if let Some(client) = self.encrypted.get() {
             return Ok(client);
         }
@@ -211,10 +203,7 @@ impl Requests {
                  file with the CA of the store",
             )
         })?;
-        let mut tcp = tcp();
-        tcp.enforce_http(false);
-        let connector = HttpsConnector::from((tcp, tls.config(&["http/1.1"])));
-        Ok(self.encrypted.get_or_init(|| client(connector)))
+        Ok(self.encrypted.get_or_init(|| connections(Some(tls))))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The administration of users, tokens and roles.
 
-use reqwest::Method;
+use hyper::Method;
 use serde::Serialize;
 
 use super::call::Call;

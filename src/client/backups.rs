@@ -1,6 +1,6 @@
 //! The report of a complete backup to its cluster, the lineage of that cluster, and a cut that may lack homes.
 
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Repeat};
 use super::{Client, ClientError};

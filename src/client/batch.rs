@@ -39,7 +39,7 @@ use std::sync::atomic::Ordering;
 use async_stream::try_stream;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Idempotency, Repeat, random_key};
 use super::encoding::space_path;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::Method;
+use hyper::Method;
 
 use super::ClientError;
 use super::endpoints::HomeNumber;

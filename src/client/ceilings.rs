@@ -1,6 +1,6 @@
 //! Ceilings: quotas on the sum of all namespaces whose names match a pattern.
 
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::Call;
 use super::{Client, ClientError};

@@ -14,7 +14,7 @@
 //! # Ok(()) }
 //! ```
 
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Repeat};
 use super::encoding::{encode, segment};

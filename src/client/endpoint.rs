@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use reqwest::Url;
+use url::Url;
 
 use super::{ClientError, ClientFiles, ClientTls};
 use tetrarch_runtime::{causes, redacted};

@@ -29,7 +29,7 @@
 //! ```
 
 use bytes::Bytes;
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, from_text, segment};

@@ -10,8 +10,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use reqwest::Method;
+use hyper::Method;
 
+use super::messages::Request;
 use super::retry::classify;
 use super::{Answer, Client, ClientError, ClientOptions, ConnectionOptions, RetryPolicy};
 use crate::limits;
@@ -162,9 +163,8 @@ impl Client {
         path: &str,
         timeout: Duration,
     ) -> Result<Answer, ClientError> {
-        let http = &self.inner.http;
-        let request = http.request(Method::GET, format!("{url}{path}")).timeout(timeout);
-        let answer = match http.send(request).await {
+        let request = Request::new(Method::GET, format!("{url}{path}")).timeout(timeout);
+        let answer = match self.inner.http.send(request).await {
             Ok(response) => Answer::read(response, url).await,
             Err(error) => Err(classify(url, &error)),
         };

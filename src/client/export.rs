@@ -26,11 +26,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use reqwest::Method;
+use http_body_util::StreamBody;
+use hyper::Method;
+use hyper::body::Frame;
+use hyper::header::AUTHORIZATION;
 
 use super::call::{Call, Repeat};
+use super::connections::request_body;
 use super::encoding::{Query, segment};
 use super::error::reason;
+use super::messages::{Request, ResponseBody};
 use super::retry::{Answer, connection_error, timeout_error};
 use super::{Client, ClientError};
 use crate::limits;
@@ -43,7 +48,7 @@ use tetrarch_wire::{
 /// node checks.
 #[derive(Debug)]
 pub struct Copy {
-    response: reqwest::Response,
+    response: ResponseBody,
     endpoint: String,
 }
 
@@ -282,14 +287,15 @@ impl Client {
             moving.fetch_add(1, Ordering::Relaxed);
         });
         let url = format!("{endpoint}/v1/ns/{}/import{query}", segment(ns));
-        let mut request = inner.http.request(Method::POST, url).header("content-type", COPY_TYPE);
+        let mut request = Request::new(Method::POST, url).header("content-type", COPY_TYPE);
         if let Some(authorization) = &self.authorization {
-            request = request.header(reqwest::header::AUTHORIZATION, &**authorization);
+            request = request.header(AUTHORIZATION, &**authorization);
         }
         if let Some(cluster) = &self.expected {
             request = request.header(KV_CLUSTER, &cluster.id);
         }
-        let sent = inner.http.send(request.body(reqwest::Body::wrap_stream(counted)));
+        let frames = counted.map(|chunk| chunk.map(Frame::data));
+        let sent = inner.http.send(request.body(request_body(StreamBody::new(frames))));
         let still = async {
             let mut before = None;
             loop {

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use time::UtcDateTime;
+
 use super::call::Call;
 use super::encoding::{Query, duration_text, key_path, space_path};
 use super::keys::get_response;
@@ -30,11 +32,18 @@ impl At {
             Self::Version(id) => ("version", id.to_string()),
             Self::Time(time) => {
                 let time = time.clamp(UNIX_EPOCH, UNIX_EPOCH + LAST_SECOND);
-                ("at", humantime::format_rfc3339_millis(time).to_string())
+                ("at", rfc3339_millis(time))
             }
             Self::Ago(age) => ("at", duration_text(age)),
         }
     }
+}
+
+/// Formats a time of the years 1970 to 9999, cut to milliseconds.
+fn rfc3339_millis(time: SystemTime) -> String {
+    let time = UtcDateTime::from(time);
+    let (hour, minute, second, millisecond) = time.as_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z", time.date())
 }
 
 impl Client {

@@ -1,6 +1,6 @@
 //! HTTP/2: which endpoints speak it, and which errors prove that a node did not begin a request.
 //!
-//! Why it exists: nodes of release 0.1.0 and many proxies speak only HTTP/1.1. They close a
+//! Why it exists: many proxies speak only HTTP/1.1. They close a
 //! connection that begins with HTTP/2, and the client could not tell this from a lost response. So
 //! the client first sends an endpoint a request that changes nothing.
 //!
@@ -12,11 +12,12 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::Method;
 use parking_lot::Mutex;
-use reqwest::Method;
 use tokio::sync::watch;
 
 use super::http_client::{ConnectionOptions, HttpClient, SendError};
+use super::messages::Request;
 use crate::limits;
 use tetrarch_runtime::{Clock, Instant};
 
@@ -30,12 +31,10 @@ pub enum HttpVersion {
     /// requests at the same time.
     ///
     /// The client uses HTTP/1.1 for an endpoint that does not speak HTTP/2. It finds this out with a
-    /// request that changes nothing, before any other. If a node is replaced by one of release 0.1.0
-    /// later, the outcome of the next request can be `unknown`; after that the client uses HTTP/1.1.
+    /// request that changes nothing, before any other.
     ///
     /// Requests that wait at the node always use HTTP/1.1: watches and other streams, and waits for
-    /// a lock or for an earlier write. A connection carries only so many of these, and at older nodes they
-    /// would keep the others waiting.
+    /// a lock or for an earlier write. A connection carries only so many of these.
     Http2,
 }
 
@@ -72,9 +71,8 @@ impl Drop for Check<'_> {
 }
 
 impl Http2 {
-    pub(super) fn new(connections: &ConnectionOptions) -> Result<Self, reqwest::Error> {
-        let http = HttpClient::new(connections, HttpVersion::Http2)?;
-        Ok(Self { http, endpoints: Mutex::default() })
+    pub(super) fn new(connections: &ConnectionOptions) -> Self {
+        Self { http: HttpClient::new(connections, HttpVersion::Http2), endpoints: Mutex::default() }
     }
 
     /// Returns the HTTP client for an endpoint that speaks HTTP/2, and `None` for any other. Checks
@@ -106,7 +104,7 @@ impl Http2 {
         if must_check {
             let mut check = Check { support: &support, result: Support::Unknown };
             // Any response will do: it came over HTTP/2.
-            let request = self.http.request(Method::HEAD, format!("{endpoint}/readyz"));
+            let request = Request::new(Method::HEAD, format!("{endpoint}/readyz"));
             let response = self.http.send(request.timeout(within)).await;
             check.result = match response {
                 Ok(_) => Support::Present,
@@ -123,8 +121,8 @@ impl Http2 {
         Ok(is_present.then_some(&self.http))
     }
 
-    /// Records that a connection to an endpoint broke or could not be established: another release
-    /// may run there soon.
+    /// Records that a connection to an endpoint broke or could not be established: a proxy may
+    /// answer there soon.
     pub(super) fn forget(&self, endpoint: &str) {
         if let Some(support) = self.endpoints.lock().get(endpoint) {
             support.send_if_modified(|support| {

@@ -26,7 +26,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, duration_text, key_path};

@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use reqwest::Method;
+use hyper::Method;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 

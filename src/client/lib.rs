@@ -13,7 +13,7 @@
 //! for longer than a second learns the members, and uses them while all its endpoints fail.
 //!
 //! Relies on: [`tetrarch_wire`] for the names and types of the API, `placement::slots` for the slot
-//! of a key, reqwest.
+//! of a key, hyper.
 //!
 //! # Example
 //!
@@ -70,6 +70,8 @@ mod call;
 mod ceilings;
 mod cluster;
 mod compat;
+#[doc(hidden)]
+pub mod connections;
 mod encoding;
 mod endpoint;
 mod endpoints;
@@ -90,6 +92,7 @@ mod lines;
 mod lists;
 mod locks;
 mod members;
+mod messages;
 mod mirror;
 mod mode_switch;
 mod namespaces;
@@ -264,10 +267,10 @@ impl Inner {
         options: ClientOptions,
         token_endpoints: Vec<String>,
         env: &Env,
-    ) -> Result<Self, reqwest::Error> {
-        Ok(Self {
-            http: HttpClient::new(&connections, HttpVersion::Http1)?,
-            http2: Http2::new(&connections)?,
+    ) -> Self {
+        Self {
+            http: HttpClient::new(&connections, HttpVersion::Http1),
+            http2: Http2::new(&connections),
             selector: EndpointSelector::new(options.endpoints.clone()),
             options,
             token_endpoints,
@@ -280,7 +283,7 @@ impl Inner {
             batch_bytes_max: AtomicUsize::new(usize::MAX),
             node_clocks: batch::NodeClocks::default(),
             notified_at: Mutex::default(),
-        })
+        }
     }
 }
 
@@ -350,7 +353,6 @@ impl Client {
             connections.tls = Some(endpoint::system_tls(url)?);
         }
         let inner = Inner::new(connections, options, token_endpoints, env);
-        let inner = inner.map_err(|error| ClientError::refused("start", &error))?;
         Ok(Self {
             inner: Arc::new(inner),
             policy: RetryPolicy::default(),

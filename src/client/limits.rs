@@ -21,6 +21,12 @@ pub const CLIENT_POOL_AGE_MIN: Duration = Duration::from_secs(1);
 /// How long a watch may be silent once another request has found its node silent: two bookmark intervals.
 pub const CLIENT_WATCH_SUSPECT_MAX: Duration = Duration::from_secs(2);
 
+/// Silence on a connection after which TCP sends a probe, and the time between two probes.
+pub const CLIENT_TCP_KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// Probes without an answer after which TCP closes a connection.
+pub const CLIENT_TCP_KEEPALIVE_PROBES: u32 = 3;
+
 /// Timeout for establishing a connection with TLS.
 pub const CLIENT_TLS_CONNECT: Duration = Duration::from_secs(3);
 

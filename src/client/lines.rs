@@ -10,19 +10,20 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
+use tokio_util::codec::{AnyDelimiterCodec, Decoder};
 
 use super::ClientError;
+use super::messages::ResponseBody;
 use super::pool::Pools;
 use super::retry::{Answer, connection_error, timeout_error};
 use crate::limits;
 
 #[derive(Debug)]
 pub(super) struct Lines {
-    response: reqwest::Response,
+    response: ResponseBody,
     endpoint: String,
     held: BytesMut,
-    /// Bytes of `held` that are known to have no newline.
-    searched: usize,
+    codec: AnyDelimiterCodec,
     silence_max: Duration,
     /// Of a watch: what other requests have learned about its node.
     pools: Option<Arc<Pools>>,
@@ -36,8 +37,10 @@ impl Lines {
             return Err(ClientError::Strange { endpoint, status });
         };
         let held = BytesMut::new();
+        let line_max = limits::CLIENT_LINE_BYTES_MAX;
+        let codec = AnyDelimiterCodec::new_with_max_length(vec![b'\n'], Vec::new(), line_max);
         let silence_max = limits::CLIENT_SILENCE_MAX;
-        Ok(Self { response, endpoint, held, searched: 0, silence_max, pools: None })
+        Ok(Self { response, endpoint, held, codec, silence_max, pools: None })
     }
 
     /// Sets the silence after which the stream counts as broken.
@@ -57,19 +60,11 @@ impl Lines {
     /// The next line that is not empty; `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
-            let rest = self.held.get(self.searched..).unwrap_or_default();
-            if let Some(at) = rest.iter().position(|byte| *byte == b'\n') {
-                let line = self.held.split_to(self.searched + at + 1).freeze();
-                self.searched = 0;
-                let line = line.slice(..line.len() - 1);
-                if line.trim_ascii().is_empty() {
-                    continue;
-                }
-                return Ok(Some(line));
-            }
-            self.searched = self.held.len();
-            if self.searched > limits::CLIENT_LINE_BYTES_MAX {
-                return Err(self.cut_off("a line has no end"));
+            match self.codec.decode(&mut self.held) {
+                Ok(Some(line)) if line.trim_ascii().is_empty() => continue,
+                Ok(Some(line)) => return Ok(Some(line)),
+                Ok(None) => {}
+                Err(_too_long) => return Err(self.cut_off("a line has no end")),
             }
             match self.chunk().await? {
                 Some(chunk) => self.held.extend_from_slice(&chunk),

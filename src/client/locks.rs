@@ -25,7 +25,7 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Idempotency};
 use super::encoding::{Query, duration_text, encode, space_path};

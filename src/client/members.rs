@@ -180,7 +180,7 @@ impl Client {
             return Ok(());
         }
         let (http, call) = (&self.inner.http, Call::read(MEMBERS_PATH.to_owned()));
-        let answer = match http.send(self.request(http, address, &call, timeout)).await {
+        let answer = match http.send(self.request(address, &call, timeout)).await {
             Ok(response) => Answer::read(response, address).await,
             Err(error) => Err(classify(address, &error)),
         };
@@ -230,7 +230,7 @@ impl Client {
     pub(super) async fn ask(&self, address: &str, path: &str) -> Option<Answer> {
         self.check_cluster_at(address, limits::CLIENT_ADDRESS_CHECK).await.ok()?;
         let (http, call) = (&self.inner.http, Call::read(path.to_owned()));
-        let request = self.request(http, address, &call, limits::CLIENT_ADDRESS_CHECK);
+        let request = self.request(address, &call, limits::CLIENT_ADDRESS_CHECK);
         Answer::read(http.send(request).await.ok()?, address).await.ok()
     }
 }

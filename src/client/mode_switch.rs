@@ -18,7 +18,7 @@
 //! # Ok(()) }
 //! ```
 
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Idempotency};
 use super::encoding::segment;

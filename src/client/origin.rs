@@ -5,8 +5,8 @@
 //!
 //! Relies on: each call that is not for a single key to parse its body, or else to use one of the checks of [`Answer`].
 
-use reqwest::StatusCode;
-use reqwest::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName};
+use hyper::StatusCode;
+use hyper::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName};
 use serde::de::DeserializeOwned;
 
 use super::call::Target;

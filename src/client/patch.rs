@@ -1,7 +1,7 @@
 //! Patches: changes of a value that the server computes.
 
 use bytes::Bytes;
-use reqwest::Method;
+use hyper::Method;
 use serde_json::{Value, json};
 
 use super::call::Call;

@@ -7,29 +7,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
-use reqwest::Body;
 use tokio::time::Instant;
 
-use super::http_client::{ConnectionOptions, TimedConnector};
+use super::connections::{Connections, Settings};
+use super::http_client::ConnectionOptions;
 use super::http2::HttpVersion;
 use super::resolver::Resolver;
 use crate::limits;
 
-/// The connections to one address.
-#[derive(Debug)]
-pub(super) struct Pool {
-    pub(super) plain: reqwest::Client,
-    /// `None` if the client has no files for TLS and no endpoint uses TLS.
-    pub(super) tls: Option<Client<TimedConnector, Body>>,
-}
-
 #[derive(Debug, Default)]
 struct Address {
     /// The pool, and when it was created.
-    pool: Option<(Arc<Pool>, Instant)>,
+    pool: Option<(Arc<Connections>, Instant)>,
     /// When a request last got no response in time.
     silent_at: Option<Instant>,
 }
@@ -37,35 +27,43 @@ struct Address {
 /// The pools for one version of HTTP.
 #[derive(Debug)]
 pub(super) struct Pools {
-    options: ConnectionOptions,
-    version: HttpVersion,
-    resolver: Resolver,
+    settings: Settings,
     /// By `host:port`.
     addresses: Mutex<HashMap<String, Address>>,
 }
 
 impl Pools {
-    pub(super) fn new(options: ConnectionOptions, version: HttpVersion) -> Self {
-        Self { options, version, resolver: Resolver::default(), addresses: Mutex::default() }
+    pub(super) fn new(options: &ConnectionOptions, version: HttpVersion) -> Self {
+        let settings = Settings {
+            version,
+            source: options.source,
+            tls: options.tls.clone(),
+            resolver: Resolver::default(),
+            connect_max: Duration::from_millis(limits::CLIENT_CONNECT_MS),
+            connect_tls_max: limits::CLIENT_TLS_CONNECT,
+            idle_max: limits::CLIENT_IDLE_CONNECTIONS_MAX,
+        };
+        Self { settings, addresses: Mutex::default() }
     }
 
-    /// Returns the pool for a URL.
-    pub(super) fn get(&self, url: &str) -> Result<Arc<Pool>, reqwest::Error> {
+    /// Returns the pool for a URL or an address.
+    pub(super) fn get(&self, url: &str) -> Arc<Connections> {
         let mut addresses = self.addresses.lock();
-        if let Some((pool, _)) = addresses.get(authority(url)).and_then(|it| it.pool.as_ref()) {
-            return Ok(Arc::clone(pool));
+        let known = addresses.get(authority(url));
+        if let Some((pool, _)) = known.and_then(|address| address.pool.as_ref()) {
+            return Arc::clone(pool);
         }
-        let pool = Arc::new(self.create()?);
+        let pool = Arc::new(Connections::new(&self.settings));
         let address = addresses.entry(authority(url).to_owned()).or_default();
         address.pool = Some((Arc::clone(&pool), Instant::now()));
-        Ok(pool)
+        pool
     }
 
     /// Records that a request got no response in time. HTTP/2 finds a dead connection by its pings.
     pub(super) fn note_silence(&self, url: &str) {
         self.addresses.lock().entry(authority(url).to_owned()).or_default().silent_at =
             Some(Instant::now());
-        if self.version == HttpVersion::Http1 {
+        if self.settings.version == HttpVersion::Http1 {
             self.discard(url);
         }
     }
@@ -79,49 +77,6 @@ impl Pools {
 
     pub(super) fn was_silent_since(&self, url: &str, since: Instant) -> bool {
         self.addresses.lock().get(authority(url)).is_some_and(|it| it.silent_at > Some(since))
-    }
-
-    pub(super) fn create(&self) -> Result<Pool, reqwest::Error> {
-        let plain = reqwest::Client::builder()
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .dns_resolver(self.resolver.clone())
-            .connect_timeout(Duration::from_millis(limits::CLIENT_CONNECT_MS))
-            .pool_max_idle_per_host(limits::CLIENT_IDLE_CONNECTIONS_MAX)
-            .tcp_nodelay(true)
-            .local_address(self.options.source);
-        let mut secure = Client::builder(TokioExecutor::new());
-        secure
-            .pool_timer(TokioTimer::new())
-            .timer(TokioTimer::new())
-            .pool_max_idle_per_host(limits::CLIENT_IDLE_CONNECTIONS_MAX);
-        let (plain, protocol) = match self.version {
-            HttpVersion::Http1 => (plain.http1_only(), "http/1.1"),
-            HttpVersion::Http2 => {
-                secure
-                    .http2_only(true)
-                    .http2_initial_stream_window_size(limits::CLIENT_HTTP2_STREAM_BYTES)
-                    .http2_initial_connection_window_size(limits::CLIENT_HTTP2_CONNECTION_BYTES)
-                    .http2_keep_alive_interval(limits::CLIENT_HTTP2_PING_AFTER)
-                    .http2_keep_alive_timeout(limits::CLIENT_HTTP2_PING_MAX);
-                let plain = plain
-                    .http2_prior_knowledge()
-                    .http2_initial_stream_window_size(limits::CLIENT_HTTP2_STREAM_BYTES)
-                    .http2_initial_connection_window_size(limits::CLIENT_HTTP2_CONNECTION_BYTES)
-                    .http2_keep_alive_interval(limits::CLIENT_HTTP2_PING_AFTER)
-                    .http2_keep_alive_timeout(limits::CLIENT_HTTP2_PING_MAX);
-                (plain, "h2")
-            }
-        };
-        let tls = self.options.tls.as_ref().map(|tls| {
-            secure.build(TimedConnector::new(
-                tls,
-                protocol,
-                self.options.source,
-                self.resolver.clone(),
-            ))
-        });
-        Ok(Pool { plain: plain.build()?, tls })
     }
 }
 

@@ -2,24 +2,20 @@
 
 use std::time::Duration;
 
-use reqwest::header;
+use http_body_util::Full;
+use hyper::header;
 
 use super::Client;
 use super::call::{Call, Repeat, is_tried_elsewhere};
-use super::http_client::HttpClient;
+use super::connections::request_body;
+use super::messages::Request;
 use tetrarch_wire::{IDEMPOTENCY_KEY, KV_CLUSTER, KV_SESSION, KV_TRIED_ELSEWHERE, REQUEST_TIMEOUT};
 
 impl Client {
-    pub(super) fn request(
-        &self,
-        http: &HttpClient,
-        endpoint: &str,
-        call: &Call<'_>,
-        timeout: Duration,
-    ) -> reqwest::RequestBuilder {
+    pub(super) fn request(&self, endpoint: &str, call: &Call<'_>, timeout: Duration) -> Request {
         let inner = &self.inner;
         let url = format!("{endpoint}{}", call.path);
-        let mut request = http.request(call.method.clone(), url);
+        let mut request = Request::new(call.method.clone(), url);
         if !call.streams {
             // The node gets a shorter limit, so that its answer arrives before the client gives up.
             let server_ms = (timeout.mul_f64(0.9)).as_millis().max(1);
@@ -52,7 +48,7 @@ impl Client {
             request = request.header(*name, value);
         }
         match &call.body {
-            Some(body) => request.body(body.clone()),
+            Some(body) => request.body(request_body(Full::new(body.clone()))),
             None => request,
         }
     }

@@ -1,4 +1,4 @@
-//! Gives the name lookups of `tetrarch_runtime` to reqwest and hyper. A slow one outlives the connection attempt that
+//! Gives the name lookups of `tetrarch_runtime` to hyper. A slow one outlives the connection attempt that
 //! began it, so that a retry can use its result.
 
 use std::io;
@@ -8,7 +8,6 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;
-use reqwest::dns::{Addrs, Resolve, Resolving};
 
 use tetrarch_runtime::Lookups;
 
@@ -16,22 +15,7 @@ type Addresses = std::vec::IntoIter<SocketAddr>;
 
 /// The resolver of a client. Clones share their lookups.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Resolver(Lookups);
-
-impl Resolver {
-    fn find(&self, host: &str) -> BoxFuture<'static, Result<Addresses, Arc<io::Error>>> {
-        // The connector sets the port.
-        let found = self.0.find(&format!("{host}:0"));
-        Box::pin(async move { Ok(found.await?.into_iter()) })
-    }
-}
-
-impl Resolve for Resolver {
-    fn resolve(&self, name: reqwest::dns::Name) -> Resolving {
-        let found = self.find(name.as_str());
-        Box::pin(async move { Ok(Box::new(found.await?) as Addrs) })
-    }
-}
+pub struct Resolver(Lookups);
 
 impl tower::Service<Name> for Resolver {
     type Response = Addresses;
@@ -43,6 +27,8 @@ impl tower::Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        self.find(name.as_str())
+        // The connector sets the port.
+        let found = self.0.find(&format!("{}:0", name.as_str()));
+        Box::pin(async move { Ok(found.await?.into_iter()) })
     }
 }

@@ -1,7 +1,7 @@
 //! The requests with which `tetrarch backup restore` closes, fills and opens namespaces.
 
 use bytes::Bytes;
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::segment;

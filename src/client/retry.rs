@@ -11,8 +11,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use reqwest::{Method, header};
+use bytes::Bytes;
+use hyper::{Method, header};
 use serde::de::DeserializeOwned;
 
 use super::call::{Call, Repeat, is_left_to_first};
@@ -20,6 +20,7 @@ use super::endpoints::Advertised;
 use super::error::{OVERLOADED, may_be_unstored, reason};
 use super::http_client::{HttpClient, SendError};
 use super::http2::{HttpVersion, is_not_begun};
+use super::messages::{Response, ResponseBody};
 use super::retry_state::RetryState;
 use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
@@ -40,7 +41,7 @@ pub struct Answer {
     pub endpoint: String,
     pub(super) headers: header::HeaderMap,
     /// The unread body of a streaming call.
-    pub(super) stream: Option<reqwest::Response>,
+    pub(super) stream: Option<ResponseBody>,
     /// Whether an earlier try of the call may have taken effect.
     pub(super) is_after_unknown: bool,
     /// The endpoints at which such a try may have written to an eventual namespace.
@@ -49,14 +50,9 @@ pub struct Answer {
 
 impl Answer {
     /// Builds the answer from a response and its body.
-    pub(super) async fn read(
-        mut response: reqwest::Response,
-        endpoint: &str,
-    ) -> Result<Self, ClientError> {
-        let status = response.status().as_u16();
-        let headers = std::mem::take(response.headers_mut());
-        let body = read_body(&mut response, status).await;
-        let body = body.map_err(|error| connection_error(endpoint, &error))?;
+    pub(super) async fn read(response: Response, endpoint: &str) -> Result<Self, ClientError> {
+        let Response { status, headers, body } = response;
+        let body = body.read(status).await.map_err(|error| connection_error(endpoint, &error))?;
         let endpoint = endpoint.to_owned();
         Ok(Self {
             status,
@@ -337,12 +333,12 @@ impl Client {
         let timeout = if needs_answer { remaining } else { share };
         let http = self.http_for(endpoint, call, timeout).await?;
         let timeout = timeout.saturating_sub(self.inner.env.clock.now().since(began));
-        let request = self.request(http, endpoint, call, timeout);
+        let request = self.request(endpoint, call, timeout);
         let sent = tokio::time::timeout(timeout, http.send(request)).await;
         // Watches always use HTTP/1.1.
         let sent = sent.inspect_err(|_elapsed| self.inner.http.pools.note_silence(endpoint));
         let sent = sent.map_err(|_elapsed| timeout_error(endpoint))?;
-        let mut response = sent.map_err(|error| {
+        let response = sent.map_err(|error| {
             // A timeout of the request says nothing about the connection.
             if error.is_connect() || !(error.is_timeout() || is_not_begun(&error)) {
                 self.inner.http2.forget(endpoint);
@@ -350,15 +346,14 @@ impl Client {
             classify(endpoint, &error)
         })?;
         self.inner.has_answered.store(true, Ordering::Relaxed);
-        let status = response.status().as_u16();
-        let headers = std::mem::take(response.headers_mut());
+        let Response { status, headers, body } = response;
         if is_success(status) {
             super::origin::check_success(endpoint, call.target, status, &headers)?;
         }
         let (body, stream) = if call.streams && is_success(status) {
-            (Bytes::new(), Some(response))
+            (Bytes::new(), Some(body))
         } else {
-            let body = match read_body(&mut response, status).await {
+            let body = match body.read(status).await {
                 Ok(body) => body,
                 // The status of a write is sufficient; its body is not needed.
                 Err(_) if status < 400 && !call.needs_body => Bytes::new(),
@@ -429,30 +424,12 @@ const fn is_success(status: u16) -> bool {
     status <= 300 || status == 304
 }
 
-/// Reads a body to its end; of an error's body at most the size limit of a problem document.
-async fn read_body(response: &mut reqwest::Response, status: u16) -> Result<Bytes, reqwest::Error> {
-    let mut body = BytesMut::new();
-    while let Some(chunk) = response.chunk().await? {
-        if body.is_empty()
-            && status < 400
-            && response.content_length() == chunk.len().try_into().ok()
-        {
-            return Ok(chunk);
-        }
-        body.extend_from_slice(&chunk);
-        if status >= 400 && body.len() > limits::PROBLEM_BYTES_MAX {
-            break;
-        }
-    }
-    Ok(body.freeze())
-}
-
 /// Classifies a transport error. A connection that was never established carried nothing; after
 /// that the outcome is unknown, unless the node reported that it did not begin the request.
 pub(super) fn classify(endpoint: &str, error: &SendError) -> ClientError {
     if error.is_connect() && error.is_timeout() {
         ClientError::unreached(endpoint)
-    } else if error.is_connect() || error.is_builder() {
+    } else if error.is_connect() || matches!(error, SendError::Invalid(_)) {
         ClientError::refused(endpoint, error)
     } else if is_not_begun(error) {
         ClientError::not_begun(endpoint)

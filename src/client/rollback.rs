@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_stream::try_stream;
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
-use reqwest::Method;
+use hyper::Method;
 
 use super::call::{Call, Repeat};
 use super::encoding::{Query, space_path};

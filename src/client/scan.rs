@@ -26,7 +26,7 @@ mod maps;
 use async_stream::try_stream;
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
-use reqwest::Method;
+use hyper::Method;
 use serde::Deserialize;
 
 use super::call::{Call, Repeat};

@@ -7,8 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use hyper::header::HeaderValue;
 use parking_lot::Mutex;
-use reqwest::header::HeaderValue;
 
 use super::{Client, ClientError, ClientFiles, ClientOptions, ClientTls, Inner, InvalidToken};
 use tetrarch_runtime::SecretFile;

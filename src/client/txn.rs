@@ -19,7 +19,7 @@
 //! # Ok(()) }
 //! ```
 
-use reqwest::Method;
+use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::node_clocks::NodeClocks;
 use crate::Client;
+use crate::messages::Request;
 use crate::session::Session;
 use tetrarch_runtime::Instant;
 use tetrarch_wire::{KV_BATCH_DEADLINE, KV_SESSION};
@@ -105,11 +106,11 @@ impl InSequence {
     /// Adds the deadline and the session to a try that is sent now.
     pub(crate) fn begin_try(
         &self,
-        request: reqwest::RequestBuilder,
+        request: Request,
         clocks: &NodeClocks,
         now: Instant,
         timeout: Duration,
-    ) -> reqwest::RequestBuilder {
+    ) -> Request {
         let sequence = &self.sequence;
         let deadline = now + timeout;
         (sequence.before_try)(timeout);

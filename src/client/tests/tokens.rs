@@ -11,8 +11,12 @@ use super::*;
 struct Recorder(Mutex<Vec<String>>);
 
 impl Transport for Recorder {
-    fn send(&self, request: reqwest::Request) -> BoxFuture<'_, io::Result<reqwest::Response>> {
-        self.0.lock().push(request.url().to_string());
+    fn send(
+        &self,
+        request: hyper::Request<connections::RequestBody>,
+        _timeout: Option<Duration>,
+    ) -> BoxFuture<'_, io::Result<hyper::Response<Bytes>>> {
+        self.0.lock().push(request.uri().to_string());
         Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
     }
 }

@@ -9,7 +9,9 @@ use std::{fmt, io};
 
 use axum::body::Body;
 use axum::http::{Request, Response};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tetrarch::client::connections::RequestBody;
 use tetrarch::client::{Client, ClientOptions, ConnectionOptions, Transport};
 use tetrarch::runtime::Env;
 use tokio::time::{sleep, timeout};
@@ -31,13 +33,18 @@ impl fmt::Debug for Routers {
 }
 
 impl Transport for Routers {
-    fn send(&self, request: reqwest::Request) -> BoxFuture<'_, io::Result<reqwest::Response>> {
+    fn send(
+        &self,
+        request: Request<RequestBody>,
+        limit: Option<Duration>,
+    ) -> BoxFuture<'_, io::Result<Response<Bytes>>> {
         Box::pin(async move {
-            let (world, url) = (&self.0, request.url().clone());
-            let node = world.used().into_iter().find(|id| address(*id) == url.authority());
+            let world = &self.0;
+            let url = request.uri().clone();
+            let authority = url.authority().unwrap().as_str();
+            let node = world.used().into_iter().find(|id| address(*id) == authority);
             let node = node.ok_or(io::ErrorKind::ConnectionRefused)?;
-            let limit = request.timeout().copied().unwrap_or(Duration::MAX);
-            let request = Request::<reqwest::Body>::try_from(request).map_err(io::Error::other)?;
+            let limit = limit.unwrap_or(Duration::MAX);
             sleep(world.plan.delay.1).await;
             let has_units = url.query().is_some_and(|query| query.contains("units=1"));
             let mut bookmarks = 0;
@@ -53,7 +60,7 @@ impl Transport for Routers {
             let mut whole =
                 Response::builder().status(response.status).body(response.body).unwrap();
             *whole.headers_mut() = response.headers;
-            Ok(whole.into())
+            Ok(whole)
         })
     }
 }

@@ -10,9 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use axum::http::{Request, Response};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::json;
+use tetrarch::client::connections::RequestBody;
 use tetrarch::client::{BatchOp, BatchOrder, BatchSequence, Client, Transport, ops};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,18 +27,25 @@ use crate::simulation::swarm::user::{User, Verdict, ensure};
 pub const NAME: &str = "late_batches";
 const NAMESPACE: &str = "resumed";
 
+/// A request with its timeout.
+type Kept = (Request<RequestBody>, Option<Duration>);
+
 /// A link that can keep one batch, which then gets no response.
 #[derive(Debug)]
 struct SlowLink {
     nodes: Arc<dyn Transport>,
-    keeper: Mutex<Option<oneshot::Sender<reqwest::Request>>>,
+    keeper: Mutex<Option<oneshot::Sender<Kept>>>,
 }
 
 impl Transport for SlowLink {
-    fn send(&self, request: reqwest::Request) -> BoxFuture<'_, io::Result<reqwest::Response>> {
-        let keeper = self.keeper.lock().take_if(|_| request.url().path().ends_with("/batch"));
-        let Some(keeper) = keeper else { return self.nodes.send(request) };
-        keeper.send(request).unwrap();
+    fn send(
+        &self,
+        request: Request<RequestBody>,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'_, io::Result<Response<Bytes>>> {
+        let keeper = self.keeper.lock().take_if(|_| request.uri().path().ends_with("/batch"));
+        let Some(keeper) = keeper else { return self.nodes.send(request, timeout) };
+        keeper.send((request, timeout)).unwrap();
         Box::pin(std::future::pending())
     }
 }
@@ -86,14 +96,14 @@ impl LateBatches {
 /// Delivers a kept request after a delay, and checks that it has no effect after its deadline.
 async fn deliver(
     link: &SlowLink,
-    request: reqwest::Request,
+    (request, timeout): Kept,
     delay: Duration,
     deadline: Instant,
 ) -> Verdict {
     sleep(delay).await;
     let is_late = Instant::now() >= deadline;
-    let Ok(response) = link.nodes.send(request).await else { return Ok(()) };
-    let text = response.text().await.unwrap_or_default();
+    let Ok(response) = link.nodes.send(request, timeout).await else { return Ok(()) };
+    let text = String::from_utf8_lossy(response.body());
     ensure!(
         !(is_late && text.contains(r#""outcome":"applied""#)),
         "a late batch was executed: {text}"
