@@ -36,33 +36,25 @@ pub struct SavedAccess {
 }
 
 impl SavedAccess {
-    /// Reads the users and roles of a cluster; `None` if its node runs release 0.1.0, which has none.
+    /// Reads the users and roles of a cluster.
     ///
     /// # Errors
     ///
     /// When the cluster does not answer, or the client is no administrator.
     #[boxed]
-    pub async fn read(client: &Client) -> Result<Option<Self>, BackupError> {
+    pub async fn read(client: &Client) -> Result<Self, BackupError> {
         Self::request(client).await.map_err(failed(NOT_READ))
     }
 
     /// Does what [`Self::read`] does, with the ceilings, and waits for a node that restarts.
-    pub(super) async fn read_for_backup(
-        client: &Client,
-        env: &Env,
-    ) -> Result<Option<Self>, BackupError> {
+    pub(super) async fn read_for_backup(client: &Client, env: &Env) -> Result<Self, BackupError> {
         let access = retry_read(NOT_READ, env, || Self::request(client)).await?;
         let ceilings = retry_read(ceilings::NOT_READ, env, || ceilings::read(client)).await?;
-        Ok(access.map(|access| Self { ceilings, ..access }))
+        Ok(Self { ceilings, ..access })
     }
 
-    async fn request(client: &Client) -> Result<Option<Self>, ClientError> {
-        match client.auth().await {
-            Ok(AuthView { required, users, roles, .. }) => {
-                Ok(Some(Self { required, users, roles, ceilings: BTreeMap::new() }))
-            }
-            Err(error) if error.code() == Some("not_found") => Ok(None),
-            Err(error) => Err(error),
-        }
+    async fn request(client: &Client) -> Result<Self, ClientError> {
+        let AuthView { required, users, roles, .. } = client.auth().await?;
+        Ok(Self { required, users, roles, ceilings: BTreeMap::new() })
     }
 }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 
 use tetrarch_client::BatchOp;
 use tetrarch_model::{NamespaceId, Row, rows};
-use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::checkpoint::KeyChange;
 use tetrarch_wire::Op;
 
@@ -27,20 +26,6 @@ pub(super) struct SavedKey {
     pub(super) key: Bytes,
     pub(super) row: Row,
     pub(super) ttl: Option<KeyTtl>,
-}
-
-/// Returns the operations that write the keys of a chunk, for the wanted namespaces.
-pub(super) async fn key_ops(
-    repository: &Repository,
-    chunk: &Chunk,
-    leases: &LeaseTimes,
-    is_wanted: impl Fn(NamespaceId) -> bool,
-) -> Result<Ops, BackupError> {
-    let puts = |keys: Vec<SavedKey>| {
-        keys.iter().map(|saved| put(&saved.key, &saved.row, saved.ttl)).collect()
-    };
-    let all = saved_keys(repository, chunk, leases, is_wanted).await?;
-    Ok(all.into_iter().map(|(namespace, keys)| (namespace, puts(keys))).collect_btree())
 }
 
 /// Returns the keys of a chunk, for the wanted namespaces.

@@ -19,13 +19,10 @@ pub(super) const NOT_READ: &str = "cannot read the cluster's ceilings";
 /// The bytes of each ceiling, by its pattern.
 type Ceilings = BTreeMap<String, u64>;
 
-/// Reads the ceilings of a cluster. Releases up to 0.5.0 have none.
+/// Reads the ceilings of a cluster.
 pub(super) async fn read(client: &Client) -> Result<Ceilings, ClientError> {
-    match client.ceilings().await {
-        Ok(all) => Ok(all.into_iter().map(|one| (one.pattern, one.bytes)).collect_btree()),
-        Err(error) if error.code() == Some("not_found") => Ok(Ceilings::new()),
-        Err(error) => Err(error),
-    }
+    let all = client.ceilings().await?;
+    Ok(all.into_iter().map(|one| (one.pattern, one.bytes)).collect_btree())
 }
 
 /// Sets the ceilings of a backup that a cluster lacks, after a restore of all namespaces. After one of a selection, it

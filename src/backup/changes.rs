@@ -142,12 +142,7 @@ impl BackupReader<'_> {
     async fn dated_cut(&self) -> Result<CutDetails, BackupError> {
         let client = self.client();
         let what = "cannot read the indexes of all groups at one point in time";
-        // The same catalog format brings the lease log and homes.
-        if self.has_lease_log {
-            return retry_read(what, self.env, || client.partial_cut()).await;
-        }
-        let cut = retry_read(what, self.env, || client.cut()).await?;
-        Ok(CutDetails { wall_ms: cut.wall_ms, groups: cut.groups, missing_homes: Vec::new() })
+        retry_read(what, self.env, || client.partial_cut()).await
     }
 
     /// Reads what has changed so far in the groups whose rows were read. The nodes keep changes for some time
@@ -243,13 +238,11 @@ impl BackupReader<'_> {
                 return Err(BackupError::Rows { group, source: None });
             }
             for mut change in page.changes {
-                // A cluster without the lease log looks leases up, and gives them the index of their page.
-                let is_looked_up = !self.has_lease_log && change.key.first() == Some(&LEASE);
                 if planted::active(Bug::BackupReadsLeasesLate) && change.key.first() == Some(&LEASE)
                 {
                     change.index = change.index.min(until);
                 }
-                if (change.index > until && !is_looked_up) || self.skips_changes_of(&change.key) {
+                if change.index > until || self.skips_changes_of(&change.key) {
                     continue;
                 }
                 if let Some(value) = &change.value {
@@ -292,7 +285,7 @@ impl BackupReader<'_> {
                 return Err(BackupError::Group { group, source: errors.swap_remove(gone) });
             }
             if !errors.iter().any(is_retryable_read) || !budget.pause().await {
-                return Err(self.nodes.unreadable(group, errors));
+                return Err(BackupError::unreadable(group, errors));
             }
             self.nodes.start_over_for(group).await?;
         }

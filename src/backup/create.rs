@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::access::SavedAccess;
-use super::changes::ChangesToMoment;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::homes::{HomePlacement, format_with};
@@ -32,7 +31,6 @@ use super::repository::Repository;
 use super::retry::retry_read;
 use tetrarch_client::Client;
 use tetrarch_runtime::Env;
-use tetrarch_wire::NamespaceDetails;
 
 pub(crate) use homes::{Listing, has_majority, is_shared};
 pub(crate) use partial::PartialBackup;
@@ -46,9 +44,6 @@ const SYSTEM_GROUP: u64 = 0;
 pub enum CutPolicy {
     /// Each group has a moment of its own.
     No,
-    /// They have one moment. Only a cluster without transactions across groups may do without one, if it loses
-    /// the changes that this needs.
-    IfPossible,
     /// They have one moment, or the backup fails.
     Required,
 }
@@ -117,16 +112,16 @@ async fn read_all(
     let (policy, env) = (source.cut_policy, reader.env);
     let cluster = reader.nodes.view.cluster.clone();
     let Listing { namespaces: first, homes } = reader.listing().await?;
-    if policy != CutPolicy::No {
-        reader.has_transactions = reader.takes_transactions().await?;
-    }
     reader.follow_recorded(&first, &[]);
     // Homes come first: while the backup waits for one, the changes of the groups before it would expire.
     let mut ids: Vec<u64> = homes.iter().map(|home| home.group).collect();
     let shared = reader.nodes.view.groups.iter().filter(|group| is_shared(group));
     ids.extend(shared.map(|group| group.id));
     let (mut groups, followed) = read_rows(reader, &ids, policy).await?;
-    let moment = read_moment(reader, source, &first, &mut groups, followed).await?;
+    let moment = match policy {
+        CutPolicy::No => None,
+        CutPolicy::Required => Some(reader.first_moment(&first, &mut groups, followed).await?),
+    };
     let (mut namespaces, homes) = match &moment {
         Some(moment) => {
             let listing = &moment.listing;
@@ -139,7 +134,8 @@ async fn read_all(
     for namespace in namespaces.iter().filter(|namespace| namespace.mode == "eventual") {
         eventual.extend(reader.eventual(namespace).await?);
     }
-    let late_leases = reader.late_leases(moment.is_some()).await?;
+    // The changes up to a moment have all leases of their keys.
+    let late_leases = if moment.is_some() { Vec::new() } else { reader.late_leases().await? };
     reader.finish_uploads().await?;
     // A namespace whose rows were deleted meanwhile must not look whole.
     let now = reader.namespaces().await?;
@@ -167,7 +163,7 @@ async fn read_all(
         groups,
         eventual,
         late_leases,
-        access: SavedAccess::read_for_backup(reader.client(), env).await?,
+        access: Some(SavedAccess::read_for_backup(reader.client(), env).await?),
         lineage: reader.nodes.mark(env).await?,
         gaps: std::mem::take(&mut reader.gaps),
         began_ms: Some(began_ms),
@@ -199,40 +195,6 @@ async fn read_rows(
         }
     }
     Ok((groups, followed))
-}
-
-/// Brings the groups to one moment, if the policy wants that.
-async fn read_moment(
-    reader: &mut BackupReader<'_>,
-    source: &Source<'_>,
-    first: &[NamespaceDetails],
-    groups: &mut Vec<GroupRows>,
-    followed: Vec<GroupChanges>,
-) -> Result<Option<ChangesToMoment>, BackupError> {
-    if source.cut_policy == CutPolicy::No {
-        return Ok(None);
-    }
-    let moment = reader.first_moment(first, groups, followed).await;
-    if reader.takes_transactions().await? != reader.has_transactions {
-        return Err(BackupError::Finalized);
-    }
-    let is_required = source.cut_policy == CutPolicy::Required || reader.has_transactions;
-    if_possible(moment, is_required, source.warn)
-}
-
-/// Returns a moment, or `None` with a warning if the cluster cannot give one and none is required.
-fn if_possible<T>(
-    moment: Result<T, BackupError>,
-    is_required: bool,
-    warn: &dyn Fn(&str),
-) -> Result<Option<T>, BackupError> {
-    match moment {
-        Err(error @ (BackupError::Gone(_) | BackupError::Changing)) if !is_required => {
-            warn(&format!("each group has its own point in time: {error}"));
-            Ok(None)
-        }
-        moment => moment.map(Some),
-    }
 }
 
 /// Notes the namespaces that the backup lacks because they were replaced, or a restore has closed them.

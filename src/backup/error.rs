@@ -182,9 +182,6 @@ pub enum BackupError {
     /// Namespaces change all the time.
     #[error("namespaces were created, changed or deleted meanwhile: run the command again")]
     Changing,
-    /// The cluster has begun to take transactions across groups meanwhile.
-    #[error("an upgrade of the cluster was finalized meanwhile: run the command again")]
-    Finalized,
     /// The cluster no longer has the changes of some groups.
     #[error(
         "there is no common point in time: the nodes no longer have all changes of the groups {0:?} since these were \
@@ -247,18 +244,6 @@ pub enum BackupError {
         /// The free space.
         free_mib: u64,
     },
-    /// The cluster has no TTL index yet.
-    #[error(
-        "the restore has about {keys} keys with a TTL where this cluster allows {limit}, so nothing was written: \
-         upgrade all nodes and run `tetrarch cluster finalize`, which removes that limit, restore fewer namespaces \
-         (--ns), or try it with --skip-disk-check"
-    )]
-    TooManyTtlKeys {
-        /// Their number.
-        keys: u64,
-        /// The most that their groups take.
-        limit: u64,
-    },
     /// The target has a part of other data.
     #[error(
         "the namespace {namespace} has an unfinished restore of other data, from the backup {backup}: continue it \
@@ -277,23 +262,11 @@ pub enum BackupError {
          slow link with a longer --timeout), or abort it with `tetrarch ns abort-restore NAME`"
     )]
     Interrupted(#[source] Box<Self>),
-    /// A restore has failed in a cluster that cannot close namespaces.
-    #[error(
-        "the restore is not finished, and this cluster serves the keys that were written: delete each restored \
-         namespace, or its keys with `tetrarch kv delete --prefix '' --yes --ns NAME`, and run the command again"
-    )]
-    Partial(#[source] Box<Self>),
     /// A restore may not write any more.
     #[error(
         "another process has taken this restore over, or it was aborted: `tetrarch ns list` shows the state"
     )]
     Superseded,
-    /// Clients have written into a namespace that the cluster could not close.
-    #[error(
-        "{0} keys of the backup were not restored, since clients had created them meanwhile: stop the \
-         clients, delete all keys of the restored namespaces, and run the command again"
-    )]
-    Skipped(u64),
     /// The leases of a large backup cannot be stored.
     #[error("cannot use a temporary file: set TMPDIR to a directory with free space")]
     TemporaryFile(#[source] std::io::Error),
@@ -302,12 +275,6 @@ pub enum BackupError {
         "namespace {0} exists with another mode, type or layout: restore it under another name (--ns NAME=NEW)"
     )]
     OtherKind(String),
-    /// An eventual namespace has seen the writes of the backup.
-    #[error(
-        "the nodes know writes of the backup already in the eventual namespace {0}, also those of deleted keys, \
-         which stay deleted: delete the namespace first, or restore it under another name with --ns NAME=NEW"
-    )]
-    Seen(String),
     /// The mode of a namespace changed while the backup was made.
     #[error("the mode of namespace {0} was switched meanwhile: run the command again")]
     Switched(String),
@@ -324,6 +291,13 @@ pub enum BackupError {
         /// The reason of the cluster.
         reason: String,
     },
+}
+
+impl BackupError {
+    /// Returns the error of a group whose replicas have all failed.
+    pub(crate) fn unreadable(group: u64, errors: Vec<ClientError>) -> Self {
+        Self::Group { group, source: errors.into_iter().next().unwrap_or(ClientError::TimeUp) }
+    }
 }
 
 /// Returns the command that removes all keys of a namespace. `default` cannot be deleted.

@@ -16,7 +16,7 @@ use super::create::PartialBackup;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::homes::{HomeCopy, HomePlacement, SavedHome};
-use super::members::Members;
+use super::legacy::members::Members;
 
 pub(crate) use highest_revision::HighestRevision;
 

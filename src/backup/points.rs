@@ -28,7 +28,6 @@ use super::id::{is_of_future, time_of};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
 use super::manifest::{FORMAT_WITH_COPIES, GroupRows, Manifest, Point, settings};
-use super::members::Members;
 use super::repository::{Repository, damaged};
 use continuity::needs_full_backup_if;
 use parts::Parts;
@@ -41,8 +40,6 @@ pub struct Archive {
     cluster: Option<String>,
     /// That of the last point, or of the backup.
     lineage: Option<Lineage>,
-    /// Likewise.
-    members: Option<Members>,
     backup: String,
     /// The last point with a change, or the backup itself.
     moment_ms: u64,
@@ -53,7 +50,7 @@ pub struct Archive {
     namespaces: Vec<NamespaceDetails>,
     homes: Vec<SavedHome>,
     access: Option<SavedAccess>,
-    /// Whether its changes include those of leases.
+    /// Whether its changes include those of leases, as they do from release 0.6.0 on.
     has_lease_log: bool,
     /// The ids of the eventual namespaces whose copies may lack the writes of a node.
     with_gaps: BTreeSet<u64>,
@@ -81,11 +78,10 @@ impl Archive {
         parts.add_chunks(backup.chunks());
         let has_lease_log = backup.has_lease_log();
         let with_gaps = with_gaps(&backup.namespaces, &backup.gaps);
-        let Manifest { cluster, lineage, members, id, namespaces, homes, access, .. } = backup;
+        let Manifest { cluster, lineage, id, namespaces, homes, access, .. } = backup;
         Some(Self {
             cluster,
             lineage,
-            members,
             backup: id,
             moment_ms,
             idle,
@@ -311,7 +307,7 @@ impl Archive {
             access: None,
             copies: None,
             lineage: self.lineage.clone(),
-            members: self.members.clone().filter(|_| self.lineage.is_none()),
+            members: None,
         }
     }
 
@@ -321,23 +317,19 @@ impl Archive {
         reader: &mut BackupReader<'_>,
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
-        let members = reader.nodes.first.clone();
         self.check_cluster(reader)?;
         self.full_backup_reason = None;
-        // The endpoint may not know yet that the upgrade is finalized.
-        reader.has_lease_log = self.has_lease_log;
         reader.note_earlier_homes(&self.homes);
         let began_ms = env.clock.wall_ms();
         let (moment, mut groups) = reader.moment(self.indexes.clone()).await?;
         let Listing { namespaces, homes } = reader.mark_missing(moment.listing);
         groups.retain(|rows| reader.is_needed(rows.group, &homes));
-        self.check_time(reader, moment.wall_ms)?;
+        self.check_time(moment.wall_ms)?;
         self.check_histories(&namespaces)?;
         let copies = self.copy(reader, groups, &namespaces, began_ms).await?;
-        let access = SavedAccess::read_for_backup(reader.client(), env)
-            .await?
-            .filter(|new| self.access.as_ref() != Some(new));
-        (self.lineage, self.members) = (marked(reader.nodes.mark(env).await?)?, Some(members));
+        let present = SavedAccess::read_for_backup(reader.client(), env).await?;
+        let access = (self.access.as_ref() != Some(&present)).then_some(present);
+        self.lineage = marked(reader.nodes.mark(env).await?)?;
         if moment.changes.is_empty()
             && copies.is_none()
             && access.is_none()
@@ -347,13 +339,11 @@ impl Archive {
             self.add_idle(repository, moment.wall_ms).await?;
             return Ok((self, Archived::Nothing));
         }
-        let late_leases = reader.late_leases(true).await?;
         reader.finish_uploads().await?;
         self.namespaces = namespaces;
         self.homes = homes;
         let changes = moment.changes;
-        let mut point =
-            Point { changes, late_leases, access, copies, ..self.point(moment.wall_ms) };
+        let mut point = Point { changes, access, copies, ..self.point(moment.wall_ms) };
         if point.copies.is_some() {
             point.format = FORMAT_WITH_COPIES;
         }

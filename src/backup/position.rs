@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use tetrarch_wire::Lineage;
 
 use super::id::time_of;
+use super::legacy::members::Members;
 use super::limits::{CLOCK_ERROR_S, NODE_CLOCKS_DIFFER_MS};
 use super::manifest::{Manifest, Point};
-use super::members::Members;
 
 /// Where a backup, a restore point or a cluster is in a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -15,12 +15,6 @@ use tetrarch_wire::BackupReport;
 /// Why the cluster does not know of a good backup.
 #[derive(Debug, thiserror::Error)]
 pub enum NotRecorded {
-    /// The node does not know the request.
-    #[error(
-        "the backup is complete, but a cluster of release 0.2.0 cannot record that: watch the age of \
-         its backups with `tetrarch backup list`"
-    )]
-    OldRelease,
     /// The other backups of the location could not be read.
     #[error(
         "the backup is complete, but the cluster goes on showing an older one as its last, since the location \
@@ -102,9 +96,5 @@ async fn report(
         every_s: every.map(|every| every.as_secs().max(1)),
     };
     let client = client.clone().expecting(ExpectedCluster::new(&made.cluster));
-    match client.report_backup(&made).await {
-        Ok(_) => Ok(()),
-        Err(error) if error.code() == Some("not_found") => Err(NotRecorded::OldRelease),
-        Err(error) => Err(NotRecorded::Failed(error)),
-    }
+    client.report_backup(&made).await.map(drop).map_err(NotRecorded::Failed)
 }

@@ -8,9 +8,6 @@
 //! into namespaces without keys. Clients cannot use them until all are complete. The cluster stores the
 //! source and the progress of each, so that any process with the same source continues from there. A key
 //! with a lease gets the TTL and the time left that this had at the restore point (`leases`).
-//!
-//! A cluster of release 0.2.0, or one whose upgrade is not finalized, cannot close namespaces. There a
-//! restore is a series of ordinary writes, and fails if a client has created one of its keys first.
 
 mod blocks;
 pub(super) mod capacity;
@@ -29,11 +26,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::apply::verify_changes;
 use super::error::{BackupError, failed};
+use super::legacy::unrecorded::unrecorded_writes;
 use super::limits::READ_PARALLEL_MAX;
 use super::manifest::Manifest;
 use super::repository::Repository;
 use super::sources::{Part, Unfinished};
-use super::unrecorded::unrecorded_writes;
 use requests::Requests;
 use targets::{Target, restores};
 use tetrarch_client::Client;
@@ -112,8 +109,6 @@ pub struct Restored {
     pub counts: Counts,
     /// The namespaces whose restore was continued.
     pub continued: Vec<String>,
-    /// Whether the cluster has kept its clients out meanwhile.
-    pub is_protected: bool,
     /// What the operator must know about revisions, fencing tokens and topologies.
     pub warnings: Vec<String>,
 }
@@ -136,19 +131,6 @@ pub async fn unfinished(client: &Client) -> Result<Vec<Unfinished>, BackupError>
     Ok(all.collect())
 }
 
-/// Returns what an operator must know before a restore into this cluster begins.
-///
-/// # Errors
-///
-/// When the cluster does not answer.
-#[boxed]
-pub async fn restore_warning(client: &Client) -> Result<Option<&'static str>, BackupError> {
-    let warning = "the cluster has release 0.2.0, or its upgrade is not finalized: keep all clients away until the \
-        restore has ended, since they would see a part of the keys. An interrupted restore cannot be continued. \
-        Fencing tokens, revisions and ETags start over, and may repeat those of the old cluster";
-    Ok((!restores(client).await?.supported).then_some(warning))
-}
-
 /// Writes namespaces of backups into a cluster, or continues to.
 ///
 /// # Errors
@@ -165,8 +147,6 @@ pub async fn restore(
 ) -> Result<Restored, BackupError> {
     let client = &client.clone().with_throttle();
     let known = restores(client).await?;
-    let time = client.cluster_time().await.map_err(failed("cannot read the cluster's format"))?;
-    let resumes_ttls = time.is_some_and(|time| time.has_lease_log());
     let mut targets = targets::find(parts, client, &known).await?;
     for (part, targets) in parts.iter().zip(&targets) {
         // The first run has checked it, and each chunk is checked again when it is read.
@@ -175,7 +155,7 @@ pub async fn restore(
         }
     }
     let namespaces = u64::try_from(targets.iter().flatten().count()).unwrap_or(u64::MAX);
-    let mut restored = Restored { is_protected: known.supported, ..Restored::default() };
+    let mut restored = Restored::default();
     if namespaces == 0 {
         return Ok(restored);
     }
@@ -183,34 +163,21 @@ pub async fn restore(
         restored.warnings.extend(unrecorded_writes(repository, part.manifest).await?);
         restored.warnings.extend(part.missing_homes_warning());
     }
-    let mut run = if known.supported {
-        let (run, floor) = begin(parts, &mut targets, client).await?;
-        let warning = |part: &Part<'_>| part.manifest.floor_warning(floor, env.clock.wall_ms());
-        restored.warnings.extend(parts.iter().find_map(warning));
-        Some(run)
-    } else {
-        for target in targets.iter().flatten() {
-            target.create(client).await?;
-        }
-        None
-    };
-    let mut writer = Writer::new(Requests { repository, client, run, resumes_ttls, env }, progress);
+    let (mut run, floor) = begin(parts, &mut targets, client).await?;
+    let warning = |part: &Part<'_>| part.manifest.floor_warning(floor, env.clock.wall_ms());
+    restored.warnings.extend(parts.iter().find_map(warning));
+    let mut writer = Writer::new(Requests { repository, client, run, env }, progress);
     let written = async {
         // Each run completes at least one round.
         while writer.write_parts(parts, &mut targets).await? == Stop::NewRunNeeded {
             check_not_aborted(&targets, client).await?;
-            run = Some(begin(parts, &mut targets, client).await?.0);
+            run = begin(parts, &mut targets, client).await?.0;
             writer.continue_in(run);
         }
-        let Some(run) = run else { return writer.finish_unprotected(&targets).await };
         let finished = client.finish_restore(run, RestoreFinish { namespaces }).await;
         finished.map_err(failed("cannot open the restored namespaces"))
     };
-    written.await.map_err(|error| match error {
-        _ if known.supported => interrupted(error),
-        BackupError::Skipped(_) | BackupError::Seen(_) => error,
-        _ => BackupError::Partial(Box::new(error)),
-    })?;
+    written.await.map_err(interrupted)?;
     restored.warnings.extend(writer.warnings.iter().map(ToString::to_string));
     restored.counts = Counts { namespaces, bytes: writer.bytes, ..Counts::default() };
     for target in targets.into_iter().flatten() {

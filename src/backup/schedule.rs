@@ -25,10 +25,10 @@ use super::create::{CutPolicy, Source, create, has_majority};
 use super::error::{BackupError, failed};
 use super::homes::{SavedHome, check_none_missing};
 use super::id::time_of;
+use super::legacy::members::Members;
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
 use super::location::{Change, Location};
 use super::manifest::Manifest;
-use super::members::Members;
 use super::position::Position;
 use super::prune::{Planned, Pruned};
 use super::record::{NotRecorded, Recorder};
@@ -463,7 +463,7 @@ impl Schedule {
         let source = Source {
             client: host.own_client().await?.0,
             bytes_per_second: None,
-            cut_policy: CutPolicy::IfPossible,
+            cut_policy: CutPolicy::Required,
             progress: &|_bytes, _what| {},
             warn: &|warning| tracing::warn!(warning, "a scheduled backup has a problem"),
         };

@@ -208,8 +208,7 @@ mod tests {
 
     #[test]
     fn a_service_is_not_told_to_run_again() {
-        let (name, finalized) = ("carts".to_owned(), BackupError::Finalized);
-        for error in [BackupError::Changing, BackupError::Switched(name), finalized] {
+        for error in [BackupError::Changing, BackupError::Switched("carts".to_owned())] {
             let message = for_a_service(&causes(&error));
             assert!(message.ends_with("meanwhile: `archive` tries again"), "{message}");
         }

@@ -39,8 +39,7 @@ pub(super) enum BackupCommand {
         /// Limits the read rate, in MiB per second [default: no limit].
         #[arg(long, value_name = "MIB", value_parser = size_in(MIB, 1..=1_000_000))]
         limit: Option<u64>,
-        /// Fails unless the backup is a consistent snapshot across all groups. By default it is one
-        /// whenever the cluster supports that.
+        /// Fails unless the backup is a consistent snapshot across all groups. That is the default.
         #[arg(long)]
         one_moment: bool,
         /// Takes a separate snapshot of each group, which needs no history and pauses no writes. The
@@ -138,10 +137,10 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             let source = Source {
                 client: client.clone(),
                 bytes_per_second: limit,
-                cut_policy: match (one_moment, own_moments) {
-                    (true, _) => CutPolicy::Required,
-                    (_, true) => CutPolicy::No,
-                    _ => CutPolicy::IfPossible,
+                cut_policy: if one_moment || !own_moments {
+                    CutPolicy::Required
+                } else {
+                    CutPolicy::No
                 },
                 progress: &|bytes, what| progress.set(bytes, what),
                 warn: &|text| progress.0.suspend(|| print_warning(text)),

@@ -101,8 +101,8 @@ impl Jobs {
             && on_missing == OnMissingHome::Fail
         {
             let reason = format!(
-                "the home of namespace {name} cannot be read ({reason}): try again, or back up the other namespaces \
-                 with the `tetrarch` of the cluster's release"
+                "the home of namespace {name} cannot be read ({reason}): try again, or add missing_homes=1 for \
+                 the indexes of the other groups"
             );
             return Err(ErrorKind::Unavailable { reason }.into());
         }

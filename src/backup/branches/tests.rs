@@ -1,7 +1,7 @@
 //! Tests which histories a restore chooses between.
 
 use super::*;
-use crate::members::{Members, Process};
+use crate::legacy::members::{Members, Process};
 
 const MINUTE_MS: u64 = 60_000;
 

@@ -87,7 +87,7 @@ impl BackupReader<'_> {
             self.nodes.start_over().await;
         }
         if merge.exports.is_empty() {
-            let what = format!("cannot export the namespace {name}{}", self.nodes.advice());
+            let what = format!("cannot export the namespace {name}");
             let source = merge.failure.unwrap_or(ClientError::TimeUp);
             return Err(BackupError::Cluster { what, source });
         }
@@ -96,7 +96,7 @@ impl BackupReader<'_> {
     }
 
     fn note_missing_writes(&mut self, name: &str, merge: &Merge) {
-        let advice = format!("{}: make another backup", self.nodes.advice());
+        let advice = ": make another backup";
         let members: Vec<u64> = self.nodes.members().map(|node| node.id).collect();
         for node in members {
             let gap = |text| Gap { namespace: Some(name.to_owned()), node: Some(node), text };
@@ -107,7 +107,7 @@ impl BackupReader<'_> {
                         "lacks {writes} writes of the eventual namespace {name}, which node {node} \
                          has and did not send"
                     );
-                    self.add_gap(gap(text), &advice);
+                    self.add_gap(gap(text), advice);
                 }
                 None => {
                     let text = format!(
@@ -127,12 +127,7 @@ impl BackupReader<'_> {
         for node in &members {
             reads.push(first_vectors(self.nodes.routes(&[*node]).await, name));
         }
-        let mut answers: Vec<_> = join_all(reads).await.into_iter().flatten().collect();
-        if answers.iter().filter(|(_, answer)| answer.is_ok()).count() < members.len() {
-            for route in self.nodes.unrelayed() {
-                answers.extend(first_vectors(vec![route], name).await);
-            }
-        }
+        let answers = join_all(reads).await.into_iter().flatten();
         let (mut vectors, mut has_failed) = (BTreeMap::new(), false);
         for (route, answer) in answers {
             match answer {
@@ -165,9 +160,7 @@ impl BackupReader<'_> {
             && (gain > 0 || merge.exports.is_empty())
             && let Some(vector) = vectors.remove(&node)
         {
-            let mut routes = self.nodes.routes(&[node]).await;
-            routes.extend(self.nodes.unrelayed());
-            for route in routes {
+            for route in self.nodes.routes(&[node]).await {
                 if let Err(error) = self.add_export(&route, namespace, merge).await? {
                     self.nodes.note_failure(&route, Some(&error));
                     merge.failure = Some(error);
@@ -189,12 +182,7 @@ impl BackupReader<'_> {
     ) -> Result<Result<(), ClientError>, BackupError> {
         let name = &namespace.name;
         let since = (!merge.has.0.is_empty()).then(|| merge.has.to_string());
-        // The same catalog format brings the lease log and the lengths of TTLs.
-        let export = if self.has_lease_log {
-            route.client.export_extended_copy(name, since.as_deref()).await
-        } else {
-            route.client.export_copy(name, since.as_deref()).await
-        };
+        let export = route.client.export_extended_copy(name, since.as_deref()).await;
         let mut download = match export {
             Ok(export) => Download::new(export.into_stream()),
             Err(error) => return Ok(Err(error)),

@@ -10,17 +10,11 @@ use futures_util::future::join_all;
 
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
 use tetrarch_runtime::{CollectBTree, Env};
-use tetrarch_wire::{ClusterStatus, ClusterView, Lineage, NodeView, ProcessView, StatusDocument};
+use tetrarch_wire::{ClusterView, Lineage, NodeView, ProcessView, StatusDocument};
 
 use crate::error::{BackupError, failed};
-use crate::members::Members;
+use crate::legacy::members::Members;
 use crate::retry::retry_read;
-
-/// The first release whose nodes relay, and name their cluster in responses: major and minor version.
-const RELAYING_RELEASE: (u64, u64) = (0, 3);
-
-/// The format of the catalog from which on all nodes do so.
-const RELAYING_FORMAT: u64 = 3;
 
 /// A way to read from a node.
 #[derive(Clone, Debug)]
@@ -40,12 +34,10 @@ pub(crate) struct Nodes {
     pub(crate) view: ClusterView,
     /// The members when the backup began.
     pub(crate) first: Members,
-    /// The processes that the endpoint last knew; none in a release up to 0.4.0.
+    /// The processes that the endpoint last knew.
     processes: Vec<ProcessView>,
     /// The lineage with the last mark of this backup.
     pub(crate) lineage: Option<Lineage>,
-    /// Whether the nodes read from each other for a client.
-    relays: bool,
     /// The clients of the nodes whose advertised address works; `None` while a check is due.
     direct: Option<BTreeMap<u64, Client>>,
     /// The nodes that have failed, which are asked last.
@@ -63,10 +55,9 @@ impl Nodes {
             let reason = "it belongs to no cluster yet".to_owned();
             return Err(failed(ClientError::Unreachable { endpoint, reason }));
         };
-        let relays = relays(status);
         let known = client.expected_cluster().cloned();
         let mut expected = known.unwrap_or_else(|| ExpectedCluster::new(id));
-        expected.is_named_in_responses = relays;
+        expected.is_named_in_responses = true;
         let (client, view) = (client.expecting(expected), status.view.clone());
         let mut nodes = Self {
             client,
@@ -74,7 +65,6 @@ impl Nodes {
             first: Members::of(&document),
             processes: document.processes,
             lineage: None,
-            relays,
             direct: None,
             failed: BTreeSet::new(),
         };
@@ -99,7 +89,6 @@ impl Nodes {
     /// Reads the state of the cluster again, if it answers: nodes stop, and replicas move.
     pub(crate) async fn refresh(&mut self) {
         if let Ok(StatusDocument { status, processes, .. }) = self.client.status_document().await {
-            self.relays |= relays(&status);
             (self.view, self.processes) = (status.view, processes);
         }
     }
@@ -144,10 +133,9 @@ impl Nodes {
         // A relay costs a hop, unless the endpoint has a replica itself.
         let endpoint = Some(self.view.answered_by).filter(|node| !self.failed.contains(node));
         routes.sort_by_key(|route| (!route.is_direct, !route.is_direct && route.node != endpoint));
-        if routes.is_empty() && self.relays {
+        if routes.is_empty() {
             routes.push(Route { client: self.client.clone(), node: None, is_direct: false });
         }
-        routes.extend(self.unrelayed());
         routes
     }
 
@@ -167,7 +155,7 @@ impl Nodes {
             if let Some(client) = self.direct.as_ref().and_then(|direct| direct.get(id)) {
                 routes.push(Route { client: client.clone(), node, is_direct: true });
             }
-            if self.relays && member.reachable {
+            if member.reachable {
                 let client = self.client.clone().relayed_to(*id);
                 routes.push(Route { client, node, is_direct: false });
             }
@@ -179,56 +167,14 @@ impl Nodes {
     /// address may still lead to the original.
     async fn checked(&self, node: &NodeView) -> Option<(u64, Client)> {
         let client = self.client.at_node(node.id, &node.address).await?;
-        if !self.processes.is_empty() {
-            let StatusDocument { status, processes, .. } = client.status_document().await.ok()?;
-            let found = status.view.nodes.iter().find(|it| it.id == status.view.answered_by)?;
-            let process = |all: &[ProcessView]| {
-                all.iter().find(|it| it.node == node.id).map(|it| it.process_id.clone())
-            };
-            let is_same = match processes.is_empty() {
-                true => found.version == node.version,
-                false => process(&processes) == process(&self.processes),
-            };
-            (is_same && found.id == node.id).then_some(())?;
-        }
-        Some((node.id, client))
-    }
-
-    /// Returns a route for each endpoint of a cluster that does not relay: the client uses them in turn.
-    pub(crate) fn unrelayed(&self) -> Vec<Route> {
-        let count = if self.relays { 0 } else { self.client.endpoints().len() };
-        vec![Route { client: self.client.clone(), node: None, is_direct: false }; count]
-    }
-
-    /// Returns the error of a group whose routes have all failed.
-    pub(crate) fn unreadable(&self, group: u64, errors: Vec<ClientError>) -> BackupError {
-        let source = errors.into_iter().next().unwrap_or(ClientError::TimeUp);
-        match self.advice() {
-            "" => BackupError::Group { group, source },
-            advice => {
-                BackupError::Cluster { what: format!("cannot read group {group}{advice}"), source }
-            }
-        }
-    }
-
-    /// Returns what to add to a message about a node that cannot be read.
-    pub(crate) fn advice(&self) -> &'static str {
-        if self.relays {
-            ""
-        } else {
-            " (until an upgrade to release 0.3.0 is finalized, a backup must reach each node at its \
-             advertised address, or as an endpoint)"
-        }
+        let StatusDocument { status, processes, .. } = client.status_document().await.ok()?;
+        let is_same = status.view.answered_by == node.id
+            && process_id(&processes, node.id) == process_id(&self.processes, node.id);
+        is_same.then_some((node.id, client))
     }
 }
 
-/// Returns whether all nodes relay.
-fn relays(status: &ClusterStatus) -> bool {
-    let release = || {
-        let own = status.view.nodes.iter().find(|node| node.id == status.view.answered_by)?;
-        let mut numbers = own.version.as_deref()?.split('.').map(str::parse::<u64>);
-        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-    };
-    release().is_some_and(|release| release >= RELAYING_RELEASE)
-        && status.upgrade.as_ref().is_none_or(|upgrade| upgrade.format >= RELAYING_FORMAT)
+fn process_id(processes: &[ProcessView], node: u64) -> Option<&str> {
+    let process = processes.iter().find(|process| process.node == node)?;
+    Some(&process.process_id)
 }

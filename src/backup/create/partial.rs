@@ -43,7 +43,6 @@ impl BackupReader<'_> {
         if namespaces.is_empty() {
             return Ok(None);
         }
-        self.has_transactions = self.takes_transactions().await?;
         self.follow_recorded(listed, &[]);
         self.only = Some(namespaces.clone());
         let shared = self.nodes.view.groups.iter().filter(|group| is_shared(group));

@@ -11,7 +11,7 @@ use tetrarch_model::rows::{DATA, LEASE, split_data_key, split_lease_key};
 use tetrarch_model::{LeaseId, LeaseRow, Row};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, Env};
-use tetrarch_wire::{NamespaceDetails, TimeView};
+use tetrarch_wire::NamespaceDetails;
 
 use super::Source;
 use super::homes::HomeGroups;
@@ -62,10 +62,6 @@ pub(crate) struct BackupReader<'a> {
     unrecorded: BTreeSet<u64>,
     /// During a partial backup, the only namespaces whose keys are stored.
     pub(super) only: Option<BTreeSet<u64>>,
-    /// Whether the cluster took transactions across groups when the backup began.
-    pub(crate) has_transactions: bool,
-    /// Whether the cluster recorded the changes of leases when the backup began.
-    pub(crate) has_lease_log: bool,
     /// Whether all nodes can read a restore point with the first copy of a namespace.
     pub(crate) allows_copies: bool,
     /// The number of stored keys, by group and namespace.
@@ -88,7 +84,6 @@ impl<'a> BackupReader<'a> {
                 .await?;
         Ok(Self {
             nodes,
-            has_lease_log: time.as_ref().is_some_and(TimeView::has_lease_log),
             allows_copies: time
                 .is_some_and(|time| time.format >= Feature::PointCopies.min_format()),
             repository,
@@ -99,7 +94,6 @@ impl<'a> BackupReader<'a> {
             known: BTreeSet::new(),
             unrecorded: BTreeSet::new(),
             only: None,
-            has_transactions: false,
             key_counts: BTreeMap::new(),
             gaps: Vec::new(),
             homes: HomeGroups::new(env),
@@ -112,13 +106,6 @@ impl<'a> BackupReader<'a> {
             self.client().namespaces_with_details()
         })
         .await
-    }
-
-    /// Returns whether the cluster takes transactions across groups: they came with the restores that close
-    /// namespaces.
-    pub(super) async fn takes_transactions(&self) -> Result<bool, BackupError> {
-        let what = "cannot read what the cluster supports";
-        Ok(retry_read(what, self.env, || self.client().restores()).await?.supported)
     }
 
     /// Tells the user of something that does not end the backup.
@@ -138,16 +125,14 @@ impl<'a> BackupReader<'a> {
         self.unrecorded = without.map(|namespace| namespace.id).collect_btree();
     }
 
-    /// Follows only the changes that were all recorded between two lists of the namespaces. A cluster with
-    /// transactions across groups records those of every spread namespace, also without a history.
+    /// Follows only the changes that were all recorded between two lists of the namespaces. The cluster
+    /// records those of every spread namespace, also without a history.
     pub(crate) fn follow_recorded(
         &mut self,
         first: &[NamespaceDetails],
         last: &[NamespaceDetails],
     ) {
-        let is_followed = |one: &NamespaceDetails| {
-            is_recorded(one) || (self.has_transactions && one.layout == "spread")
-        };
+        let is_followed = |one: &NamespaceDetails| is_recorded(one) || one.layout == "spread";
         let without = first.iter().chain(last).filter(|namespace| !is_followed(namespace));
         self.unrecorded = without.map(|namespace| namespace.id).collect_btree();
     }
@@ -167,16 +152,9 @@ impl<'a> BackupReader<'a> {
         }
     }
 
-    /// Returns the leases of keys whose own group was read before they were granted. There are none if the backup has
-    /// followed the lease log of all groups to one moment.
-    pub(crate) async fn late_leases(
-        &self,
-        has_moment: bool,
-    ) -> Result<Vec<LateLease>, BackupError> {
+    /// Returns the leases of keys whose own group was read before they were granted.
+    pub(crate) async fn late_leases(&self) -> Result<Vec<LateLease>, BackupError> {
         let mut late = Vec::new();
-        if has_moment && self.has_lease_log {
-            return Ok(late);
-        }
         for id in self.used.difference(&self.known) {
             let (what, name) = (format!("cannot read the lease {id}"), id.to_string());
             match retry_read(&what, self.env, || self.client().lease(&name)).await {

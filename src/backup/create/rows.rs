@@ -52,7 +52,7 @@ impl BackupReader<'_> {
                 self.finish_uploads().await?;
             }
             if !(has_broken || errors.iter().any(is_retryable_read)) || !budget.pause().await {
-                return Err(self.nodes.unreadable(group, errors));
+                return Err(BackupError::unreadable(group, errors));
             }
             self.nodes.start_over_for(group).await?;
         }
@@ -130,7 +130,7 @@ impl BackupReader<'_> {
         }
         // The node frees its permit, and the connection can be used again. The rows are whole in any case.
         drop(download.next().await);
-        stored.lease_clock_ms = self.has_lease_log.then(|| lease_rows.clock_ms());
+        stored.lease_clock_ms = Some(lease_rows.clock_ms());
         for (key, value) in lease_rows.into_rows() {
             kept.add(&key, &value);
             if let Some(chunk) = leases.add(&key, &value) {

@@ -60,9 +60,7 @@ pub enum EtcdExportError {
     #[error("etcd rejects the {1} bytes of {0:?}: raise its --max-request-bytes")]
     TooLarge(String, usize),
     /// The cluster does not tell the id that etcd's clients have for a lease.
-    #[error(
-        "the cluster does not list lease {0} with its etcd id: use the role admin, and upgrade all nodes"
-    )]
+    #[error("the cluster does not list lease {0} with its etcd id: use the role admin")]
     UnknownLease(String),
     /// A key has left a lease that was revoked before it could be read.
     #[error("the key {0:?} has moved to another lease during the copy: stop the clients")]

@@ -9,7 +9,7 @@ use futures_util::TryStreamExt;
 
 use super::{EtcdCopyError, read};
 use crate::limits::ETCD_KEY_SHOWN_CHARS;
-use crate::restore::capacity::{lacks_disk_for, lease_limits, may_lack};
+use crate::restore::capacity::lacks_disk_for;
 use tetrarch_client::{Client, ScanRequest};
 use tetrarch_etcd_client::EtcdClient;
 use tetrarch_etcd_client::messages::LeaseLeasesRequest;
@@ -18,7 +18,7 @@ use tetrarch_model::limits::{
     ETCD_CHANGES_MAX, ETCD_ITEM_BYTES, ETCD_REQUEST_BYTES_DEFAULT, ETCD_REQUEST_BYTES_MAX,
     GRANTED_LEASES_MAX,
 };
-use tetrarch_placement::{Feature, Layout};
+use tetrarch_placement::Layout;
 use tetrarch_runtime::boxed;
 use tetrarch_wire::NamespaceCreate;
 
@@ -137,21 +137,13 @@ pub async fn check_etcd_copy(
         namespace.limits.unwrap_or_default(),
         tetrarch_placement::NamespaceLimits::widest(Layout::Etcd),
     );
-    let longest = if may_lack(&overview, Feature::EtcdLargeWrites) {
-        ETCD_REQUEST_BYTES_DEFAULT
-    } else {
-        ETCD_REQUEST_BYTES_MAX
-    };
-    let old_leases = lease_limits(&overview.overview.status.view.groups).into_iter().min();
     let limits = Limits {
         key_bytes: given.key_bytes.unwrap_or(widest.key_bytes_max),
         value_bytes: given
             .value_bytes
             .filter(|it| *it < widest.value_bytes_max)
-            .unwrap_or(longest as u64),
-        leases: old_leases
-            .filter(|_| may_lack(&overview, Feature::LeaseReserve))
-            .unwrap_or(GRANTED_LEASES_MAX),
+            .unwrap_or(ETCD_REQUEST_BYTES_MAX as u64),
+        leases: GRANTED_LEASES_MAX,
         quota: namespace.quota,
     };
     let (mut survey, mut pages) = (Survey::default(), pin!(read::pages(source, 0)));

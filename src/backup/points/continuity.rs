@@ -9,7 +9,6 @@ use crate::create::BackupReader;
 use crate::error::BackupError;
 use crate::homes::SavedHome;
 use crate::manifest::is_recorded;
-use crate::position::Position;
 
 /// Fails with the reason for a full backup, if that applies.
 pub(super) fn needs_full_backup_if(applies: bool, reason: &str) -> Result<(), BackupError> {
@@ -22,17 +21,9 @@ impl Archive {
         let is_continued = match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
             _ if planted::active(Bug::ArchiveIgnoresLineage) => true,
             (Some(now), Some(last)) => last.is_current && now.continues(last),
-            (None, None) => {
-                let position = |members| Position::default().with_members(members);
-                position(reader.nodes.first.clone())
-                    .continues(&position(self.members.clone().unwrap_or_default()))
-            }
             _ => false,
         };
-        needs_full_backup_if(
-            reader.has_lease_log && !self.has_lease_log,
-            "an upgrade of the cluster was finalized",
-        )?;
+        needs_full_backup_if(!self.has_lease_log, "an upgrade of the cluster was finalized")?;
         needs_full_backup_if(
             !is_continued || reader.nodes.view.cluster != self.cluster,
             "the last restore point may be of another history of the cluster",
@@ -40,23 +31,11 @@ impl Archive {
     }
 
     /// Checks that a point of this time can follow the last one.
-    pub(super) fn check_time(
-        &self,
-        reader: &BackupReader<'_>,
-        wall_ms: u64,
-    ) -> Result<(), BackupError> {
+    pub(super) fn check_time(&self, wall_ms: u64) -> Result<(), BackupError> {
         // All further points would be dated in the future too.
         needs_full_backup_if(
             self.last_ms() > present_end_ms(wall_ms),
             "the last restore point is dated in the future",
-        )?;
-        // Without a lineage, only a node that has run since the last point shows that the disks did not go back.
-        let uptime_ms = reader.nodes.view.nodes.iter().filter_map(|node| node.uptime_ms).max();
-        let have_all_restarted =
-            uptime_ms.is_none_or(|ms| wall_ms.saturating_sub(ms) > self.last_ms());
-        needs_full_backup_if(
-            self.lineage.is_none() && have_all_restarted,
-            "all nodes have restarted, and may have gone back to snapshots",
         )
     }
 

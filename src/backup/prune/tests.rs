@@ -9,9 +9,9 @@ use tempfile::TempDir;
 use tetrarch_runtime::Env;
 
 use super::*;
+use crate::legacy::members::{Members, Process};
 use crate::location::Change;
 use crate::manifest::{Chunk, Manifest, Point};
-use crate::members::{Members, Process};
 use crate::repository::{chunk_name, chunk_of};
 
 /// 2026-12-24, 07:00.

@@ -6,8 +6,6 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use tetrarch_client::ClientError;
 use tetrarch_model::limits::BLOCK_ROWS_MAX;
 use tetrarch_model::load::{BlockRow, encode_block};
@@ -33,23 +31,12 @@ pub(super) struct Blocks<'a> {
 }
 
 impl<'a> Blocks<'a> {
-    /// Returns `None` if the cluster has an older release, or its upgrade is not finalized. An empty block tells.
-    pub(super) async fn if_supported(
-        requests: Requests<'a>,
-        destinations: &Destinations,
-    ) -> Result<Option<Self>, BackupError> {
-        let Some((alias, _)) = requests.run.and(destinations.values().next()) else {
-            return Ok(None);
-        };
-        let probe = || requests.client.restore_block(alias, Bytes::new());
-        if let Err(error) = RetryBudget::for_write().retry(ClientError::is_retryable, probe).await {
-            return if is_unsupported(&error) { Ok(None) } else { Err(cannot_write(alias, error)) };
-        }
-        Ok(Some(Self {
+    pub(super) const fn new(requests: Requests<'a>) -> Self {
+        Self {
             requests,
             bytes_max: Cell::new(RESTORE_BLOCK_BYTES),
             has_met_overload: Cell::new(false),
-        }))
+        }
     }
 
     /// Writes the keys of steps into the namespaces that lack them, and notes that in each step.
@@ -134,7 +121,7 @@ impl<'a> Blocks<'a> {
 }
 
 impl Requests<'_> {
-    /// Writes chunks into the namespaces that lack them. Their keys go into `blocks`, if it is given.
+    /// Writes chunks into the namespaces that lack them. Their keys go into `blocks`, which chunks of changes lack.
     pub(super) async fn steps<'s>(
         &self,
         steps: &[Step<'s>],
@@ -152,12 +139,6 @@ impl Requests<'_> {
         }
         Ok(done)
     }
-}
-
-/// Returns whether a node does not know the request for a block, or refuses it until the upgrade is finalized.
-fn is_unsupported(error: &ClientError) -> bool {
-    let ClientError::Refused { problem, .. } = error else { return false };
-    matches!((problem.status, problem.code.as_str()), (404, "not_found") | (409, "refused"))
 }
 
 fn row_of(saved: &SavedKey) -> BlockRow<'_> {
@@ -185,30 +166,4 @@ pub(super) fn joined<'s, 'm>(mut steps: &'s [Step<'m>]) -> Vec<&'s [Step<'m>]> {
 /// Returns how many of the first items fit into a limit together, but at least one.
 fn fitting(sizes: impl Iterator<Item = u64>, limit: u64) -> usize {
     sizes.scan(limit, |left, size| left.checked_sub(size).map(|rest| *left = rest)).count().max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_unknown_route_or_an_unfinalized_upgrade_means_no_blocks() {
-        let refusal = |status, code: &str| {
-            let problem = serde_json::json!({
-                "type": "", "title": "", "status": status, "detail": "", "code": code,
-                "outcome": Outcome::NotApplied, "request_id": "",
-            });
-            let problem = serde_json::from_value(problem).unwrap();
-            ClientError::Refused { problem, place: tetrarch_client::LogPosition::default() }
-        };
-        assert!(
-            is_unsupported(&refusal(404, "not_found")) && is_unsupported(&refusal(409, "refused"))
-        );
-        for (status, code) in
-            [(403, "forbidden"), (404, "namespace_not_found"), (409, "restore_superseded")]
-        {
-            assert!(!is_unsupported(&refusal(status, code)), "{code}");
-        }
-        assert!(!is_unsupported(&ClientError::Strange { endpoint: String::new(), status: 404 }));
-    }
 }

@@ -1,7 +1,7 @@
-//! Checks before a restore that the nodes have the disk space for it, and the capacity for its keys with a TTL.
+//! Checks before a restore that the nodes have the disk space for it.
 //!
 //! Why it exists: a node whose disk fills up refuses the writes of all namespaces. Promises: it changes nothing, and
-//! reads no chunk if the cluster has a TTL index and each node has ample space for the whole backup. The need is an
+//! reads no chunk if each node has ample space for the whole backup. The need is an
 //! estimate, so the caller may skip it.
 
 use std::collections::BTreeMap;
@@ -20,10 +20,8 @@ use crate::manifest::Manifest;
 use crate::repository::Repository;
 use crate::sources::Part;
 use tetrarch_client::Client;
-use tetrarch_model::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use tetrarch_model::zone::is_in_zone;
 use tetrarch_model::{Row, Slot, rows};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_wire::{GroupView, NodePlacement, OverviewDocument};
 
@@ -38,9 +36,6 @@ struct Sizes {
     /// The size of the largest namespace that is not spread: a single group may have to hold all of it.
     undivided: u64,
     eventual: u64,
-    /// The keys with a TTL, and the most of one ordered namespace.
-    ttl_keys: u64,
-    ordered_ttl_keys: u64,
 }
 
 /// A key that a step creates or deletes.
@@ -49,7 +44,6 @@ struct NewRow {
     namespace: u64,
     /// `None` for a deletion.
     bytes: Option<u64>,
-    has_ttl: bool,
 }
 
 /// The keys that a restore writes into one namespace.
@@ -60,7 +54,6 @@ struct Growth {
     created_bytes: u64,
     created: u64,
     deleted: u64,
-    ttl_keys: u64,
 }
 
 impl Growth {
@@ -123,15 +116,6 @@ impl Sizes {
         })
     }
 
-    /// Checks that groups with these limits of leases take the keys with a TTL.
-    fn check_ttl_keys(&self, limits: &[u64]) -> Result<(), BackupError> {
-        let Some(&largest) = limits.iter().max() else { return Ok(()) };
-        [(self.ttl_keys, limits.iter().sum()), (self.ordered_ttl_keys, largest)]
-            .into_iter()
-            .find(|(keys, limit)| keys > limit)
-            .map_or(Ok(()), |(keys, limit)| Err(BackupError::TooManyTtlKeys { keys, limit }))
-    }
-
     async fn add(
         &mut self,
         repository: &Repository,
@@ -146,12 +130,11 @@ impl Sizes {
             .map(|step| async move { new_rows(repository, step).await.map(|rows| (step, rows)) })
             .buffer_unordered(READ_PARALLEL_MAX);
         while let Some((step, rows)) = read.try_next().await? {
-            for NewRow { namespace, bytes, has_ttl } in rows {
+            for NewRow { namespace, bytes } in rows {
                 if let Some((target, sum)) = missing.get_mut(&namespace)
                     && target.progress.steps <= step.number
                 {
                     sum.add(step.has_changes, bytes);
-                    sum.ttl_keys += u64::from(has_ttl);
                 }
             }
         }
@@ -162,11 +145,6 @@ impl Sizes {
                 continue;
             }
             self.linearizable += bytes;
-            let ttl_keys = growth.ttl_keys.saturating_sub(growth.deleted);
-            self.ttl_keys += ttl_keys;
-            if target.layout() == "ordered" {
-                self.ordered_ttl_keys = self.ordered_ttl_keys.max(ttl_keys);
-            }
             if target.layout() != "spread" {
                 self.undivided = self.undivided.max(bytes);
             }
@@ -190,12 +168,12 @@ async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<NewRow>
     let sizes = written.iter().filter_map(|(key, bytes)| {
         let namespace = rows::split_data_key(key)?.0.0;
         let Some(bytes) = bytes else {
-            return Some(NewRow { namespace, bytes: None, has_ttl: false });
+            return Some(NewRow { namespace, bytes: None });
         };
         let row = Row::decode(bytes).ok().filter(|row| !step.has_changes || row.version == 1)?;
         let of_ttl = row.lease.map_or(0, |_| key.len() + RESTORE_TTL_BYTES);
         let bytes = Some((key.len() + bytes.len() + of_ttl) as u64);
-        Some(NewRow { namespace, bytes, has_ttl: row.lease.is_some() && row.etcd_lease.is_none() })
+        Some(NewRow { namespace, bytes })
     });
     Ok(sizes.collect())
 }
@@ -211,28 +189,9 @@ fn slots(group: &GroupView) -> u64 {
     group.slots.iter().map(|[first, last]| u64::from(last.abs_diff(*first)) + 1).sum()
 }
 
-/// Returns the most leases that each group may take before catalog format 4. After a resharding, which leaves a gap
-/// in the ids, that grows with its slots.
-pub(crate) fn lease_limits(groups: &[GroupView]) -> Vec<u64> {
-    let groups: Vec<_> = groups.iter().filter(|it| !it.slots.is_empty()).collect();
-    let is_resharded = groups.iter().any(|it| it.id > groups.len() as u64);
-    let shares = |group| if is_resharded { slots(group).div_ceil(LEASES_MAX_SLOTS) } else { 1 };
-    groups.into_iter().map(|group| shares(group) * LEASES_MAX).collect()
-}
-
 /// Returns the nodes that report their free disk space, with its bytes.
 fn free_bytes(document: &OverviewDocument) -> impl Iterator<Item = (u64, u64)> {
-    document.overview.load.iter().filter_map(|load| {
-        // A released node reports no reserve.
-        let disk = document.disks.iter().find(|it| it.node == load.node);
-        Some((load.node, disk.map(|it| it.available_bytes).or(load.disk_free_bytes)?))
-    })
-}
-
-/// Returns whether a cluster may lack a feature that is newer than release 0.3.0, which reports no disks.
-pub(crate) fn may_lack(document: &OverviewDocument, feature: Feature) -> bool {
-    let upgrade = document.overview.status.upgrade.as_ref();
-    document.disks.is_empty() || upgrade.is_some_and(|it| it.format < feature.min_format())
+    document.disks.iter().map(|disk| (disk.node, disk.available_bytes))
 }
 
 /// Returns a node that lacks the disk space for rows that may all be in one group, with the needed and the free MiB.
@@ -240,12 +199,11 @@ pub(crate) fn lacks_disk_for(document: &OverviewDocument, bytes: u64) -> Option<
     Sizes { linearizable: bytes, undivided: bytes, ..Sizes::default() }.lacking_node(document)
 }
 
-/// Checks that each node that reports its free disk space has enough for its part of a restore, and that the
-/// keys with a TTL fit.
+/// Checks that each node that reports its free disk space has enough for its part of a restore.
 ///
 /// # Errors
 ///
-/// `NoDiskSpace`, `TooManyTtlKeys`, or why the restore would be refused anyway.
+/// `NoDiskSpace`, or why the restore would be refused anyway.
 #[boxed(?Send)]
 pub async fn check_capacity(
     repository: &Repository,
@@ -256,10 +214,8 @@ pub async fn check_capacity(
     let overview = overview.map_err(failed("cannot read the free disk space"))?;
     let document = overview.unwrap_or_default();
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
-    let limits_ttls = may_lack(&document, Feature::TtlIndex);
-    if !limits_ttls
-        && free_bytes(&document)
-            .all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX)
+    if free_bytes(&document)
+        .all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX)
     {
         return Ok(());
     }
@@ -267,9 +223,6 @@ pub async fn check_capacity(
     let mut sizes = Sizes::default();
     for (part, targets) in parts.iter().zip(&targets) {
         sizes.add(repository, part.manifest, targets).await?;
-    }
-    if limits_ttls {
-        sizes.check_ttl_keys(&lease_limits(&document.overview.status.view.groups))?;
     }
     sizes.lacking_node(&document).map_or(Ok(()), |(node, needed_mib, free_mib)| {
         Err(BackupError::NoDiskSpace { node, needed_mib, free_mib })
@@ -289,17 +242,6 @@ mod tests {
             growth.add(is_change, bytes);
         }
         assert_eq!(growth.bytes(), 57);
-    }
-
-    #[test]
-    fn ttl_keys_must_fit_the_groups_that_can_have_them() {
-        let fits = |(ttl_keys, ordered_ttl_keys)| {
-            Sizes { ttl_keys, ordered_ttl_keys, ..Sizes::default() }
-                .check_ttl_keys(&[LEASES_MAX; 3])
-                .is_ok()
-        };
-        let cases = [(786_432, 262_144), (786_433, 0), (262_145, 262_145)];
-        assert_eq!(cases.map(fits), [true, false, false]);
     }
 
     #[test]

@@ -26,8 +26,8 @@ use crate::repository::Repository;
 /// Returns the warning for a namespace whose revisions have become longer than those of its source.
 pub(crate) fn long_revisions_warning(name: &str) -> String {
     format!(
-        "the revisions of {name} have more than 14 digits, which Lua clients cannot use: the upgrade of the cluster \
-         is not finalized, or this name may have had such revisions before; see docs/reference/etcd.md"
+        "the revisions of {name} have more than 14 digits, which Lua clients cannot use: this name may have had \
+         such revisions before; see docs/reference/etcd.md"
     )
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A *restore point* is a full backup plus the changes up to some time. Every key with a TTL has a lease, which ages by
 //! the *lease clock* of its Raft group. Nodes record the recent changes of a namespace in its *history*, and those of
-//! leases and lease clocks in the *lease log*, which older releases lack.
+//! leases and lease clocks in the *lease log*, which the backups of releases up to 0.5.0 lack.
 //!
 //! The row of a key only names its lease. This module replays the leases and the lease clock of each group: first the
 //! rows of the full backup, then the changes up to the restore point.
@@ -60,7 +60,7 @@ impl Lifetime {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyTtl {
     pub(crate) left_ms: u64,
-    /// The time that a renewal gives, if that is longer and the cluster accepts it.
+    /// The time that a renewal gives, if that is longer.
     pub(crate) full_ms: Option<u64>,
 }
 
@@ -136,7 +136,7 @@ impl Replayed {
             (Some(id), Some(row)) => {
                 self.add_lease(changes.group, id, &LeaseRow::decode(row).map_err(damaged)?)
             }
-            // The tools of older releases also store the leases of a page that are later than their restore point.
+            // Releases up to 0.5.0 have also stored the leases of a page that are later than their restore point.
             (Some(id), None) if change.index <= changes.last => self.end_lease(id),
             (None, Some(row)) => self
                 .clocks
@@ -176,8 +176,6 @@ pub(crate) struct LeaseTimes {
     at_backup: Option<(BTreeSet<NamespaceId>, Replayed)>,
     /// The namespaces whose keys are of the same moment as their leases.
     exact: BTreeSet<NamespaceId>,
-    /// Whether the target cluster accepts a TTL with its time left.
-    resumes_ttls: bool,
     /// Whether a key has lost its lease, because no TTL is that long.
     has_dropped_ttl: AtomicBool,
     /// Whether a key has had a granted lease of which the backup knows nothing.
@@ -185,12 +183,11 @@ pub(crate) struct LeaseTimes {
 }
 
 impl LeaseTimes {
-    fn new(at_point: Replayed, exact: BTreeSet<NamespaceId>, resumes_ttls: bool) -> Self {
+    fn new(at_point: Replayed, exact: BTreeSet<NamespaceId>) -> Self {
         Self {
             at_point,
             at_backup: None,
             exact,
-            resumes_ttls,
             has_dropped_ttl: AtomicBool::new(false),
             has_unknown_lease: AtomicBool::new(false),
         }
@@ -200,10 +197,9 @@ impl LeaseTimes {
     pub(crate) async fn read(
         repository: &Repository,
         manifest: &Manifest,
-        resumes_ttls: bool,
     ) -> Result<Self, BackupError> {
         let at_point = Replayed::read(repository, manifest, &manifest.changes).await?;
-        let mut times = Self::new(at_point, exact_namespaces(manifest), resumes_ttls);
+        let mut times = Self::new(at_point, exact_namespaces(manifest));
         let unrecorded = manifest.namespaces.iter().filter(|namespace| !is_recorded(namespace));
         let unrecorded: BTreeSet<_> = unrecorded.map(|one| NamespaceId(one.id)).collect_btree();
         if manifest.changes_of_points > 0 && !unrecorded.is_empty() {
@@ -253,7 +249,7 @@ impl LeaseTimes {
             self.has_dropped_ttl.store(true, Ordering::Relaxed);
             return None;
         }
-        let is_longer = self.resumes_ttls && lifetime.ttl_ms > left_ms;
+        let is_longer = lifetime.ttl_ms > left_ms;
         Some(KeyTtl { left_ms, full_ms: is_longer.then_some(lifetime.ttl_ms).filter(fits) })
     }
 
@@ -309,7 +305,7 @@ mod tests {
                     .unwrap();
             }
         }
-        LeaseTimes::new(times, [EXACT].into(), true)
+        LeaseTimes::new(times, [EXACT].into())
     }
 
     fn renewal(index: u64) -> (u64, LeaseChanges) {

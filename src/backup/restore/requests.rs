@@ -6,11 +6,9 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
-use tetrarch_eventual::export::{CounterCheck, ExportDowngrade, ExportFormatError};
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::{CollectBTree, Env};
@@ -20,10 +18,10 @@ use super::etcd;
 use super::leases::LeaseTimes;
 use super::steps::{self, Step};
 use super::targets::Target;
-use crate::apply::{change_ops, key_ops};
+use crate::apply::change_ops;
 use crate::error::{BackupError, failed};
 use crate::limits::{IMPORT_CHECK_EVERY, RESTORE_BATCH_OPS_MAX, RESTORE_RESUMED_LEASES_MAX};
-use crate::manifest::{Chunk, EventualExport, Manifest};
+use crate::manifest::{Chunk, Manifest};
 use crate::repository::Repository;
 use crate::retry::RetryBudget;
 
@@ -32,14 +30,9 @@ use crate::retry::RetryBudget;
 pub(super) struct Requests<'a> {
     pub(super) repository: &'a Repository,
     pub(super) client: &'a Client,
-    /// `None` if the cluster cannot keep its clients out.
-    pub(super) run: Option<u64>,
-    /// Whether the cluster accepts a TTL with its time left.
-    pub(super) resumes_ttls: bool,
+    pub(super) run: u64,
     pub(super) env: &'a Env,
 }
-
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// For each linearizable namespace of a backup: where it is written, and its first missing step.
 pub(super) type Destinations = BTreeMap<NamespaceId, (String, u64)>;
@@ -56,7 +49,6 @@ pub(super) fn destinations<'a>(targets: impl Iterator<Item = &'a Target<'a>>) ->
 pub(super) struct Written {
     /// The number of operations in each namespace.
     pub(super) ops: BTreeMap<NamespaceId, u64>,
-    pub(super) skipped: u64,
     /// Whether a try has failed. Its writes may still arrive.
     pub(super) has_failed_try: bool,
 }
@@ -64,10 +56,9 @@ pub(super) struct Written {
 impl Requests<'_> {
     /// Records the progress of namespaces in the cluster.
     pub(super) async fn record(&self, targets: &[&mut Target<'_>]) -> Result<(), BackupError> {
-        let Some(run) = self.run else { return Ok(()) };
         let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
         let (advance, mut budget) = (RestoreAdvance { namespaces }, RetryBudget::for_write());
-        while let Err(error) = self.client.advance_restore(run, &advance).await {
+        while let Err(error) = self.client.advance_restore(self.run, &advance).await {
             if !error.is_retryable() || !budget.pause().await {
                 return Err(failed("cannot record the progress")(error));
             }
@@ -91,7 +82,7 @@ impl Requests<'_> {
         }
     }
 
-    /// Writes a chunk without blocks.
+    /// Writes a chunk of changes into `destinations`, and any chunk into the namespaces of etcd's API.
     pub(super) async fn step<'s>(
         &self,
         step: Step<'s>,
@@ -106,26 +97,14 @@ impl Requests<'_> {
         let is_wanted = |namespace| alias(namespace).is_some();
         let all = if destinations.is_empty() {
             BTreeMap::new()
-        } else if step.has_changes {
-            change_ops(self.repository, step.chunk, leases, is_wanted).await?
         } else {
-            key_ops(self.repository, step.chunk, leases, is_wanted).await?
+            change_ops(self.repository, step.chunk, leases, is_wanted).await?
         };
         let mut written = Written::default();
-        for (namespace, mut ops) in all {
+        for (namespace, ops) in all {
             let Some(alias) = alias(namespace) else { continue };
-            if self.run.is_none() && !step.has_changes {
-                // A key that a client has written meanwhile stays.
-                for op in &mut ops {
-                    op.if_none_match = Some("*".to_owned());
-                }
-            }
             written.ops.insert(namespace, u64::try_from(ops.len()).unwrap_or(u64::MAX));
-            if self.run.is_some() {
-                written.has_failed_try |= self.write_in_run(alias, &ops).await?;
-            } else {
-                written.skipped += self.write_with_key(alias, &ops).await?;
-            }
+            written.has_failed_try |= self.write_batches(alias, &ops).await?;
         }
         if !of_etcd.is_empty() {
             let alias =
@@ -151,7 +130,7 @@ impl Requests<'_> {
             return Ok(false);
         }
         let (leases, mut has_failed_try) =
-            (LeaseTimes::read(self.repository, manifest, self.resumes_ttls).await?, false);
+            (LeaseTimes::read(self.repository, manifest).await?, false);
         let mut all = BTreeMap::<NamespaceId, etcd::FinalLeases>::new();
         for step in steps::rounds(manifest).into_iter().flatten() {
             for (namespace, load) in
@@ -164,7 +143,7 @@ impl Requests<'_> {
             all.into_iter().filter_map(|(id, leases)| Some((leases.finish(), of_etcd.get(&id)?)))
         {
             let name = name_of(alias);
-            let resumed = if self.resumes_ttls { load.take_resumed() } else { Vec::new() };
+            let resumed = load.take_resumed();
             has_failed_try |= self.load(&load.leases_request(name)).await?;
             for leases in resumed.chunks(RESTORE_RESUMED_LEASES_MAX) {
                 let resume = |run| self.client.resume_leases(run, name, leases);
@@ -185,10 +164,8 @@ impl Requests<'_> {
         namespace: &str,
         write: impl Fn(u64) -> F,
     ) -> Result<bool, BackupError> {
-        // A cluster without runs has refused to create the namespace.
-        let (run, mut budget) =
-            (self.run.ok_or(BackupError::Superseded)?, RetryBudget::for_write());
-        while let Err(error) = write(run).await {
+        let mut budget = RetryBudget::for_write();
+        while let Err(error) = write(self.run).await {
             if !budget.pause_after(&error).await {
                 return Err(cannot_write(namespace, error));
             }
@@ -202,14 +179,14 @@ impl Requests<'_> {
 
     /// Executes operations on different keys; returns whether a try has failed. Each failure halves the
     /// requests, since the link may be too slow for them.
-    async fn write_in_run(&self, namespace: &str, ops: &[BatchOp]) -> Result<bool, BackupError> {
+    async fn write_batches(&self, namespace: &str, ops: &[BatchOp]) -> Result<bool, BackupError> {
         let (mut open, mut ops_max, mut budget) =
             (ops, RESTORE_BATCH_OPS_MAX, RetryBudget::for_write());
         let mut has_failed_try = false;
         while !open.is_empty() {
             let (sent, rest) = open.split_at(ops_max.min(open.len()));
-            match self.try_write(namespace, sent, Idempotency::Off).await {
-                Ok(_) => (open, budget) = (rest, RetryBudget::for_write()),
+            match self.try_write(namespace, sent).await {
+                Ok(()) => (open, budget) = (rest, RetryBudget::for_write()),
                 Err((true, _)) if budget.pause().await => {
                     (ops_max, has_failed_try) = (sent.len().div_ceil(2), true);
                 }
@@ -219,25 +196,10 @@ impl Requests<'_> {
         Ok(has_failed_try)
     }
 
-    /// Executes operations on different keys; returns the number of those whose condition failed.
-    async fn write_with_key(&self, namespace: &str, ops: &[BatchOp]) -> Result<u64, BackupError> {
-        // All tries have one key: a late one must not undo what is written after it.
-        let key = format!("restore-{:016x}{:016x}", self.env.rng.next(), self.env.rng.next());
-        let write = || self.try_write(namespace, ops, Idempotency::Key(key.clone()));
-        let written = RetryBudget::for_write().retry(|(is_retryable, _)| *is_retryable, write);
-        written.await.map_err(|(_, error)| error)
-    }
-
     /// Executes operations once. The error says whether another try may help.
-    async fn try_write(
-        &self,
-        namespace: &str,
-        ops: &[BatchOp],
-        idempotency: Idempotency,
-    ) -> Result<u64, (bool, BackupError)> {
+    async fn try_write(&self, namespace: &str, ops: &[BatchOp]) -> Result<(), (bool, BackupError)> {
         let sent = stream::iter(ops.to_vec());
-        let mut results = std::pin::pin!(self.client.batch_with(namespace, sent, idempotency));
-        let mut skipped = 0;
+        let mut results = std::pin::pin!(self.client.batch_with(namespace, sent, Idempotency::Off));
         while let Some(result) = results.next().await {
             let result =
                 result.map_err(|error| (error.is_retryable(), cannot_write(namespace, error)))?;
@@ -245,48 +207,19 @@ impl Requests<'_> {
             let is_gone = result.code.as_deref() == Some("namespace_not_found");
             match result.status {
                 ..400 => {}
-                404 if is_gone && self.run.is_some() => {
-                    return Err((false, BackupError::Superseded));
-                }
+                404 if is_gone => return Err((false, BackupError::Superseded)),
                 // It was created and deleted before the restore point.
-                404 if !is_gone && op.is_some_and(|op| op.op.delete64.is_some()) => {}
-                412 if op.is_some_and(|op| op.if_none_match.is_some()) => skipped += 1,
+                404 if op.is_some_and(|op| op.op.delete64.is_some()) => {}
                 status => {
                     let key = op.and_then(|op| op.op.put64.as_ref().or(op.op.delete64.as_ref()));
                     let key = URL_SAFE_NO_PAD.decode(key.map_or("", |key| key)).unwrap_or_default();
                     let error = BackupError::Refused {
                         namespace: name_of(namespace).to_owned(),
-                        key: String::from_utf8_lossy(&key).into_owned(),
+                        key: String::from_utf8_lossy_owned(key),
                         reason: result.detail.unwrap_or_default(),
                     };
                     return Err((ClientError::is_retryable_status(status), error));
                 }
-            }
-        }
-        Ok(skipped)
-    }
-
-    /// Fails if the cluster is too old for a counter that the exports of an eventual namespace give together.
-    pub(super) async fn check_counters(
-        &self,
-        exports: &[&EventualExport],
-    ) -> Result<(), BackupError> {
-        if self.resumes_ttls {
-            return Ok(());
-        }
-        let mut downgrade = ExportDowngrade::new(CounterCheck::BeforeImport);
-        for export in exports {
-            downgrade.begin_file();
-            for part in &export.parts {
-                let piece = self.repository.chunk(part).await?;
-                let Err(error) = downgrade.push(&piece) else { continue };
-                // The import reports a damaged export.
-                let ExportFormatError::NeedsReset(key) = &error else { return Ok(()) };
-                return Err(BackupError::Refused {
-                    namespace: export.namespace.clone(),
-                    key: key.clone(),
-                    reason: error.to_string(),
-                });
             }
         }
         Ok(())
@@ -306,19 +239,8 @@ impl Requests<'_> {
                 let repository = repository.clone();
                 async move { repository.chunk(&part).await }
             });
-            let mut downgrade =
-                (!self.resumes_ttls).then(|| ExportDowngrade::new(CounterCheck::Done));
-            let content = content.map(move |piece| -> Result<Bytes, BoxError> {
-                let Some(downgrade) = &mut downgrade else { return Ok(piece?) };
-                Ok(downgrade.push(&piece?)?)
-            });
-            // A closed namespace is a new one: it knows only what an earlier run has imported.
-            let must_be_new = is_first && !budget.has_failed_try() && self.run.is_none();
             // The export may be of another namespace of this cluster.
             let source = match self.client.import_copy_as_new(target, content).await {
-                Ok(summary) if summary.known > 0 && must_be_new => {
-                    return Err(BackupError::Seen(target.to_owned()));
-                }
                 Ok(summary) => return Ok(summary),
                 Err(source) => source,
             };

@@ -9,8 +9,8 @@ use tetrarch_model::zone::is_in_zone;
 use tetrarch_placement::Layout;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{
-    NamespaceChange, NamespaceCreate, NamespaceDetails, RestoreProgress, RestoreSource,
-    RestoreTargetDetails, RestoresView, UnfinishedRestore,
+    NamespaceCreate, NamespaceDetails, RestoreProgress, RestoreSource, RestoreTargetDetails,
+    RestoresView, UnfinishedRestore,
 };
 
 use super::steps;
@@ -33,8 +33,6 @@ pub(super) struct Target<'a> {
     pub(super) progress: RestoreProgress,
     /// The name under which the restore writes.
     pub(super) alias: String,
-    /// Whether the cluster has it already, without keys.
-    exists: bool,
     /// Whether an earlier run has begun to write it.
     pub(super) is_continued: bool,
 }
@@ -64,8 +62,7 @@ pub(super) async fn find<'a>(
             }
             (target.is_continued, target.progress) = (true, progress.clone());
         } else if let Some(found) = existing.get(&target.progress.name) {
-            target.check_existing(found, client, known.supported).await?;
-            target.exists = true;
+            target.check_existing(found, client).await?;
         }
     }
     check_zones(&all, client).await?;
@@ -113,7 +110,6 @@ fn selected<'a>(Part { manifest, selection }: &Part<'a>) -> Result<Vec<Target<'a
             home: manifest.new_home(namespace)?,
             progress: RestoreProgress { name: name.clone(), ..RestoreProgress::default() },
             alias: name.clone(),
-            exists: false,
             is_continued: false,
         });
     }
@@ -139,7 +135,6 @@ impl Target<'_> {
         &self,
         found: &NamespaceDetails,
         client: &Client,
-        can_replace: bool,
     ) -> Result<(), BackupError> {
         let name = &found.name;
         if is_home(found) || self.home.is_some() {
@@ -154,7 +149,7 @@ impl Target<'_> {
             && found.data_type == self.namespace.data_type
             && found.layout == self.layout();
         // Nobody has chosen the kind of a new cluster's `default`.
-        if !(is_same_kind || (can_replace && name == DEFAULT_NAMESPACE)) {
+        if !is_same_kind && name != DEFAULT_NAMESPACE {
             return Err(BackupError::OtherKind(name.clone()));
         }
         Ok(())
@@ -162,47 +157,24 @@ impl Target<'_> {
 
     /// Returns the namespace as the request that begins a run has it.
     pub(super) fn request(&self) -> RestoreTargetDetails {
-        let (limits, quota) = (Some(self.namespace.limits), self.namespace.quota);
-        let namespace = NamespaceCreate { limits, quota, ..self.unlimited() };
+        let saved = self.namespace;
+        let namespace = NamespaceCreate {
+            name: self.progress.name.clone(),
+            mode: Some(saved.mode.clone()),
+            data_type: saved.data_type.clone(),
+            // It is set when all nodes have the keys.
+            topology: None,
+            layout: (!self.is_eventual()).then(|| self.layout().to_owned()),
+            limits: Some(saved.limits),
+            quota: saved.quota,
+            history: (!self.is_eventual()).then(|| saved.history.clone()),
+        };
         RestoreTargetDetails {
             namespace,
             source: self.source.clone(),
             home: self.home.as_ref().map(|home| home.zone.clone()),
             read_zones: self.home.as_ref().map(|home| home.read_zones.clone()),
         }
-    }
-
-    /// Returns the settings without limits: some keys may be larger than what was allowed later.
-    fn unlimited(&self) -> NamespaceCreate {
-        let namespace = self.namespace;
-        NamespaceCreate {
-            name: self.progress.name.clone(),
-            mode: Some(namespace.mode.clone()),
-            data_type: namespace.data_type.clone(),
-            // It is set when all nodes have the keys.
-            topology: None,
-            layout: (!self.is_eventual()).then(|| self.layout().to_owned()),
-            limits: None,
-            quota: None,
-            history: (!self.is_eventual()).then(|| namespace.history.clone()),
-        }
-    }
-
-    /// Creates the namespace in a cluster that cannot close it, unless it is there.
-    pub(super) async fn create(&self, client: &Client) -> Result<(), BackupError> {
-        if self.exists {
-            return Ok(());
-        }
-        let what = format!("cannot create the namespace {}", self.progress.name);
-        client.create_namespace(&self.unlimited()).await.map(drop).map_err(failed(&what))
-    }
-
-    /// Gives the namespace its settings in such a cluster, after its keys.
-    pub(super) async fn apply_settings(&self, client: &Client) -> Result<(), BackupError> {
-        let NamespaceCreate { name, limits, quota, history, .. } = self.request().namespace;
-        let change = NamespaceChange { limits, quota: Some(quota), history, topology: None };
-        let what = format!("cannot change the settings of the namespace {name}");
-        client.change_namespace(&name, &change).await.map(drop).map_err(failed(&what))
     }
 }
 

@@ -3,8 +3,7 @@
 //! Promises: a step is recorded only when it and all steps before it are acknowledged. The recorded counts
 //! are those of the recorded steps, so a step that is written twice counts once. A write that may still
 //! arrive never undoes a later one: the run ends with the round of that write, and the caller begins another,
-//! which makes the groups refuse it. Idempotency keys would cost a log entry and a record for each key, so only
-//! a cluster without runs gets them.
+//! which makes the groups refuse it. Idempotency keys would cost a log entry and a record for each key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +30,6 @@ pub(super) struct Writer<'a> {
     pub(super) bytes: u64,
     /// What the operator must know about the TTLs of keys.
     pub(super) warnings: BTreeSet<&'static str>,
-    /// The keys that a client had created first.
-    skipped: u64,
     /// The number of the part at which the last run has stopped, and its leases: reading them takes all its changes.
     leases: Option<(usize, LeaseTimes)>,
 }
@@ -48,12 +45,13 @@ pub(super) enum Stop {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(requests: Requests<'a>, progress: &'a dyn Fn(u64, &str)) -> Self {
-        Self { requests, progress, bytes: 0, warnings: BTreeSet::new(), skipped: 0, leases: None }
+        Self { requests, progress, bytes: 0, warnings: BTreeSet::new(), leases: None }
     }
 
     /// Prepares for another run, which counts the bytes anew.
-    pub(super) fn continue_in(&mut self, run: Option<u64>) {
-        (self.requests.run, self.bytes) = (run, 0);
+    pub(super) const fn continue_in(&mut self, run: u64) {
+        self.requests.run = run;
+        self.bytes = 0;
     }
 
     /// Writes what the targets lack of their backups.
@@ -101,9 +99,9 @@ impl<'a> Writer<'a> {
         }
         let leases = match self.leases.take() {
             Some((of, leases)) if of == part => leases,
-            _ => LeaseTimes::read(requests.repository, manifest, requests.resumes_ttls).await?,
+            _ => LeaseTimes::read(requests.repository, manifest).await?,
         };
-        let blocks = Blocks::if_supported(requests, &native).await?;
+        let blocks = (!native.is_empty()).then(|| Blocks::new(requests));
         let (mut next, mut recorded) = (first, (first, requests.env.clock.now()));
         // The steps that are done while an earlier one is not.
         let mut early = BTreeMap::new();
@@ -121,8 +119,7 @@ impl<'a> Writer<'a> {
                 .try_flatten();
             while let Some((step, written)) = running.try_next().await? {
                 self.bytes += step.chunk.bytes;
-                self.skipped += written.skipped;
-                if written.has_failed_try && requests.run.is_some() {
+                if written.has_failed_try {
                     stop = Stop::NewRunNeeded;
                 }
                 early.insert(step.number, (step, written));
@@ -161,11 +158,6 @@ impl<'a> Writer<'a> {
         let exports =
             Vec::from_iter(manifest.eventual.iter().filter(|export| export.namespace == *name));
         let mut is_recorded = target.progress.steps == target.source.steps;
-        let may_have_counters =
-            matches!(target.namespace.data_type.as_deref(), Some("counter" | "map"));
-        if may_have_counters && !is_recorded {
-            self.requests.check_counters(&exports).await?;
-        }
         let mut budget = RetryBudget::for_write();
         while !is_recorded {
             let mut vectors = Vec::new();
@@ -196,17 +188,6 @@ impl<'a> Writer<'a> {
         self.bytes +=
             exports.iter().flat_map(|export| &export.parts).map(|part| part.bytes).sum::<u64>();
         Ok(())
-    }
-
-    /// Ends a restore into a cluster that cannot keep its clients out.
-    pub(super) async fn finish_unprotected(
-        &self,
-        targets: &[Vec<Target<'_>>],
-    ) -> Result<(), BackupError> {
-        for target in targets.iter().flatten() {
-            target.apply_settings(self.requests.client).await?;
-        }
-        if self.skipped > 0 { Err(BackupError::Skipped(self.skipped)) } else { Ok(()) }
     }
 }
 

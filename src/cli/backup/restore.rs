@@ -14,9 +14,7 @@ use super::{Progress, existing, failed, warn_about};
 use crate::connection::ConnectionArgs;
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
-use tetrarch_backup::{
-    Selection, Wanted, check_capacity, restore, restore_ceilings, restore_warning, unfinished,
-};
+use tetrarch_backup::{Selection, Wanted, check_capacity, restore, restore_ceilings, unfinished};
 use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Args)]
@@ -97,9 +95,6 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
         return users.finish_alone(&client, &choice.lead().id, cluster.json).await;
     }
     homes.apply(&mut choice, &selection)?;
-    if let Some(warning) = restore_warning(&client).await.map_err(failed)? {
-        print::note(format!("warning: {warning}"));
-    }
     if !skip_disk_check {
         check_capacity(&repository, &choice.parts(), &client).await.map_err(failed)?;
     }

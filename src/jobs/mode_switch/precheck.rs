@@ -85,7 +85,7 @@ impl Jobs {
             }
             for (key, stored) in page {
                 precheck.keys += 1;
-                if let Err(why) = check_key_converts(&routes.catalog, entry, to, &key, stored) {
+                if let Err(why) = check_key_converts(entry, to, &key, stored) {
                     precheck.obstacles += 1;
                     if precheck.named.len() < SWITCH_NAMED_MAX {
                         precheck.named.push(BlockedKey { key, why });
@@ -116,7 +116,6 @@ fn check_settings_are_kept(catalog: &Catalog, from: &NamespaceEntry) -> Result<(
 
 /// Checks whether a key can be converted to the new mode.
 fn check_key_converts(
-    catalog: &Catalog,
     from: &NamespaceEntry,
     to: &ModeSwitchTarget,
     key: &Bytes,

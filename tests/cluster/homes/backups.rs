@@ -1,7 +1,6 @@
 //! A home that is down holds up no backup, is never left out in silence, and keeps its last copy.
 
 mod disasters;
-mod released;
 
 use std::path::Path;
 use std::process::Stdio;

@@ -58,7 +58,7 @@ impl AccessRestore {
             {
                 SavedAccess { required: true, ..SavedAccess::default() }
             }
-            read => read.map_err(failed)?.unwrap_or_default(),
+            read => read.map_err(failed)?,
         };
         let plan = match (wants_users, saved) {
             (false, _) => None,
@@ -102,7 +102,7 @@ impl AccessRestore {
         if let Some((saved, selection)) = &self.wanted {
             // The first plan would replace the users and roles that were created during the restore.
             let present = SavedAccess::read(client).await.map_err(|error| missing(&error))?;
-            let plan = AccessPlan::new(saved, &present.unwrap_or_default(), selection);
+            let plan = AccessPlan::new(saved, &present, selection);
             let plan = self.plan.insert(plan.map_err(|error| missing(&error))?);
             plan.apply(client).await.map_err(|error| missing(&error))?;
             for left in &plan.left_out {

@@ -17,7 +17,7 @@ pub(super) fn json(choice: &Choice, restored: &Restored) -> Value {
     let sources: Vec<Value> = choice.namespaces.iter().map(source).collect();
     json!({
         "id": choice.lead().id, "moment": choice.moment_ms.map(time_text), "restored": restored.counts,
-        "continued": restored.continued, "clients_kept_out": restored.is_protected,
+        "continued": restored.continued, "clients_kept_out": true,
         "cluster": choice.lead().cluster, "sources": sources,
         "one_moment": choice.is_one_moment(), "warnings": choice.warnings,
         "missing_homes": choice.left_out,

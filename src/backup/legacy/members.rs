@@ -1,6 +1,6 @@
 //! The nodes that a cluster had at a backup or restore point, by which it is told from its copies without a lineage.
 //!
-//! A lineage is stored in the Raft log, so there is none until the upgrade from release 0.4.0 is finalized. But a node
+//! A lineage is stored in the Raft log, and the backups of clusters up to release 0.4.0 have none. But a node
 //! has one process at a time. If two backups show different processes of node 1 that ran at the same time, one of them
 //! is of a copy, even if the copy has the original's addresses in a network of its own. If they show the same
 //! process, they are of one cluster.
@@ -11,21 +11,21 @@ use serde::{Deserialize, Serialize};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{NodeView, StatusDocument};
 
-use super::limits::NODE_CLOCKS_DIFFER_MS;
+use crate::limits::NODE_CLOCKS_DIFFER_MS;
 
 /// The nodes of a cluster at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    pub(super) addresses: BTreeSet<String>,
-    /// By node id. Nodes of release 0.4.0 name no processes in the cluster's status.
-    pub(super) processes: BTreeMap<u64, Process>,
+    pub(crate) addresses: BTreeSet<String>,
+    /// By node id. Empty for a cluster of release 0.4.0.
+    pub(crate) processes: BTreeMap<u64, Process>,
     /// When the cluster had last recorded a backup.
-    pub(super) last_backup_ms: Option<u64>,
+    pub(crate) last_backup_ms: Option<u64>,
 }
 
 /// The process of a node. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Process {
+pub(crate) struct Process {
     pub id: String,
     pub started_ms: u64,
     /// A time at which it was still running.
@@ -42,7 +42,7 @@ impl Process {
 }
 
 impl Members {
-    pub(super) fn of(cluster: &StatusDocument) -> Self {
+    pub(crate) fn of(cluster: &StatusDocument) -> Self {
         let nodes = cluster.status.view.nodes.iter().filter(|node| node.state != "removed");
         let process = |node: &NodeView| {
             let found = cluster.processes.iter().find(|it| it.node == node.id)?;
@@ -59,19 +59,19 @@ impl Members {
 
     /// Returns whether the cluster has no record of a backup from before all these processes, though it has one of an
     /// earlier backup. Its disks were copied between the two, or went back.
-    pub(super) fn lacks_record(&self, recorded_ms: u64) -> bool {
+    pub(crate) fn lacks_record(&self, recorded_ms: u64) -> bool {
         let started_ms = self.processes.values().map(|process| process.started_ms).min();
         self.last_backup_ms.is_some_and(|last| last < recorded_ms) && Some(recorded_ms) < started_ms
     }
 
     /// Returns whether these and the other members are proven to be one cluster.
-    pub(super) fn share_a_process(&self, other: &Self) -> bool {
+    pub(crate) fn share_a_process(&self, other: &Self) -> bool {
         let mut processes = self.processes.iter();
         processes.any(|(node, own)| other.processes.get(node).is_some_and(|it| own.id == it.id))
     }
 
     /// Returns whether these and the other members are proven to be two clusters.
-    pub(super) fn ran_beside(&self, other: &Self) -> bool {
+    pub(crate) fn ran_beside(&self, other: &Self) -> bool {
         let mut processes = self.processes.iter();
         processes.any(|(node, own)| other.processes.get(node).is_some_and(|it| own.ran_beside(it)))
     }

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use tetrarch_model::{NamespaceId, Row, rows};
 use tetrarch_runtime::{CollectBTree, boxed};
 
-use super::error::BackupError;
-use super::manifest::Manifest;
-use super::repository::Repository;
+use crate::error::BackupError;
+use crate::manifest::Manifest;
+use crate::repository::Repository;
 
 /// Follows the revisions of one namespace.
 #[derive(Debug, Default)]
