@@ -18,7 +18,6 @@ use crate::error::ReadError;
 use crate::limits::NAMESPACE_USAGES_MAX;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
-use tetrarch_model::compat::idempotency_v1;
 use tetrarch_model::rows::{
     DATA, ETCD_PARTITION, FIGURES, LOCK, OVERHEAD, attached_key, kind_rows, lease_key,
     split_lease_key, split_overhead_key, split_usage_key,
@@ -119,7 +118,7 @@ impl Groups {
     pub fn idempotency_records(&self) -> u64 {
         let mut records = 0;
         for id in self.all().iter().map(|group| group.id()) {
-            records += idempotency_v1::records(&self.rows(id)).unwrap_or_default();
+            records += tetrarch_model::records::count(&self.rows(id)).unwrap_or_default();
         }
         records
     }
@@ -156,7 +155,7 @@ impl Groups {
     /// When there is no replica here or the rows cannot be read.
     pub fn oldest_idempotency_record(&self, group: GroupId) -> Result<Option<u64>, ReadError> {
         self.require_replica(group)?;
-        idempotency_v1::oldest(&self.rows(group)).map_err(|error| stopped(&error))
+        tetrarch_model::records::oldest(&self.rows(group)).map_err(|error| stopped(&error))
     }
 
     /// Returns the rows of a kind of which each namespace has at most one.
