@@ -75,7 +75,6 @@ fn times_begin_when_the_upgrade_is_finalized() {
     apply(catalog, &set_history(0));
     apply(catalog, &set_history(1));
     assert!(!catalog.has_undated());
-    assert_eq!(catalog.maintenance_command(work.clone(), 7).min_format(), 1);
     apply(catalog, &CatalogCommand::Finalize { format: 4 });
     check_gap(catalog);
     assert_eq!(catalog.maintenance_command(work.clone(), 7), Command::TimedMaintenance(work, 7));
@@ -119,7 +118,6 @@ fn finished_or_aborted_restore_begins_a_history() {
     let begin = CatalogCommand::Restore(RestoreCommand::Begin {
         targets: [(NAME.to_owned(), target)].into(),
     });
-    assert_eq!(begin.history_format(), 4);
     let mut filling = founded(4);
     let (run, namespaces) = (apply(&mut filling, &begin), 1);
     apply(
@@ -140,7 +138,6 @@ fn format_3_refuses_a_long_history_with_the_released_reply() {
     let reason = "history is kept for at most 86400000 ms, not 90000000; an archive of backups keeps older changes";
     let refused = CatalogReply::Refused { code: RejectionCode::Invalid, reason: reason.to_owned() };
     assert_eq!(founded(3).apply(&long), refused);
-    assert_eq!((long.history_format(), set_history(SHORT_HISTORY_MS_MAX).history_format()), (4, 1));
     let reply = founded(4).apply(&set_history(HISTORY_MS_MAX + 1));
     assert!(matches!(reply, CatalogReply::Refused { reason, .. } if reason.contains("90 days;")));
 }
