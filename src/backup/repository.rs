@@ -14,6 +14,7 @@ use std::path::Path as FilePath;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use futures_util::{StreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -399,7 +400,7 @@ pub(super) fn damaged(name: &Path, reason: &str) -> BackupError {
 
 /// Returns the SHA-256 of some content in hex digits.
 pub fn sha256_hex(content: &[u8]) -> String {
-    digest(&SHA256, content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, content).as_ref())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Args;
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 use super::{CommandError, ConnectionArgs};
 use tetrarch_client::from_base64;
@@ -193,12 +194,7 @@ impl KeyArgs {
 }
 
 fn from_hex(text: &str) -> Option<Bytes> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let pair = |pair: &[u8]| match pair {
-        [high, low] => Some(digit(*high)? * 16 + digit(*low)?),
-        _ => None,
-    };
-    text.as_bytes().chunks(2).map(pair).collect::<Option<Vec<u8>>>().map(Bytes::from)
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok().map(Bytes::from)
 }
 
 #[cfg(test)]

@@ -6,15 +6,14 @@
 
 use std::fmt::{Display, Write};
 
+use data_encoding::HEXLOWER;
+
 use tetrarch_runtime::text::is_unseen;
 
 /// Formats a key as an argument for a command.
 pub(super) fn key(bytes: &[u8]) -> String {
     if bytes.contains(&0) || bytes.starts_with(HEX.as_bytes()) {
-        return bytes.iter().fold(HEX.to_owned(), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("memory takes all");
-            text
-        });
+        return format!("{HEX}{}", HEXLOWER.encode(bytes));
     }
     quoted(bytes, is_unseen)
 }

@@ -9,6 +9,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
+
 use super::limits::{BACKUP_EVERY_MIN, QUIESCE_AFTER, SEGMENT_MIB_MIN};
 use super::{LogFormat, log_targets};
 use crate::units::{self, BYTES, MIB, MS, ValueError};
@@ -70,14 +72,7 @@ pub(super) fn token_sha256(text: &str) -> Parsed<TokenHash> {
 
 /// Parses 64 hexadecimal digits.
 fn sha256(text: &str) -> Option<[u8; 32]> {
-    if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut hash = [0; 32];
-    for (byte, digits) in hash.iter_mut().zip(text.as_bytes().chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
-    Some(hash)
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 pub(super) fn requirement(text: &str) -> Parsed<Requirement> {

@@ -7,6 +7,7 @@
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 use super::handshake::ConnectionKind;
 use super::secret::{ClusterSecret, End, IssuedNumbers, ProofSubject};
@@ -166,16 +167,12 @@ fn bytes(request: &Request<Body>, name: &HeaderName) -> Option<Vec<u8>> {
 
 /// Returns bytes as the value of a header.
 pub(super) fn hex_value(bytes: &[u8]) -> HeaderValue {
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    HeaderValue::try_from(text).expect("hex digits are valid in a header")
+    HeaderValue::try_from(HEXLOWER.encode(bytes)).expect("hex digits are valid in a header")
 }
 
 /// Returns the bytes of a header's value.
 pub(super) fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_chunks::<2>();
-    let digit = |digit: u8| char::from(digit).to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let bytes = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?));
-    if rest.is_empty() { bytes.collect() } else { None }
+    HEXLOWER_PERMISSIVE.decode(text).ok()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +62,8 @@ impl TokenHash {
 
     /// Returns the name of the token in lists and commands. It says nothing about the token.
     pub fn id(&self) -> String {
-        self.0.iter().take(TOKEN_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
+        let (id, _) = self.0.split_at(TOKEN_ID_BYTES);
+        HEXLOWER.encode(id)
     }
 }
 

@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
+
 use crate::{redacted_path, text};
 
 /// How many random bytes a token has. Its text has 49 characters, which a hash takes in one block.
@@ -22,9 +24,7 @@ pub(crate) const TOKEN_PREFIX: &str = "tetrarch_";
 pub fn random_token() -> Result<String, getrandom::Error> {
     let mut bytes = [0; TOKEN_BYTES];
     getrandom::fill(&mut bytes)?;
-    let mut token = TOKEN_PREFIX.to_owned();
-    token.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
-    Ok(token)
+    Ok(format!("{TOKEN_PREFIX}{}", HEXLOWER.encode(&bytes)))
 }
 
 /// Returns the parts of a text that may be tokens from [`random_token`].

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use toml::{Table, Value};
 
 use super::address::Address;
@@ -204,7 +205,7 @@ pub(crate) fn admin_env(endpoints: &[String], ca: &Path, token: &Path) -> String
 
 /// Returns the value of `admin_token_sha256` for a token.
 pub(super) fn hash_of(token: &str) -> String {
-    token_hash(token.as_bytes()).0.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&token_hash(token.as_bytes()).0)
 }
 
 fn read_settings(dir: &Path) -> Result<Table, CommandError> {

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
 use ring::hmac;
 
 use super::ClusterSecret;
@@ -21,9 +22,9 @@ impl ClusterSecret {
 
     /// Returns the token of the administrator. It has the form of a random one, by which logs recognize and hide it.
     pub fn admin_token(&self) -> String {
-        let bytes = self.derive(b"tetrarch admin token 1").into_iter().take(TOKEN_BYTES);
-        let digits: String = bytes.map(|byte| format!("{byte:02x}")).collect();
-        format!("tetrarch_{digits}")
+        let bytes = self.derive(b"tetrarch admin token 1");
+        let (token, _) = bytes.split_at(TOKEN_BYTES);
+        format!("tetrarch_{}", HEXLOWER.encode(token))
     }
 
     fn derive(&self, label: &[u8]) -> [u8; 32] {

@@ -1,7 +1,8 @@
 //! Names the keys and locks that a damaged checkpoint has cost, by namespace.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
+use data_encoding::HEXLOWER;
 use serde::Serialize;
 
 use super::doubts::{Certainty, Doubts, OlderRange};
@@ -189,11 +190,10 @@ impl LostKeys {
 
 impl KeyName {
     pub(crate) fn of(key: &[u8]) -> Self {
-        let key_hex = key.iter().fold(String::new(), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("memory takes all");
-            text
-        });
-        Self { key: std::str::from_utf8(key).ok().map(str::to_owned), key_hex }
+        Self {
+            key: std::str::from_utf8(key).ok().map(str::to_owned),
+            key_hex: HEXLOWER.encode(key),
+        }
     }
 }
 

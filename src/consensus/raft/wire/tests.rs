@@ -22,8 +22,7 @@ fn members() -> StoredMembership {
 }
 
 fn bytes(hex: &str) -> Bytes {
-    let byte = |at| u8::from_str_radix(hex.get(at..at + 2).unwrap(), 16).unwrap();
-    (0..hex.len()).step_by(2).map(byte).collect()
+    data_encoding::HEXLOWER.decode(hex.as_bytes()).unwrap().into()
 }
 
 #[track_caller]
