@@ -6,6 +6,11 @@
 
 use std::path::Path;
 
+use procfs_core::process::{Io, Stat, Status};
+use procfs_core::{
+    CpuInfo, CpuTime, ExplicitSystemInfo, FromRead, FromReadSI, KernelStats, Meminfo, MountEntry,
+};
+
 use super::results::{Build, Machine};
 use super::stats::ratio;
 use tetrarch_client::Client;
@@ -17,6 +22,13 @@ const FSYNCS: &str = "fsync";
 const SENT: &str = "peer_bytes_sent";
 /// Linux counts CPU time in hundredths of a second for user space, on every architecture.
 const TICK_US: u64 = 10_000;
+/// What `procfs_core` asks for to parse `/proc/stat`. None of it changes the ticks.
+const SYSTEM: ExplicitSystemInfo = ExplicitSystemInfo {
+    boot_time_secs: 0,
+    ticks_per_second: 1_000_000 / TICK_US,
+    page_size: 0,
+    is_little_endian: cfg!(target_endian = "little"),
+};
 
 /// The resources used up to one moment.
 #[derive(Clone, Debug, Default)]
@@ -63,13 +75,14 @@ impl ResourceCounters {
             }
         }
         let cpu = pids.iter().map(|pid| cpu_us(&pid.to_string())).sum::<Option<u64>>();
+        let machine_stats = KernelStats::from_file("/proc/stat", &SYSTEM).ok();
         Self {
             fsyncs,
             sent,
             cpu_us: cpu.filter(|_| !pids.is_empty()),
             own_cpu_us: cpu_us("self"),
-            rss_kib: pids.iter().filter_map(|pid| rss_kib(*pid)).collect(),
-            machine_us: machine_us(&std::fs::read_to_string("/proc/stat").unwrap_or_default()),
+            rss_kib: pids.iter().filter_map(|pid| process_status(*pid)?.vmrss).collect(),
+            machine_us: machine_stats.map(|stats| machine_us(&stats.total)),
         }
     }
 
@@ -114,85 +127,57 @@ pub(crate) fn count(metrics: &str, part: &str, suffix: &str) -> Option<u64> {
 
 /// Returns the CPU time of a process, or of `self`.
 pub fn cpu_us(process: &str) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name in parentheses may contain spaces; user and system time are the 12th and 13th field
-    // after it.
-    let (_, rest) = stat.rsplit_once(')')?;
-    let mut fields = rest.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some((user + system) * TICK_US)
+    let stat = Stat::from_file(format!("/proc/{process}/stat")).ok()?;
+    Some((stat.utime + stat.stime) * TICK_US)
 }
 
-/// Returns the used and the available CPU time of the machine, from `/proc/stat`.
-fn machine_us(stat: &str) -> Option<(u64, u64)> {
-    let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace();
-    let ticks = fields.map(str::parse).collect::<Result<Vec<u64>, _>>().ok()?;
-    let [user, nice, system, idle, waiting, interrupts, soft_interrupts, stolen, ..] = *ticks
-    else {
-        return None;
-    };
+/// Returns the used and the available CPU time of the machine.
+fn machine_us(ticks: &CpuTime) -> (u64, u64) {
+    let used = ticks.user + ticks.nice + ticks.system + ticks.steal.unwrap_or(0);
     // Interrupts are mostly the network traffic and the disk accesses of the nodes.
-    let used = user + nice + system + stolen;
-    Some((used * TICK_US, (used + idle + waiting + interrupts + soft_interrupts) * TICK_US))
+    let others: u64 = [ticks.iowait, ticks.irq, ticks.softirq].into_iter().flatten().sum();
+    (used * TICK_US, (used + ticks.idle + others) * TICK_US)
 }
 
-fn rss_kib(pid: u32) -> Option<u64> {
-    process_number(pid, "status", "VmRSS:")
+/// Returns the status of a process, which has its memory in KiB.
+pub(crate) fn process_status(pid: u32) -> Option<Status> {
+    Status::from_file(format!("/proc/{pid}/status")).ok()
 }
 
-/// Returns the number after a name in a file of a process in `/proc`.
-pub(crate) fn process_number(pid: u32, file: &str, name: &str) -> Option<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
-    let line = text.lines().find(|line| line.starts_with(name))?;
-    line.split_whitespace().nth(1)?.parse().ok()
+/// Returns the bytes that a process has read and written.
+pub(crate) fn process_io(pid: u32) -> Option<Io> {
+    Io::from_file(format!("/proc/{pid}/io")).ok()
 }
 
 /// Describes this machine; `data` is the directory of the nodes' data.
 pub fn machine(data: &Path) -> Machine {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let after_colon = |text: &str, name: &str| {
-        let line = text.lines().find(|line| line.starts_with(name));
-        line.and_then(|line| line.split_once(':')).map(|(_, value)| value.trim().to_owned())
-    };
-    let kib = after_colon(&read("/proc/meminfo"), "MemTotal")
-        .and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    // For macOS, which has no `/proc`.
-    let sysctl = |name| {
-        let output = std::process::Command::new("sysctl").args(["-n", name]).output().ok()?;
-        Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
-    };
-    let cpu = after_colon(&read("/proc/cpuinfo"), "model name");
+    let memory = Meminfo::from_file("/proc/meminfo").ok().map(|info| info.mem_total);
+    let cpus = CpuInfo::from_file("/proc/cpuinfo").ok();
+    let cpu = cpus.and_then(|cpus| cpus.model_name(0).map(str::to_owned));
+    let mounts = Vec::<MountEntry>::from_file("/proc/mounts").unwrap_or_default();
     Machine {
         cores: u64::try_from(cores).unwrap_or(u64::MAX),
-        memory: kib
-            .map(|kib| kib * 1024)
-            .or_else(|| sysctl("hw.memsize")?.parse().ok())
-            .unwrap_or(0),
+        memory: memory.or_else(|| sysctl("hw.memsize")?.parse().ok()).unwrap_or(0),
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
         cpu: cpu.or_else(|| sysctl("machdep.cpu.brand_string")).unwrap_or_default(),
-        disk: disk(&read("/proc/mounts"), data),
+        disk: disk(&mounts, data),
     }
 }
 
+/// Returns a property of the machine on macOS, which has no `/proc`.
+fn sysctl(name: &str) -> Option<String> {
+    let output = std::process::Command::new("sysctl").args(["-n", name]).output().ok()?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+}
+
 /// Returns the device and file system of a path.
-fn disk(mounts: &str, path: &Path) -> String {
+fn disk(mounts: &[MountEntry], path: &Path) -> String {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let mut best: Option<(usize, String)> = None;
-    for line in mounts.lines() {
-        let mut parts = line.split(' ');
-        let (Some(device), Some(at), Some(kind)) = (parts.next(), parts.next(), parts.next())
-        else {
-            continue;
-        };
-        // Of nested mounts the deepest counts, of several on one path the last.
-        let deeper = best.as_ref().is_none_or(|(length, _)| at.len() >= *length);
-        if path.starts_with(at) && deeper {
-            best = Some((at.len(), format!("{kind} on {device}")));
-        }
-    }
-    best.map(|(_, text)| text).unwrap_or_default()
+    let above = mounts.iter().filter(|mount| path.starts_with(&mount.fs_file));
+    // Of nested mounts the deepest counts, of several on one path the last.
+    let mount = above.max_by_key(|mount| mount.fs_file.len());
+    mount.map(|mount| format!("{} on {}", mount.fs_vfstype, mount.fs_spec)).unwrap_or_default()
 }
 
 /// Describes this program.
@@ -236,30 +221,35 @@ mod tests {
 
     #[test]
     fn foreign_cpu_is_a_share_of_the_machine() {
-        let at = |stat: &str, cpu_us: Option<u64>| ResourceCounters {
-            machine_us: machine_us(stat),
-            cpu_us,
-            own_cpu_us: Some(0),
-            ..ResourceCounters::default()
+        let at = |ticks: &str, cpu_us: Option<u64>| {
+            let stat = format!("{ticks}\nctxt 1\nbtime 1\nprocesses 1\n");
+            let stats = KernelStats::from_read(stat.as_bytes(), &SYSTEM).unwrap();
+            ResourceCounters {
+                machine_us: Some(machine_us(&stats.total)),
+                cpu_us,
+                own_cpu_us: Some(0),
+                ..ResourceCounters::default()
+            }
         };
         // A second of two processors: 50 ticks idle, 80 of the nodes, 70 of others, 30 of them stolen.
-        let before = at("cpu  100 0 100 1000 0 0 0 0 0 0\ncpu0 1 1", Some(0));
-        let after = at("cpu  180 10 130 1040 10 0 0 30 0 0\ncpu0 1 1", Some(80 * TICK_US));
+        let before = at("cpu  100 0 100 1000 0 0 0 0 0 0", Some(0));
+        let after = at("cpu  180 10 130 1040 10 0 0 30 0 0", Some(80 * TICK_US));
         assert_eq!(after.foreign_cpu(&before), Some(0.35));
         // The nodes were restarted, or are unknown.
         assert_eq!(before.foreign_cpu(&after), None);
         assert_eq!(at("cpu  1 0 1 1 0 0 0 0", None).foreign_cpu(&before), None);
-        assert_eq!(machine_us("intr 1"), None);
     }
 
     #[test]
     fn process_and_machine_are_read_from_proc() {
-        assert!(rss_kib(std::process::id()).unwrap() > 0);
+        assert!(process_status(std::process::id()).unwrap().vmrss > Some(0));
+        assert!(process_io(std::process::id()).unwrap().rchar > 0);
         assert!(cpu_us("self").is_some() && cpu_us("4294967295").is_none());
         let machine = machine(Path::new("."));
         assert!(machine.cores > 0 && machine.memory > 0 && !machine.disk.is_empty());
         let mounts = "/dev/a / ext4 rw 0 0\ntmpfs /data tmpfs rw 0 0\n/dev/b /data ext4 rw 0 0\n";
-        assert_eq!(disk(mounts, Path::new("/data/x")), "ext4 on /dev/b");
-        assert_eq!(disk(mounts, Path::new("/database")), "ext4 on /dev/a");
+        let mounts = Vec::<MountEntry>::from_read(mounts.as_bytes()).unwrap();
+        assert_eq!(disk(&mounts, Path::new("/data/x")), "ext4 on /dev/b");
+        assert_eq!(disk(&mounts, Path::new("/database")), "ext4 on /dev/a");
     }
 }

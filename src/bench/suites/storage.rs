@@ -18,7 +18,7 @@ use super::filled_cluster::{FilledCluster, RowSettings};
 use crate::fast_load::driver::{Load, PhaseResult};
 use crate::fast_load::tetrarch::ClientBehaviour;
 use crate::progress::{Progress, ProgressEvent};
-use crate::resource_usage::{self, process_number};
+use crate::resource_usage::{self, process_io, process_status};
 use crate::results::{Build, Machine};
 use crate::stats::{median, ratio};
 use crate::test_cluster::TestClusterOptions;
@@ -248,7 +248,7 @@ impl Bench<'_> {
     async fn writes(&mut self, value_bytes: u64, data_bytes: u64) -> Result<(), String> {
         let keys = (data_bytes / value_bytes).max(32);
         let node = self.start(Part::Writes, keys, value_bytes).await?;
-        let written = || process_number(node.pid(), "io", "wchar:");
+        let written = || process_io(node.pid()).map(|io| io.wchar);
         let least = Duration::from_millis(self.scaled(40_000));
         let duration = least.max(Duration::from_secs(2 * data_bytes / WRITE_RATE_MAX));
         let before = written();
@@ -333,7 +333,7 @@ impl Bench<'_> {
         self.add("longest PUT, ms", Some(ratio(result.operations.latency.max_us(), 1_000)));
         self.add(
             "most memory, MiB",
-            process_number(node.pid(), "status", "VmHWM:").map(|kib| ratio(kib, 1_024)),
+            process_status(node.pid()).and_then(|status| status.vmhwm).map(|kib| ratio(kib, 1_024)),
         );
         let mut restarts = Vec::new();
         for _ in 0..5 {
@@ -362,7 +362,9 @@ impl Bench<'_> {
                 self.add("CPU of the load generator for a PUT then, us", result.own_us_per_op());
                 self.add(
                     "memory then, MiB",
-                    process_number(node.pid(), "status", "VmRSS:").map(|kib| ratio(kib, 1_024)),
+                    process_status(node.pid())
+                        .and_then(|status| status.vmrss)
+                        .map(|kib| ratio(kib, 1_024)),
                 );
             }
         }
@@ -410,7 +412,7 @@ async fn merges(node: &FilledCluster) -> Result<u64, String> {
 }
 
 fn read_bytes(node: &FilledCluster) -> Option<u64> {
-    process_number(node.pid(), "io", "read_bytes:")
+    process_io(node.pid()).map(|io| io.read_bytes)
 }
 
 /// Pauses or resumes the process of a node.

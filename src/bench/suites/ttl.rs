@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::etcd::clusters::options;
 use crate::fault::FaultInjector;
 use crate::progress::{Progress, ProgressEvent};
-use crate::resource_usage::{self, cpu_us, process_number};
+use crate::resource_usage::{self, cpu_us, process_status};
 use crate::results::{Build, Machine};
 use crate::stats::ratio;
 use crate::test_cluster::{TestCluster, TestClusterOptions};
@@ -148,8 +148,8 @@ pub async fn measure(
             let old = node.cpu_us_of(node.put(first..first + puts)).await?;
             node.costs.create_cpu_us += ratio(new, puts * ROUNDS);
             node.costs.replace_cpu_us += ratio(old, puts * ROUNDS);
-            node.costs.peak_mib =
-                ratio(process_number(node.pid, "status", "VmHWM:").unwrap_or(0), 1024);
+            let peak_kib = process_status(node.pid).and_then(|status| status.vmhwm);
+            node.costs.peak_mib = ratio(peak_kib.unwrap_or(0), 1024);
         }
     }
     plain.cluster.stop().await;
