@@ -3,20 +3,19 @@
 //! Why it exists: other stores export all keys as one document, often on one line.
 //!
 //! Promises: the input is a sequence of objects, of arrays of objects, and of objects with such an
-//! array as their member `kvs`. Only one object of an array and the object around that array are in
+//! array as their field `kvs`. Only one object of an array and the object around that array are in
 //! memory, and neither beyond the limit. An object is returned as soon as its last byte has arrived.
 //! An input that ends within a document is an error.
 //!
-//! Relies on: `serde_json` for the syntax within an object; this module only finds its end.
+//! Relies on: [`JsonStream`] for each element and field.
 
-use std::io::{self, BufRead};
+use std::io::BufRead;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+use super::json_stream::{JsonStream, invalid};
 use super::records::RecordError;
 use crate::limits::IMPORT_RECORD_BYTES_MAX;
-
-const CUT_OFF: &str = "the input ends within a JSON document, so it is incomplete";
 
 /// An object of the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +24,7 @@ pub(super) struct Object {
     pub(super) line: u64,
     /// Whether it is an element of an array.
     pub(super) is_element: bool,
-    /// Its content; `None` if it is longer than the limit. The member `kvs` of an outer object is
+    /// Its content; `None` if it is longer than the limit. The field `kvs` of an outer object is
     /// empty: its elements were returned before.
     pub(super) content: Option<Value>,
 }
@@ -33,8 +32,7 @@ pub(super) struct Object {
 /// Reads objects one by one.
 #[derive(Debug)]
 pub(super) struct Documents<R> {
-    input: R,
-    position: Position,
+    stream: JsonStream<R>,
     /// The array that is being read.
     array: Option<Array>,
     /// Whether an array has been read to its end.
@@ -46,124 +44,39 @@ pub(super) struct Documents<R> {
 }
 
 #[derive(Debug)]
-struct Position {
-    /// The number of the line of the next byte, from 1.
-    line: u64,
-    previous: u8,
-}
-
-impl Position {
-    fn advance(&mut self, byte: u8) {
-        self.line += u64::from(byte == b'\r' || (byte == b'\n' && self.previous != b'\r'));
-        self.previous = byte;
-    }
-}
-
-#[derive(Debug)]
 struct Array {
-    /// The object whose member `kvs` the array is.
-    outer: Option<PartialObject>,
+    /// The object whose field `kvs` the array is.
+    outer: Option<OuterObject>,
     is_empty: bool,
 }
 
-/// An object whose end has not been read yet.
-#[derive(Debug, Default)]
-struct PartialObject {
+/// An object outside of any array, whose end has not been read yet.
+#[derive(Debug)]
+struct OuterObject {
     line: u64,
-    is_element: bool,
-    text: Vec<u8>,
-    is_too_long: bool,
-    /// The number of open brackets.
-    depth: u64,
-    is_in_string: bool,
-    is_escaped: bool,
-    /// The last byte outside of strings that is not white space.
-    last: u8,
+    /// Its fields so far; `None` if they are longer than the limit.
+    fields: Option<Map<String, Value>>,
+    bytes_left: usize,
 }
 
-/// The reason for which the reading of an object stops.
-#[derive(Clone, Copy, Debug)]
-enum Stop {
-    End,
-    /// The array `kvs` begins.
-    Array,
-    Invalid(&'static str),
-}
-
-impl PartialObject {
-    fn push(&mut self, byte: u8, bytes_max: usize) -> Option<Stop> {
-        if self.is_in_string {
-            match byte {
-                b'\n' | b'\r' => return Some(Stop::Invalid("a string does not end on its line")),
-                _ if self.is_escaped => self.is_escaped = false,
-                b'\\' => self.is_escaped = true,
-                b'"' => self.is_in_string = false,
-                _ => {}
-            }
-        } else {
-            match byte {
-                b'"' => self.is_in_string = true,
-                b'{' | b'[' if self.depth == 1 && self.last != b':' => {
-                    return Some(Stop::Invalid("an object does not end before the next one"));
-                }
-                b'[' if self.depth == 1 && !self.is_element && self.ends_with_kvs() => {
-                    self.text.extend(b"[]");
-                    self.last = b']';
-                    return Some(Stop::Array);
-                }
-                b'{' | b'[' => self.depth += 1,
-                b'}' | b']' => self.depth -= 1,
-                _ => {}
-            }
-            if !byte.is_ascii_whitespace() {
-                self.last = byte;
-            }
-        }
-        self.is_too_long |= self.text.len() >= bytes_max;
-        if !self.is_too_long {
-            self.text.push(byte);
-        }
-        (self.depth == 0).then_some(Stop::End)
+impl OuterObject {
+    fn is_empty(&self) -> bool {
+        self.fields.as_ref().is_some_and(Map::is_empty)
     }
 
-    /// Whether the value of the member `kvs` is next.
-    fn ends_with_kvs(&self) -> bool {
-        let name = self.text.trim_ascii_end().strip_suffix(b":").map(<[u8]>::trim_ascii_end);
-        let before = name.and_then(|name| name.strip_suffix(b"\"kvs\""));
-        !self.is_too_long && before.is_some_and(|before| !before.ends_with(b"\\"))
-    }
-
-    fn finish(self) -> Result<Object, RecordError> {
-        let Self { line, is_element, .. } = self;
-        if self.is_too_long {
-            return Ok(Object { line, is_element, content: None });
-        }
-        let Ok(text) = std::str::from_utf8(&self.text) else {
-            return Err(invalid(line, "the object that begins here is not UTF-8 text"));
-        };
-        match serde_json::from_str(text) {
-            Ok(content) => Ok(Object { line, is_element, content: Some(content) }),
-            Err(error) => Err(invalid(
-                line,
-                format!("the object that begins here is not JSON: {error} of it"),
-            )),
+    /// Adds a field. A name or value is `None` if it exceeds the limit.
+    fn add(&mut self, name: Option<String>, value: Option<Value>) {
+        match (&mut self.fields, name, value) {
+            (Some(fields), Some(name), Some(value)) => drop(fields.insert(name, value)),
+            _ => self.fields = None,
         }
     }
-}
-
-fn invalid(line: u64, reason: impl Into<String>) -> RecordError {
-    RecordError { line, reason: reason.into(), last: true }
-}
-
-fn unread(line: u64, error: &io::Error) -> RecordError {
-    invalid(line, format!("the input cannot be read: {error}"))
 }
 
 impl<R: BufRead> Documents<R> {
     pub(super) fn new(input: R) -> Self {
         Self {
-            input,
-            position: Position { line: 1, previous: 0 },
+            stream: JsonStream::new(input),
             array: None,
             has_read_array: false,
             has_content: false,
@@ -184,24 +97,13 @@ impl<R: BufRead> Documents<R> {
     /// Reads the next object; `None` at the end. After an error only [`Self::leave_line`] continues.
     pub(super) fn next(&mut self) -> Result<Option<Object>, RecordError> {
         loop {
-            let begun = match self.array.take() {
-                Some(array) => self.next_in(array)?,
-                None => match self.skip_space()? {
-                    None => return Ok(None),
-                    Some(b'{') => Some(self.begin(false)),
-                    Some(b'[') => {
-                        self.consume(b'[');
-                        self.array = Some(Array { outer: None, is_empty: true });
-                        None
-                    }
-                    Some(_) => self.skip_mark().map(|()| None)?,
-                },
+            let object = match self.array.take() {
+                Some(array) => self.read_element(array)?,
+                None if self.stream.peek()?.is_none() => return Ok(None),
+                None => self.begin_document()?,
             };
-            let Some(mut object) = begun else { continue };
-            match self.read(&mut object)? {
-                Stop::End => return object.finish().map(Some),
-                Stop::Array => self.array = Some(Array { outer: Some(object), is_empty: true }),
-                Stop::Invalid(why) => return Err(invalid(object.line, why)),
+            if object.is_some() {
+                return Ok(object);
             }
         }
     }
@@ -209,113 +111,87 @@ impl<R: BufRead> Documents<R> {
     /// Skips the rest of a line after an error in it, and continues outside of any document.
     pub(super) fn leave_line(&mut self, line: u64) -> Result<(), RecordError> {
         self.array = None;
-        while self.position.line == line
-            && let Some(byte) = self.peek()?
-        {
-            self.consume(byte);
-        }
-        Ok(())
+        self.stream.leave_line(line)
     }
 
-    /// Begins the next element of an array. At the array's end it returns the object around it.
-    fn next_in(&mut self, array: Array) -> Result<Option<PartialObject>, RecordError> {
-        let mut next = self.skip_space()?;
-        match next {
-            Some(b']') => {
-                self.consume(b']');
-                self.has_read_array = true;
-                return Ok(array.outer);
-            }
-            Some(b',') if !array.is_empty => {
-                self.consume(b',');
-                next = self.skip_space()?;
-            }
-            Some(_) if !array.is_empty => {
-                return Err(invalid(self.position.line, "neither `,` nor `]` follows a record"));
-            }
-            _ => {}
+    /// Reads a document up to its end, or to the beginning of its array.
+    fn begin_document(&mut self) -> Result<Option<Object>, RecordError> {
+        let line = self.stream.line;
+        if self.stream.accept(b'{')? {
+            let fields = Some(Map::new());
+            return self.read_fields(OuterObject { line, fields, bytes_left: self.bytes_max });
         }
-        self.array = Some(Array { is_empty: false, ..array });
-        match next {
-            Some(b'{') => Ok(Some(self.begin(true))),
-            Some(b']') => Err(invalid(self.position.line, "no record follows the last `,`")),
-            Some(_) => Err(invalid(self.position.line, "a record is not a JSON object")),
-            None => Err(invalid(self.position.line, CUT_OFF)),
+        if self.stream.accept(b'[')? {
+            self.array = Some(Array { outer: None, is_empty: true });
+            return Ok(None);
         }
-    }
-
-    fn begin(&self, is_element: bool) -> PartialObject {
-        PartialObject { line: self.position.line, is_element, ..PartialObject::default() }
-    }
-
-    fn read(&mut self, object: &mut PartialObject) -> Result<Stop, RecordError> {
-        loop {
-            let chunk =
-                self.input.fill_buf().map_err(|error| unread(self.position.line, &error))?;
-            if chunk.is_empty() {
-                return Err(invalid(self.position.line, CUT_OFF));
-            }
-            let (mut taken, mut stop) = (0, None);
-            for &byte in chunk {
-                stop = object.push(byte, self.bytes_max);
-                if !matches!(stop, Some(Stop::Invalid(_))) {
-                    self.position.advance(byte);
-                    taken += 1;
-                }
-                if stop.is_some() {
-                    break;
-                }
-            }
-            self.input.consume(taken);
-            if let Some(stop) = stop {
-                return Ok(stop);
-            }
-        }
-    }
-
-    /// Skips the byte-order mark of a file that was appended to another one.
-    fn skip_mark(&mut self) -> Result<(), RecordError> {
+        // A file that was appended to another one brings its byte-order mark.
         for byte in "\u{feff}".bytes() {
-            if self.peek()? != Some(byte) {
-                return Err(invalid(
-                    self.position.line,
-                    "it is neither a JSON object nor an array",
-                ));
-            }
-            self.consume(byte);
-        }
-        Ok(())
-    }
-
-    /// Skips white space, and returns the next byte without consuming it.
-    fn skip_space(&mut self) -> Result<Option<u8>, RecordError> {
-        loop {
-            match self.peek()? {
-                Some(byte) if byte.is_ascii_whitespace() => self.consume(byte),
-                other => return Ok(other),
+            if !self.stream.accept(byte)? {
+                return Err(invalid(line, "it is neither a JSON object nor an array"));
             }
         }
+        Ok(None)
     }
 
-    fn peek(&mut self) -> Result<Option<u8>, RecordError> {
-        let chunk = self.input.fill_buf().map_err(|error| unread(self.position.line, &error))?;
-        Ok(chunk.first().copied())
+    /// Reads the further fields of an object, and returns it. Returns `None` where its array `kvs` begins.
+    fn read_fields(&mut self, mut outer: OuterObject) -> Result<Option<Object>, RecordError> {
+        while !self.stream.accept(b'}')? {
+            if !outer.is_empty() && !self.stream.accept(b',')? {
+                let reason = "an object does not end before the next value, or lacks a `,`";
+                return Err(invalid(outer.line, reason));
+            }
+            let name = match self.stream.value(&mut outer.bytes_left)? {
+                Some(Value::String(name)) => Some(name),
+                Some(_) => return Err(invalid(outer.line, "a field of an object has no name")),
+                None => None,
+            };
+            if !self.stream.accept(b':')? {
+                return Err(invalid(outer.line, "no `:` follows the name of a field of an object"));
+            }
+            if name.as_deref() == Some("kvs") && self.stream.accept(b'[')? {
+                outer.add(name, Some(Value::Array(Vec::new())));
+                self.array = Some(Array { outer: Some(outer), is_empty: true });
+                return Ok(None);
+            }
+            let value = self.stream.value(&mut outer.bytes_left)?;
+            outer.add(name, value);
+        }
+        let content = outer.fields.map(Value::Object);
+        Ok(Some(Object { line: outer.line, is_element: false, content }))
     }
 
-    fn consume(&mut self, byte: u8) {
-        self.input.consume(1);
-        self.position.advance(byte);
+    /// Reads the next element of an array. At the array's end it reads on in the object around it.
+    fn read_element(&mut self, array: Array) -> Result<Option<Object>, RecordError> {
+        if self.stream.accept(b']')? {
+            self.has_read_array = true;
+            return array.outer.map_or(Ok(None), |outer| self.read_fields(outer));
+        }
+        if !array.is_empty && !self.stream.accept(b',')? {
+            return Err(self.stream.invalid("neither `,` nor `]` follows a record"));
+        }
+        match self.stream.peek()? {
+            Some(b'{') | None => {}
+            Some(b']') => return Err(self.stream.invalid("no record follows the last `,`")),
+            Some(_) => return Err(self.stream.invalid("a record is not a JSON object")),
+        }
+        let line = self.stream.line;
+        let mut bytes_left = self.bytes_max;
+        let content = self.stream.value(&mut bytes_left)?;
+        self.array = Some(Array { is_empty: false, ..array });
+        Ok(Some(Object { line, is_element: true, content }))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufReader, Read};
+    use std::io::{self, BufReader, Read};
 
     use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
+    use crate::json_stream::CUT_OFF;
 
     fn all(text: &[u8], at_a_time: usize) -> Result<Vec<Object>, RecordError> {
         let mut documents = Documents::new(BufReader::with_capacity(at_a_time, text));
@@ -353,7 +229,10 @@ mod tests {
             (b"[{}\n{}]", 2, "neither `,` nor `]`"),
             (b"[,{}]", 1, "not a JSON object"),
             (b"{}\n{\"a\":1\n{}", 2, "does not end before"),
-            (b"{\"a\":\"1\n\"}", 1, "a string does not end"),
+            (b"{\"a\":\"1\n\"}", 1, "control character"),
+            (b"{}\n[{\"a\":1\n{}]", 2, "expected `,` or `}` at line 2"),
+            (b"{1:1}", 1, "has no name"),
+            (b"{\"a\" 1}", 1, "no `:` follows"),
             (b"{}\n{a:1}", 2, "is not JSON"),
             (b"{\"caf\xe9\":1}", 1, "not UTF-8"),
             (b"[]\nError", 2, "neither a JSON object"),
@@ -379,6 +258,17 @@ mod tests {
         for _ in 0..1000 {
             assert_eq!(documents.next().unwrap().unwrap().content, Some(json!({"a": 1})));
             assert_eq!(documents.next().unwrap().unwrap().content, None);
+        }
+    }
+
+    #[test]
+    fn reading_continues_after_an_outer_object_beyond_the_limit() {
+        for at_a_time in [1, 1000] {
+            let text = &br#"{"a":1,"b":"longer than the limit","c":2} {"a":1}"#[..];
+            let mut documents = Documents::new(BufReader::with_capacity(at_a_time, text));
+            documents.bytes_max = 24;
+            assert_eq!(documents.next().unwrap().unwrap().content, None);
+            assert_eq!(documents.next().unwrap().unwrap().content, Some(json!({"a": 1})));
         }
     }
 

@@ -39,6 +39,7 @@ mod init;
 mod input;
 mod inspect;
 mod journal;
+mod json_stream;
 mod key;
 mod kv;
 mod lease;
