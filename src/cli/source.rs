@@ -10,19 +10,17 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::input::{Encoding, RereadableInput, is_file, open, open_raw};
+use super::input::{RereadableInput, Text, is_file, open, open_raw};
 use super::omissions::Omissions;
 use super::other_stores::{Beginning, ExportRecords, Mismatch, Store, beginning, check_all};
 use super::records::{Dialect, Format, Record, RecordError, Records};
-use super::survey::{Refusal, encoding, survey};
+use super::survey::{Refusal, survey};
 use super::{CommandError, print, quote};
 use crate::limits::{IMPORT_RECORD_BYTES_MAX, IMPORT_SURVEY_QUIET};
 use tetrarch_runtime::Env;
 
 /// The advice for a record whose expiry cannot be kept.
 pub(super) const DROP_EXPIRY: &str = "--drop-expiry takes all keys as permanent";
-
-type Text = Box<dyn BufRead + Send>;
 
 /// The format of an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -139,7 +137,6 @@ impl Iterator for Source {
 pub(super) struct Examined {
     input: RereadableInput,
     file: PathBuf,
-    encoding: Encoding,
     reader: Reader,
     dialect: Dialect,
     args: SourceArgs,
@@ -148,7 +145,7 @@ pub(super) struct Examined {
 impl Examined {
     /// Reads the records from the beginning.
     pub(super) fn records(&self) -> Result<Source, CommandError> {
-        let text = self.input.text(self.encoding);
+        let text = self.input.text();
         let text = text.map_err(|error| CommandError::file("read", &self.file, &error))?;
         Ok(self.args.source(match self.reader {
             Reader::Lines(format) => Parser::lines(text, format, self.dialect),
@@ -258,11 +255,10 @@ impl SourceArgs {
         })
     }
 
-    fn examine(self, mut input: RereadableInput, file: PathBuf) -> Result<Examined, Refusal> {
-        let encoding = encoding(&mut input)?;
+    fn examine(self, input: RereadableInput, file: PathBuf) -> Result<Examined, Refusal> {
         let reader = match self.format {
             Some(format) => Reader::from(format),
-            None => match beginning(encoding.decode(input.reread()?)?) {
+            None => match beginning(input.text()?) {
                 Beginning::Export(store) => Reader::Export(store),
                 Beginning::Doubtful => Reader::Export(Store::Consul),
                 Beginning::Array | Beginning::Other => Reader::Lines(Format::Ndjson),
@@ -271,12 +267,11 @@ impl SourceArgs {
         let format = match reader {
             Reader::Lines(format) => format,
             Reader::Export(store) => {
-                let text = encoding.decode(input.reread()?)?;
+                let text = input.text()?;
                 if is_export(text, store, self.format.is_none())? {
                     return Ok(Examined {
                         input,
                         file,
-                        encoding,
                         reader,
                         dialect: Dialect::default(),
                         args: self,
@@ -286,26 +281,19 @@ impl SourceArgs {
             }
         };
         let header = (self.header || self.no_header).then_some(self.header);
-        let reading = survey(&mut input, format, header)?;
-        if reading.dialect.title && header.is_none() {
+        let dialect = survey(&input, format, header)?;
+        if dialect.title && header.is_none() {
             print::note("the first line is a header, and is skipped (--no-header imports it)");
         }
-        if reading.dialect.quoted {
+        if dialect.quoted {
             print::note(
                 "the columns are quoted; the quotation marks are removed (--raw keeps them)",
             );
         }
-        if reading.dialect.empty_columns > 0 {
+        if dialect.empty_columns > 0 {
             print::note("all lines end with a tab, which is removed (--raw keeps it)");
         }
-        Ok(Examined {
-            input,
-            file,
-            encoding,
-            reader: Reader::Lines(format),
-            dialect: reading.dialect,
-            args: self,
-        })
+        Ok(Examined { input, file, reader: Reader::Lines(format), dialect, args: self })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Detection of an import's encoding and dialect, before anything is written.
+//! Detection of an import's dialect, before anything is written.
 //!
 //! Why it exists: editors and spreadsheets save the same records in many ways. An input with one
 //! possible meaning is read accordingly; an ambiguous one is rejected with its line, so that no key
@@ -8,7 +8,7 @@
 
 use std::io::{self, BufRead};
 
-use super::input::{Encoding, RereadableInput};
+use super::input::RereadableInput;
 use super::lines::{Line, Lines};
 use super::records::{Dialect, Format, Record, Records, seems_tsv};
 use super::tsv;
@@ -36,27 +36,14 @@ const TITLE: &str = "use --header to skip both, or --no-header if they are recor
 const SAY_HEADER: &str = "use --header to skip it, or --no-header if it is a record";
 const SWAPPED: &str = "put the key column first, or use --no-header if this line is a record";
 
-/// The encoding and dialect of an input.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Reading {
-    pub(super) encoding: Encoding,
-    pub(super) dialect: Dialect,
-}
-
-/// Detects the encoding of an input.
-pub(super) fn encoding(input: &mut RereadableInput) -> Result<Encoding, Refusal> {
-    input.encoding()?.map_err(|why| Refusal::Line { line: 1, why: why.to_owned(), advice: TO_UTF8 })
-}
-
 /// Detects how to read an input. `header` says whether the first line names the columns, if the
 /// user has specified it.
 pub(super) fn survey(
-    input: &mut RereadableInput,
+    input: &RereadableInput,
     format: Format,
     header: Option<bool>,
-) -> Result<Reading, Refusal> {
-    let encoding = encoding(input)?;
-    let counts = Counts::of(text(input, encoding)?)?;
+) -> Result<Dialect, Refusal> {
+    let counts = Counts::of(input.text()?)?;
     let mut dialect = Dialect {
         cr: counts.feeds == 0 && counts.returns > 0,
         crlf: counts.pairs > 0,
@@ -64,17 +51,17 @@ pub(super) fn survey(
     };
     if format == Format::Tsv && dialect.cr {
         // Otherwise the input is one line with carriage returns in its value.
-        dialect.cr = every_line(text(input, encoding)?, dialect, |line| line.contains(&b'\t'))?;
+        dialect.cr = every_line(input.text()?, dialect, |line| line.contains(&b'\t'))?;
     }
     // Text has no control characters. If there are any, other non-text bytes are probably intended
     // too; the import counts the records that contain them.
-    let is_binary = format == Format::Tsv && encoding == Encoding::Unmarked && counts.has_controls;
+    let is_binary = format == Format::Tsv && counts.has_controls;
     if counts.has_high && !is_binary {
-        check_utf8(text(input, encoding)?, format, dialect)?;
+        check_utf8(input.text()?, format, dialect)?;
     }
     if format == Format::Ndjson {
         let mut violation = None;
-        each_line(text(input, encoding)?, dialect, |number, line| {
+        each_line(input.text()?, dialect, |number, line| {
             violation = if line.trim_ascii().starts_with(b"[") {
                 Some((number, "it begins a JSON array", ONE_A_LINE))
             } else if seems_tsv(line) {
@@ -88,12 +75,12 @@ pub(super) fn survey(
             return Err(refused(number, why, advice));
         }
     }
-    if format == Format::Tsv && !is_table(text(input, encoding)?, dialect) {
-        check_no_later_header(text(input, encoding)?, dialect)?;
-        dialect = with_columns(input, encoding, dialect)?;
-        dialect = with_header(text(input, encoding)?, dialect, header)?;
+    if format == Format::Tsv && !is_table(input.text()?, dialect) {
+        check_no_later_header(input.text()?, dialect)?;
+        dialect = with_columns(input, dialect)?;
+        dialect = with_header(input.text()?, dialect, header)?;
     }
-    Ok(Reading { encoding, dialect })
+    Ok(dialect)
 }
 
 fn refused(line: u64, why: &str, advice: &'static str) -> Refusal {
@@ -129,17 +116,13 @@ fn check_no_later_header(text: impl BufRead, dialect: Dialect) -> Result<(), Ref
 }
 
 /// Detects the quotation marks and the empty columns of TSV.
-fn with_columns(
-    input: &mut RereadableInput,
-    encoding: Encoding,
-    mut dialect: Dialect,
-) -> Result<Dialect, Refusal> {
-    dialect.empty_columns = empty_columns(text(input, encoding)?, dialect)?;
-    let columns = Columns::of(text(input, encoding)?, dialect)?;
+fn with_columns(input: &RereadableInput, mut dialect: Dialect) -> Result<Dialect, Refusal> {
+    dialect.empty_columns = empty_columns(input.text()?, dialect)?;
+    let columns = Columns::of(input.text()?, dialect)?;
     if columns.has_quotes {
         let mut quoted = Dialect { quoted: true, ..dialect };
-        quoted.empty_columns = empty_columns(text(input, encoding)?, quoted)?;
-        let quotes = Quotes::of(text(input, encoding)?, quoted)?;
+        quoted.empty_columns = empty_columns(input.text()?, quoted)?;
+        let quotes = Quotes::of(input.text()?, quoted)?;
         if quotes.all || quotes.needed {
             dialect = quoted;
         }
@@ -182,13 +165,6 @@ fn with_header(
     Ok(Dialect { title, ..dialect })
 }
 
-fn text(
-    input: &mut RereadableInput,
-    encoding: Encoding,
-) -> io::Result<Box<dyn BufRead + Send + '_>> {
-    encoding.decode(input.reread()?)
-}
-
 /// The kinds of bytes in a text.
 #[derive(Debug, Default)]
 struct Counts {
@@ -203,17 +179,11 @@ struct Counts {
 }
 
 impl Counts {
-    fn of(mut text: impl BufRead) -> Result<Self, Refusal> {
+    fn of(mut text: impl BufRead) -> io::Result<Self> {
         let mut counts = Self::default();
         let mut before = 0;
         loop {
-            let chunk = text.fill_buf().map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData => {
-                    let (line, why) = (counts.feeds + 1, error.to_string());
-                    Refusal::Line { line, why, advice: TO_UTF8 }
-                }
-                _ => error.into(),
-            })?;
+            let chunk = text.fill_buf()?;
             if chunk.is_empty() {
                 break;
             }

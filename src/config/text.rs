@@ -1,12 +1,12 @@
 //! The decoding of a settings file, in the encodings that editors write.
 //!
-//! Promises: UTF-8 and UTF-16 are decoded, with or without a byte-order mark and with any line
-//! ends. Everything else is refused, with the line and the cause. No byte is guessed or skipped.
+//! Promises: UTF-8, and UTF-16 with a byte-order mark, are decoded with any line ends. Everything else is refused,
+//! with the line and the cause.
 
 use std::path::Path;
 
 use super::{ConfigError, SettingError, SettingsFile, Source};
-use tetrarch_runtime::text;
+use tetrarch_runtime::text::{self, DecodeError};
 
 const REMEDY: &str = "save the file as UTF-8";
 
@@ -15,16 +15,16 @@ impl SettingsFile {
     ///
     /// # Errors
     ///
-    /// When the bytes are not text, or their encoding cannot be detected.
+    /// When the bytes are no text.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
         match text::decode(bytes) {
             Ok(text) => Ok(Self { path: path.to_owned(), text: with_line_feeds(text) }),
-            Err(problem) => Err(ConfigError {
+            Err(DecodeError { line, cause }) => Err(ConfigError {
                 problems: vec![SettingError {
                     setting: "config".to_owned(),
                     value: None,
                     source: Source::File(path.to_owned()),
-                    problem,
+                    problem: format!("line {line}: {cause}"),
                     remedy: REMEDY.to_owned(),
                 }],
             }),
@@ -70,7 +70,6 @@ mod tests {
 
     #[test]
     fn encodings_give_the_same_settings() {
-        let ascii = TEXT.replace("# Grüße\n", "");
         let expected = resolved(&[], Some(&read(TEXT.as_bytes()).unwrap())).unwrap();
         let with = |mark: &[u8], bytes: Vec<u8>| [mark, &bytes].concat();
         for (name, bytes) in [
@@ -79,8 +78,6 @@ mod tests {
             ("CR", TEXT.replace('\n', "\r").into()),
             ("UTF-16, little-endian", with(b"\xFF\xFE", units(TEXT, u16::to_le_bytes))),
             ("UTF-16, big-endian", with(b"\xFE\xFF", units(TEXT, u16::to_be_bytes))),
-            ("UTF-16 without a mark", units(&ascii, u16::to_le_bytes)),
-            ("UTF-16 without a mark, big-endian", units(&ascii, u16::to_be_bytes)),
             ("Windows", with(b"\xFF\xFE", units(&TEXT.replace('\n', "\r\n"), u16::to_le_bytes))),
         ] {
             let config = resolved(&[], Some(&read(&bytes).unwrap()));
@@ -92,10 +89,12 @@ mod tests {
     fn invalid_encoding_is_refused_with_line_and_cause() {
         let odd_length = [&b"\xFF\xFE"[..], &units("node = 1\n", u16::to_le_bytes), b"x"].concat();
         for (bytes, problem) in [
-            (&b"node = 2\n# na\xEFve\n"[..], "line 2 has the byte 0xef, which is not UTF-8"),
+            (&b"node = 2\n# na\xEFve\n"[..], "line 2: the text is not valid UTF-8"),
             (b"node = 2\rnode\r# \xE9", "line 3"),
-            (&odd_length, "ends within a character, in line 2"),
-            (b"\xFF\xFEa\0\n\0\x00\xD8b\0", "line 2 is not whole UTF-16"),
+            (&odd_length, "line 2: the text is not valid UTF-16"),
+            (&units(TEXT, u16::to_le_bytes), "UTF-16 without a byte-order mark"),
+            (&units(TEXT, u16::to_be_bytes), "UTF-16 without a byte-order mark"),
+            (b"\xFF\xFEa\0\n\0\x00\xD8b\0", "line 2: the text is not valid UTF-16"),
             (b"\xFF\xFE\0\0n\0\0\0", "UTF-32"),
         ] {
             let error = read(bytes).unwrap_err().to_string();
@@ -113,11 +112,10 @@ mod tests {
     proptest! {
         #[test]
         fn decoder_reads_any_utf_16_and_never_panics(
-            text in "[a-z# ][^\r\u{FEFF}]{0,40}",
+            text in "[a-z# ][^\r\0\u{FEFF}]{0,40}",
             bytes in proptest::collection::vec(any::<u8>(), 0..60),
         ) {
             let marked = [&b"\xFF\xFE"[..], &units(&text, u16::to_le_bytes)].concat();
-            prop_assume!(!text.starts_with('\0'));
             prop_assert_eq!(read(&marked).unwrap().text, text);
             drop(read(&bytes));
         }

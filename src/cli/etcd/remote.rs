@@ -6,12 +6,11 @@ use clap::Args;
 
 use super::protection::Protection;
 use crate::CommandError;
-use crate::connection::read_token;
 use crate::limits::ETCD_CONNECT_TIMEOUT;
 use tetrarch_client::is_loopback;
 use tetrarch_etcd_client::messages::{AuthStatusRequest, NO_END, RangeRequest};
 use tetrarch_etcd_client::{Code, EtcdClient, Status};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, redacted_path, text};
 use tetrarch_tls::{ClientFiles, ClientTls};
 
 #[derive(Debug, Args)]
@@ -154,17 +153,31 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
 
 /// Reads a password, which may have spaces, unlike a token.
 fn read_password(path: &std::path::Path) -> Result<String, CommandError> {
-    let text = std::fs::read_to_string(path).ok();
-    let line = text
-        .as_deref()
-        .map(|text| text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
-    line.filter(|line| !line.is_empty())
-        .map_or_else(|| read_token(path), |line| Ok(line.to_owned()))
+    let bytes = std::fs::read(path).map_err(|error| {
+        CommandError::usage(CommandError::file("read", &redacted_path(path), &error).text)
+    })?;
+    let text = text::decode(&bytes)
+        .map_err(|error| CommandError::usage(format!("cannot read {}: {error}", path.display())))?;
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(CommandError::usage(format!("{} has no password: it is empty", path.display()))),
+        password => Ok(password.to_owned()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn password_keeps_its_spaces_in_every_encoding() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let marked = "\u{feff} open sesame\r\n";
+        let utf_16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [b" open sesame\n".as_slice(), marked.as_bytes(), &utf_16] {
+            std::fs::write(file.path(), bytes).unwrap();
+            assert_eq!(read_password(file.path()).unwrap(), " open sesame");
+        }
+    }
 
     #[test]
     fn password_goes_without_tls_only_to_loopback_or_a_written_scheme() {

@@ -33,9 +33,8 @@ pub(super) fn is_unused(dir: &Path) -> bool {
 /// Reads a text file.
 pub(crate) fn read(path: &Path) -> Result<String, CommandError> {
     let unreadable = |error| CommandError::usage(CommandError::file("read", path, &error).text);
-    tetrarch_runtime::text::decode(&fs::read(path).map_err(unreadable)?).map_err(|reason| {
-        CommandError::usage(format!("cannot read {}: {reason}; save it as UTF-8", path.display()))
-    })
+    tetrarch_runtime::text::decode(&fs::read(path).map_err(unreadable)?)
+        .map_err(|error| CommandError::usage(format!("cannot read {}: {error}", path.display())))
 }
 
 /// Creates a temporary directory inside of `dir`, so that its entries can be renamed.

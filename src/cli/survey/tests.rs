@@ -20,11 +20,11 @@ fn import(bytes: &[u8], format: Format, header: Option<bool>) -> Result<Pairs, S
 }
 
 fn import_from(path: &Path, format: Format, header: Option<bool>) -> Result<Pairs, String> {
-    let mut input = RereadableInput::open(path).unwrap();
-    let reading = survey(&mut input, format, header).map_err(|refusal| refusal.to_string())?;
-    let text = input.text(reading.encoding).unwrap();
+    let input = RereadableInput::open(path).unwrap();
+    let dialect = survey(&input, format, header).map_err(|refusal| refusal.to_string())?;
+    let text = input.text().unwrap();
     let pair = |record: Record| (record.key.to_vec(), record.value.to_vec());
-    let records = Records::new(text, format, reading.dialect);
+    let records = Records::new(text, format, dialect);
     records.map(|r| r.map(pair).map_err(|bad| format!("malformed: {}", bad.reason))).collect()
 }
 
@@ -195,7 +195,7 @@ fn ambiguous_input_is_refused_with_its_line() {
             b"[\n{\"key\":\"a\",\"value\":\"\"}\n]\n",
             "line 1: it begins a JSON array",
         ),
-        (Format::Tsv, &wide, "line 1: the text looks like UTF-16"),
+        (Format::Tsv, &wide, "line 1: the text has a zero byte, so it is probably UTF-16"),
         (Format::Ndjson, b"\xff\xfea\0\n\0b", "line 2: the text is not valid UTF-16"),
     ] {
         let refusal = import(bytes, format, None).unwrap_err();
