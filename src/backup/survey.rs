@@ -203,7 +203,7 @@ impl Repository {
             return Ok(String::new());
         }
         let bytes = self.waits.during("read", name, found.bytes()).await.map_err(failed)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(String::from_utf8_lossy_owned(bytes.into()))
     }
 
     /// Returns whether a backup can be restored, or else none of some others can. Reads only the chunks that one

@@ -334,7 +334,8 @@ impl Shards {
         let (shard, worker) = self.config.env.tasks.blocking(move || open(shard_config)).await?;
         drop(self.config.env.tasks.spawn_to_end("shard", worker.run()));
         tracing::info!(%namespace, actor = %shard.actor(), "opened an eventual namespace");
-        self.open.write().insert(namespace, shard);
+        let earlier = self.open.write().insert(namespace, shard);
+        assert!(earlier.is_none(), "two workers write the log of namespace {namespace}");
         Ok(())
     }
 

@@ -381,7 +381,7 @@ impl Importer<'_> {
         let shard = &self.sync.shard;
         let revived = revived_counters(shard, section, &self.stability_acks).await;
         for key in revived.map_err(|error| ShardStopped { reason: error.reason })? {
-            let key = String::from_utf8_lossy(&key).into_owned();
+            let key = String::from_utf8_lossy_owned(key.into());
             if !self.options.is_same {
                 return Err(ImportErrorKind::Revives(key));
             }

@@ -172,6 +172,7 @@ impl NamespaceExport {
                 let shard = self.shard.clone();
                 let rows = self.shard.tasks().blocking(move || FrozenRows::of(&shard)).await?;
                 let Head { vector, stability_acks, hlc, .. } = rows.head.clone();
+                self.assert_is_covered_by(&vector);
                 let heads = Some(Box::new(SyncHeads { stability_acks, hlc }));
                 let (writer, begin) =
                     ExportWriter::begin(ExportHeader { vector, rows: heads, ..*head });
@@ -198,6 +199,12 @@ impl NamespaceExport {
                 Ok(Some(writer.end()))
             }
         }
+    }
+
+    /// Panics if the rows lack a write that [`Self::vector`] has promised: a backup would never ask for it again.
+    fn assert_is_covered_by(&self, of_rows: &Vector) {
+        let promised = &self.vector;
+        assert!(of_rows.includes(promised), "an export of {promised} has the rows of {of_rows}");
     }
 
     /// Encodes the page of rows that begins at `from`.

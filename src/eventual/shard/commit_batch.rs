@@ -70,6 +70,12 @@ impl CommitBatch {
     }
 
     fn push(&mut self, bytes: Bytes) {
+        let max = self.entry_bytes_max;
+        assert!(
+            bytes.len() <= max,
+            "a log entry has {} bytes, and the limit is {max}",
+            bytes.len()
+        );
         self.bytes += bytes.len();
         self.entries.push(Entry { index: self.next, bytes });
         self.next += 1;

@@ -185,6 +185,12 @@ pub(crate) struct ShardDigests {
 impl ShardDigests {
     /// Applies a change.
     pub(crate) fn add(&mut self, delta: &DigestDelta) {
+        let cells = self.stats.cells;
+        let added = delta.stats.cells.cast_signed();
+        assert!(
+            cells.checked_add_signed(added).is_some(),
+            "the digests count {cells} cells, and change by {added}"
+        );
         self.stats.combine(delta.stats, u64::wrapping_add);
         for (bucket, (live, lost)) in &delta.buckets {
             self.buckets.add(*bucket, *live);
@@ -235,5 +241,18 @@ impl BucketSums {
             }
         }
         sums
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the digests count 0 cells, and change by -1")]
+    fn cell_that_was_never_counted_must_not_be_subtracted() {
+        let mut delta = DigestDelta::default();
+        delta.count_cell(false, 10, (b"k", &Field::default()), &Cell::default());
+        ShardDigests::default().add(&delta);
     }
 }

@@ -42,7 +42,14 @@ impl LogPositions {
     /// Records the vector after an applied entry, if the last recorded position is far enough back.
     pub(crate) fn record(&mut self, index: u64, vector: &Arc<Vector>) {
         let last = self.cuts.back().map_or(self.log_start.index, |(last, _)| *last);
+        assert!(index >= last, "the position {index} is recorded after {last}");
         if index >= last + EVENTUAL_CUT_ENTRIES {
+            if let Some((_, earlier)) = self.cuts.back() {
+                assert!(
+                    vector.includes(earlier),
+                    "the vector at {index} is {vector}, after {earlier}"
+                );
+            }
             self.cuts.push_back((index, Arc::clone(vector)));
             if self.cuts.len() > EVENTUAL_CUTS_MAX {
                 self.cuts.pop_front();
@@ -116,6 +123,12 @@ mod tests {
             assert!(from <= has + 1, "{has}: nothing is passed over");
             assert!(from + EVENTUAL_CUT_ENTRIES > has.min(45_000), "{has}: little is repeated");
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "the vector at 99000")]
+    fn later_position_must_not_have_a_lower_vector() {
+        positions().record(99_000, &upto(11));
     }
 
     #[test]

@@ -91,6 +91,13 @@ impl Shard {
         let group = self.inner.shard_rows.group;
         let entries = self.inner.log.read(group, from, tail.saturating_add(1), bytes_max);
         let entries = entries.map_err(ReadError::from)?;
+        if let Some(last) = entries.last() {
+            assert!(
+                last.index <= tail,
+                "the entry {} is read, and {tail} is the last visible one",
+                last.index
+            );
+        }
         // The log may have been trimmed meanwhile; what was read would begin too late.
         if from <= self.base().index || entries.first().is_some_and(|first| first.index != from) {
             return Err(LogUnavailable::Trimmed);

@@ -57,7 +57,18 @@ impl Shard {
             let Some(earlier) = self.cut(excess, end.min(covered() + 1))? else { return Ok(()) };
             log_start = earlier;
         }
-        assert!(covered() >= log_start.index, "a log is trimmed only behind a durable checkpoint");
+        let cut = log_start.index;
+        assert!(
+            cut <= covered(),
+            "the log is trimmed to {cut}, its checkpoint ends at {}",
+            covered()
+        );
+        assert!(
+            cut <= self.log_tail(),
+            "the log is trimmed to {cut}, and applied to {}",
+            self.log_tail()
+        );
+        assert!(cut < end, "the log is trimmed to {cut}, and a reader holds it from {end}");
         self.inner.log_positions.lock().move_start(&log_start);
         self.inner.log.purge(group, log_start.mark(), Box::new(|_result| {}));
         Ok(())

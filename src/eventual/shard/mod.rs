@@ -17,6 +17,7 @@ mod expiry;
 mod expiry_clock;
 mod fates;
 pub(crate) mod idempotency;
+mod invariants;
 mod key_view;
 mod local_write;
 pub(crate) mod log_positions;

@@ -62,6 +62,11 @@ impl ShardWorker {
         if held.is_empty() || batch.writes.check_write(&self.inner.settings.read(), b"").is_err() {
             return Ok(false);
         }
+        let unfinished = &batch.writes.local_head.partial_sync;
+        assert!(
+            !batch.writes.is_syncing(),
+            "markers are removed during a state sync to {unfinished}"
+        );
         self.choose_actor(&batch.writes.head.vector);
         let keys = held.chunk_by(|a, b| a.0 == b.0);
         for part in keys.flat_map(|of_key| of_key.chunks(HELD_REMOVALS_CELLS_MAX)) {

@@ -148,6 +148,10 @@ impl ShardWorker {
                 held.extend(removals.held.map(|change| (key.clone(), change)));
             }
             for loss in found {
+                assert!(
+                    stable.covers(loss.loser) && stable.covers(loss.by),
+                    "{loss:?} is taken for final, but all members have only {stable}"
+                );
                 let known = batch.writes.find_loss(&key, &field, loss.loser)?;
                 let is_news = known.is_none_or(|known| loss.swept && known.swept_by.is_none());
                 let swept = cell.removed_unseen.get(&loss.loser).map(|mark| &mark.version);

@@ -245,6 +245,7 @@ impl LossesFirst {
 
     /// Takes the next page of a sync; returns the pages to merge now, in order.
     pub(super) fn order(&mut self, mut page: SnapshotPage) -> Vec<ReceivedPage> {
+        let is_last = page.to.is_none();
         let open = page.to.as_ref().and_then(cell_before);
         let complete = self.held.take_if(|held| open.as_ref() != Some(&held.from));
         if let Some(row) = open.filter(|row| *row >= page.from) {
@@ -258,6 +259,10 @@ impl LossesFirst {
                 ..empty(page.buckets.clone())
             });
         }
+        assert!(
+            !is_last || self.held.is_none(),
+            "a state sync ends with a cell that is not merged"
+        );
         std::iter::once(page)
             .chain(complete)
             .map(|page| ReceivedPage::of(page, self.is_import))
@@ -336,7 +341,15 @@ impl ReceivedPage {
             }
         }
         if !merge.cells.is_empty() || !merge.lost.is_empty() {
+            let before = batch.writes.head.vector.clone();
             batch.record(&Record::Merge(merge))?;
+            let vector = &batch.writes.head.vector;
+            assert!(*vector == before, "a page of rows moves the vector from {before} to {vector}");
+            assert!(
+                vector.includes(&self.vector) || batch.writes.is_syncing(),
+                "rows of {} are taken for complete at {vector}",
+                self.vector
+            );
         }
         Ok((up_to < self.range.end).then_some(up_to))
     }

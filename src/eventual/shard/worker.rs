@@ -30,8 +30,8 @@ use super::write_batch::{SealedBatch, WriteBatch, content_bytes};
 use super::{QueuedBytes, ShardInner, stopped};
 use crate::limits::{EVENTUAL_BATCH_BYTES, EVENTUAL_BATCH_MAX, MAX_DRIFT_MS};
 use tetrarch_model::eventual::{
-    Actor, CellChange, DataType, FieldEdit, HybridClock, KeyChange, KeyedRequest, Op, OpKind,
-    Record, StateSyncDone, Vector, WriteFence,
+    Actor, CellChange, DataType, Dot, FieldEdit, HybridClock, KeyChange, KeyedRequest, Member, Op,
+    OpKind, Record, StateSyncDone, Vector, WriteFence,
 };
 use tetrarch_runtime::{Instant, causes};
 use tetrarch_storage::StorageError;
@@ -242,6 +242,8 @@ impl ShardWorker {
                         // The record may be on disk, and then the next start applies it.
                         let vector = shown.as_ref().map_err(|_stop| WriteError::TimeUp)?;
                         if let Progress::Done(wrote) = &mut progress {
+                            let dot = wrote.dot;
+                            assert!(vector.covers(dot), "{dot} is acknowledged at {vector}");
                             wrote.vector = Arc::clone(vector);
                         }
                         Ok(progress)
@@ -340,11 +342,11 @@ impl ShardWorker {
     pub(crate) fn own_op(&mut self, batch: &CommitBatch, kind: OpKind) -> Op {
         let actor = *self.inner.actor.lock();
         self.last_counter += 1;
-        let dot = tetrarch_model::eventual::Dot { actor, counter: self.last_counter };
-        assert!(
-            self.last_counter == batch.writes.head.vector.of(actor) + 1,
-            "an actor's counters have no gap"
-        );
+        let dot = Dot { actor, counter: self.last_counter };
+        let applied = batch.writes.head.vector.of(actor);
+        assert!(dot.counter == applied + 1, "the own operation {dot} follows counter {applied}");
+        let member = self.inner.shard_rows.member;
+        assert!(Member::from(actor) == member, "{member:?} writes as the foreign actor {actor}");
         Op { dot, hlc: self.clock.tick(self.inner.time_ms()), kind }
     }
 
@@ -356,6 +358,7 @@ impl ShardWorker {
         self.expiry_cursors.rewind_for(&writes);
         let shown = match entries.last().map(|entry| entry.index) {
             None => {
+                assert!(writes.ops == 0, "{} operations have no log entry", writes.ops);
                 if is_settled {
                     self.inner.live.write().check_stability = false;
                 }
@@ -402,9 +405,11 @@ impl ShardWorker {
             let free_space = inner.env.tasks.blocking(move || state.wait_out_write_stall()).await;
             free_space.map_err(|error| self.storage_failed(&error))?;
         }
-        let SealedBatch { effects, head, local_head, delta, is_news, ops, accepted, .. } = sealed;
-        let vector = Arc::new(head.vector.clone());
+        let vector = Arc::new(sealed.head.vector.clone());
         let mut live = inner.live.write();
+        assert!(last > live.index, "the log entry {last} is applied after {}", live.index);
+        sealed.assert_continues(&live.head, &live.local_head);
+        let SealedBatch { effects, head, local_head, delta, is_news, ops, accepted, .. } = sealed;
         inner.removed_ranges.lock().cut_out(&effects);
         let applied = inner.shard_rows.state.apply(inner.shard_rows.group, |applying| {
             applying.put_effects(last, effects);

@@ -90,9 +90,19 @@ impl Shard {
     /// # Errors
     ///
     /// When the shard has stopped.
+    ///
+    /// # Panics
+    ///
+    /// If the fence is not visible afterwards: a mode switch would then miss writes.
     #[boxed]
     pub async fn fence_writes(&self, fence: WriteFence) -> Result<(), ShardStopped> {
-        self.request(|answer| ShardCommand::FenceWrites(fence, answer)).await
+        self.request(|answer| ShardCommand::FenceWrites(fence, answer)).await?;
+        let visible = self.inner.live.read().local_head.fence;
+        assert!(
+            visible.is_some_and(|visible| visible.epoch >= fence.epoch),
+            "{fence:?} is confirmed, and the shard has {visible:?}"
+        );
+        Ok(())
     }
 }
 

@@ -74,6 +74,12 @@ impl ReorderBuffer {
             }
         }
         self.waiting.retain(|_, ops| !ops.is_empty());
+        let waiting: usize = self.waiting.values().map(BTreeMap::len).sum();
+        assert!(
+            waiting == self.ops,
+            "the buffer has {waiting} operations, and counts {}",
+            self.ops
+        );
         ready
     }
 

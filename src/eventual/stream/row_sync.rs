@@ -7,6 +7,7 @@
 //! the subscriber are above what the rows can remove. Operations that the rows contain wait until
 //! the rows are merged (R7).
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -126,7 +127,10 @@ pub(super) async fn take(
     stream: &mut PeerStream,
     timeout: Duration,
 ) -> Result<(), SyncAborted> {
-    let mut counted = SyncMetricsGuard { sync, complete: false };
+    // It counts as aborted unless it is completed, whatever ends it.
+    let aborted = DropGuard::new(sync, |sync| {
+        sync.metrics.state_syncs_cut.inc();
+    });
     let namespace = sync.shard.namespace();
     tracing::info!(%namespace, "receiving a state sync");
     sync.metrics.state_syncs_begun.inc();
@@ -168,25 +172,11 @@ pub(super) async fn take(
                 sync.shard.finish_state_sync(v0, *heads).await?;
                 drop(under_way);
                 sync.metrics.state_syncs.inc();
-                counted.complete = true;
+                DropGuard::dismiss(aborted);
                 tracing::info!(%namespace, buckets = wanted.len(), "completed a state sync");
                 return Ok(sync.apply_ready().await?);
             }
             _ => return Err(SyncAborted::Protocol),
-        }
-    }
-}
-
-/// Counts a state sync as aborted unless it was completed, whatever ended it.
-struct SyncMetricsGuard<'a> {
-    sync: &'a NamespaceSync,
-    complete: bool,
-}
-
-impl Drop for SyncMetricsGuard<'_> {
-    fn drop(&mut self) {
-        if !self.complete {
-            self.sync.metrics.state_syncs_cut.inc();
         }
     }
 }

@@ -54,7 +54,22 @@ pub fn local<V: CellReader>(
         DataType::Set => set(view, &mut builder)?,
         DataType::Map => document::change(view, &mut builder)?,
     }
-    builder.finish(ty, view)
+    let kind = builder.finish(ty, view)?;
+    assert_removes_only_known(&kind, origin);
+    Ok(kind)
+}
+
+/// Panics if an operation breaks rule R3: other replicas might wait forever for what it removes. An addition replaces
+/// the subtotal of its own actor in any case.
+fn assert_removes_only_known(kind: &OpKind, origin: OpOrigin<'_>) {
+    let OpKind::Write { changes, .. } = kind else { return };
+    for Removed { dot, .. } in changes.iter().flat_map(|change| &change.removes) {
+        assert!(
+            origin.vector.covers(*dot) || dot.actor == origin.actor,
+            "a write removes {dot}, which the vector {} does not cover",
+            origin.vector
+        );
+    }
 }
 
 fn register<V: CellReader>(
