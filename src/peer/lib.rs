@@ -34,6 +34,7 @@ pub mod frame;
 pub mod handshake;
 pub mod limits;
 mod link;
+#[cfg(any(test, feature = "testing"))]
 pub mod memory;
 pub mod metrics;
 mod options;
@@ -72,6 +73,7 @@ pub use fault_injection::{LAB_PATH, NetworkFaults};
 pub use handshake::PEER_PATH;
 pub use handshake::hello::{Admission, HandshakePolicy, HandshakeRejection, Hello};
 pub use link::LinkStatus;
+#[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryNetwork, MemoryTransport};
 pub use metrics::PeerMetrics;
 pub use options::PeerOptions;

@@ -17,6 +17,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::limits::CLOCK_LOOK_MAX;
+#[cfg(any(test, feature = "testing"))]
+pub use crate::testing::{ManualClock, TokioClock};
 
 /// A point of monotonic time: nanoseconds since the arbitrary start of its clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,7 +77,7 @@ fn monotonic() -> Instant {
 }
 
 #[allow(clippy::disallowed_methods, reason = "this is the one place that reads the wall clock")]
-fn wall_ms() -> u64 {
+pub(crate) fn wall_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
@@ -108,28 +110,6 @@ impl Clock for SystemClock {
     }
 }
 
-/// Tokio's clock, which `tokio::time::pause` stops; for tests that control the time.
-#[derive(Debug)]
-pub struct TokioClock {
-    start: tokio::time::Instant,
-}
-
-impl Default for TokioClock {
-    fn default() -> Self {
-        Self { start: tokio::time::Instant::now() }
-    }
-}
-
-impl Clock for TokioClock {
-    fn now(&self) -> Instant {
-        Instant(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
-    }
-
-    fn wall_ms(&self) -> u64 {
-        wall_ms()
-    }
-}
-
 /// The machine's clocks, with an adjustable error of the wall clock.
 #[derive(Debug, Default)]
 pub struct ShiftedClock {
@@ -152,30 +132,6 @@ impl Clock for ShiftedClock {
     fn wall_ms(&self) -> u64 {
         let ahead_ms = self.ahead_ms.load(std::sync::atomic::Ordering::SeqCst);
         self.machine.wall_ms().saturating_add_signed(ahead_ms)
-    }
-}
-
-/// A clock that only `advance` moves.
-#[derive(Debug, Default)]
-pub struct ManualClock {
-    nanos: std::sync::atomic::AtomicU64,
-}
-
-impl ManualClock {
-    /// Moves the clock forward.
-    pub fn advance(&self, time: Duration) {
-        let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.nanos.fetch_add(nanos, std::sync::atomic::Ordering::SeqCst);
-    }
-}
-
-impl Clock for ManualClock {
-    fn now(&self) -> Instant {
-        Instant(self.nanos.load(std::sync::atomic::Ordering::SeqCst))
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.nanos.load(std::sync::atomic::Ordering::SeqCst) / 1_000_000
     }
 }
 

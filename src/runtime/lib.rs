@@ -36,19 +36,18 @@ mod redact;
 pub mod rng;
 mod secret;
 pub mod task;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
 pub mod text;
 pub mod transient;
 mod when_woken;
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 /// Makes an `async fn` return a boxed future, which its own package compiles. Otherwise each package that awaits the
 /// function compiles it again, with all that it awaits. It costs an allocation, so GET and PUT do without.
 pub use async_recursion::async_recursion as boxed;
 pub use backoff::Backoff;
-/// The name of [`Instant`] in released versions.
-pub use clock::Instant as Moment;
 pub use clock::{Clock, Instant};
 pub use cluster_clock::{ClusterClock, ClusterTime, TimeSource};
 pub use collect::CollectBTree;
@@ -97,18 +96,6 @@ impl Env {
     /// Returns the wall time of a majority of the nodes. Use it for every time that is stored, or compared with one.
     pub fn cluster_time(&self) -> ClusterTime {
         self.cluster_clock().read(&*self.clock)
-    }
-
-    /// Creates an environment for tests: tokio's clock, which they can pause, and seeded randomness.
-    ///
-    /// The seed follows from `TETRARCH_SEED`, if that is set, and from the number of environments
-    /// that the thread has created. So the nodes of one test differ, and two runs do not.
-    pub fn tokio() -> Self {
-        thread_local!(static CREATED: Cell<u64> = const { Cell::new(0) });
-        let nth = CREATED.replace(CREATED.get() + 1);
-        let given = std::env::var("TETRARCH_SEED").ok().and_then(|text| text.parse().ok());
-        let seed = Rng::seeded(given.unwrap_or(1)).next().wrapping_add(nth);
-        Self::new(Arc::new(clock::TokioClock::default()), Rng::seeded(seed))
     }
 
     fn new(clock: Arc<dyn Clock>, rng: Rng) -> Self {

@@ -10,7 +10,9 @@
 
 mod offline;
 pub mod real;
+#[cfg(any(test, feature = "testing"))]
 pub mod sim;
+#[cfg(any(test, feature = "testing"))]
 mod torn_writes;
 
 #[cfg(test)]
@@ -22,6 +24,7 @@ use std::sync::Arc;
 
 pub use offline::OfflineDisk;
 pub use real::RealDisk;
+#[cfg(any(test, feature = "testing"))]
 pub use sim::SimDisk;
 
 /// How a file is opened.
