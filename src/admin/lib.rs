@@ -33,6 +33,7 @@ mod waits;
 mod tests;
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use tetrarch_runtime::Instant;
@@ -73,6 +74,8 @@ struct State {
     reported_limits: health::ReportedLimits,
     /// When the node has first served everything since its start.
     first_ready: OnceLock<Instant>,
+    /// Whether the node has had a catalog with which it serves.
+    has_passed_gate: AtomicBool,
 }
 
 impl fmt::Debug for Admin {
@@ -93,6 +96,7 @@ impl Admin {
             digest_limiter: Default::default(),
             reported_limits: Default::default(),
             first_ready: OnceLock::new(),
+            has_passed_gate: AtomicBool::new(false),
         });
         Self { coordinator: Arc::clone(&service.coordinator), service, state }
     }

@@ -58,6 +58,9 @@ impl Admin {
 
     /// Returns what this node can serve at this moment.
     pub fn readiness(&self) -> Readiness {
+        if let Some(refusal) = self.gate_refusal() {
+            return Readiness { obstacles: vec![refusal], ..Readiness::default() };
+        }
         let coordinator = &*self.coordinator;
         let catalog = self.service.catalog();
         let mut obstacles = self.own_obstacles(catalog.as_deref());
@@ -102,6 +105,9 @@ impl Admin {
     /// `may_know` says whether the client may learn that the namespace does not exist. If not, an unknown name gets the
     /// answer for a namespace whose keys are spread over all groups outside homes.
     pub fn namespace_obstacles(&self, name: &str, may_know: bool) -> Vec<String> {
+        if let Some(refusal) = self.gate_refusal() {
+            return vec![refusal];
+        }
         let coordinator = &*self.coordinator;
         let catalog = self.service.catalog();
         let mut obstacles = self.own_obstacles(catalog.as_deref());

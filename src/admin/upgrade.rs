@@ -3,10 +3,13 @@
 //! Promises: an upgrade is finalized only while no node runs an older release. A change that an older
 //! release could not read is refused until then, so that no command takes away the way back.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::Admin;
 use crate::limits::STATUS_TIMEOUT;
+use tetrarch_consensus::membership::gate::{self, FinalizeError};
 use tetrarch_consensus::{PendingUpgrade, PlacementReport};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, RejectionCode};
@@ -31,8 +34,21 @@ pub struct UpgradeInfo {
 }
 
 impl Admin {
+    /// Returns why this node serves nothing, if its catalog is below the [`gate`]. Every request asks this.
+    pub fn gate_refusal(&self) -> Option<String> {
+        if self.state.has_passed_gate.load(Ordering::Relaxed) {
+            return None;
+        }
+        let catalog = self.service.catalog()?;
+        let refusal = gate::refusal(self.coordinator.node, &catalog, &self.coordinator.env);
+        if refusal.is_none() {
+            self.state.has_passed_gate.store(true, Ordering::Relaxed);
+        }
+        refusal
+    }
+
     /// Finalizes an upgrade. From then on no node can go back to the older release. Repeating it is
-    /// harmless. `without` is a node that is gone for good, and need not answer.
+    /// harmless. The nodes in `without` are gone for good, and need not answer.
     ///
     /// # Errors
     ///
@@ -40,18 +56,41 @@ impl Admin {
     #[boxed]
     pub async fn finalize_upgrade(
         &self,
-        without: Option<NodeId>,
+        without: &[NodeId],
         context: Context,
     ) -> Result<CatalogChange, ServiceError> {
         let catalog = &self.service.newest_routes(&context).await?.catalog;
         if catalog.format() >= CATALOG_FORMAT {
             return Ok(CatalogChange::needless(catalog.epoch));
         }
+        if !catalog.has_serving_format() {
+            return self.pass_gate(catalog, without, &context).await;
+        }
         let pending = self.coordinator.groups.pending_upgrade(catalog).await;
         if let Some(reason) = pending.obstacle(without) {
             return Err(ErrorKind::Refused { code: RejectionCode::NotFinalized, reason }.into());
         }
         self.service.change(&CatalogCommand::Finalize { format: CATALOG_FORMAT }, &context).await
+    }
+
+    /// Finalizes an upgrade from a format in which no node serves.
+    async fn pass_gate(
+        &self,
+        catalog: &Catalog,
+        without: &[NodeId],
+        context: &Context,
+    ) -> Result<CatalogChange, ServiceError> {
+        let passed = Arc::clone(&self.coordinator.groups).pass_gate(catalog, without).await;
+        passed.map_err(|error| match error {
+            FinalizeError::Waits(reason) => {
+                ErrorKind::Refused { code: RejectionCode::NotFinalized, reason }
+            }
+            FinalizeError::Unconfirmed(reason) => ErrorKind::OutcomeUnknown { reason },
+        })?;
+        let routes = self.service.newest_routes(context).await;
+        let routes =
+            routes.map_err(|error| ErrorKind::OutcomeUnknown { reason: error.to_string() })?;
+        Ok(CatalogChange { made: true, ..CatalogChange::needless(routes.catalog.epoch) })
     }
 
     /// Returns the upgrade that is not finalized, if there is one. `report` is that of the driver, if
@@ -75,7 +114,7 @@ impl Admin {
             }
         }
         let waits_for = match &pending {
-            Some(pending) => pending.obstacle(None),
+            Some(pending) => pending.obstacle(&[]),
             None => Some(match self.coordinator.groups.leader(GroupId::SYSTEM) {
                 Some(leader) => format!(
                     "node {leader}, which leads group 0, runs an older release or does not answer: \

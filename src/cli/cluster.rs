@@ -170,9 +170,9 @@ pub(super) enum ClusterCommand {
     Finalize {
         #[command(flatten)]
         connection: ConnectionArgs,
-        /// A node that is permanently lost, and need not respond.
-        #[arg(long, value_name = "NODE")]
-        without: Option<u64>,
+        /// Nodes that are permanently lost, and need not respond, separated by commas.
+        #[arg(long, value_name = "NODE", value_delimiter = ',')]
+        without: Vec<u64>,
         /// Prints the response as one JSON line.
         #[arg(long)]
         json: bool,

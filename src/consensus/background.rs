@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::maintenance::{self, RemoteLeaseOwners, log_gc};
-use crate::membership::founding_format::FoundingFormatFile;
 use crate::membership::identity::BootstrapRecord;
-use crate::membership::{leader_balancer, learners, local_replicas, placement_driver};
+use crate::membership::{
+    first_catalog, gate, leader_balancer, learners, local_replicas, placement_driver,
+};
 use crate::raft::{check_quorum, rebuild};
 use crate::reads::commit_reports;
 use crate::{Groups, divergence, quiesce, resharding, takeover};
@@ -17,8 +18,6 @@ use tetrarch_runtime::boxed;
 pub struct BackgroundOptions {
     /// The record from which the cluster is founded.
     pub record: BootstrapRecord,
-    /// Has the format of the catalog in which it is founded.
-    pub founding_format: FoundingFormatFile,
     /// The bytes of live log above which groups make checkpoints.
     pub log_budget: u64,
     /// How often the replicas are compared.
@@ -33,25 +32,27 @@ impl fmt::Debug for BackgroundOptions {
     }
 }
 
-/// Starts all tasks. The system group must be open.
+/// Starts all tasks, most of them only above the [`gate`]. The system group must be open.
 pub fn spawn_all(groups: &Arc<Groups>, options: BackgroundOptions) {
-    let BackgroundOptions { record, founding_format, log_budget, verify_every, catalog_stored } =
-        options;
-    let (tasks, lease_owners) =
-        (&groups.env().tasks, Arc::new(RemoteLeaseOwners::new(Arc::clone(groups))));
-    tasks.spawn("local replicas", local_replicas::run(Arc::clone(groups)));
-    tasks.spawn("rebuild", rebuild::run(Arc::clone(groups)));
-    tasks.spawn("leader balancer", leader_balancer::run(Arc::clone(groups)));
-    tasks.spawn("commit reports", commit_reports::run(Arc::clone(groups)));
-    tasks.spawn("takeover", takeover::run(Arc::clone(groups)));
+    let BackgroundOptions { record, log_budget, verify_every, catalog_stored } = options;
+    let tasks = &groups.env().tasks;
+    tasks.spawn("first catalog", first_catalog::run(Arc::clone(groups), record));
+    tasks.spawn("gate", gate::run(Arc::clone(groups)));
     tasks.spawn("check quorum", check_quorum::run(Arc::clone(groups)));
     tasks.spawn("log gc", log_gc::run(Arc::clone(groups), log_budget, catalog_stored));
-    tasks.spawn("maintenance", maintenance::run(Arc::clone(groups), lease_owners));
-    tasks.spawn("verification", divergence::run(Arc::clone(groups), verify_every));
-    tasks.spawn("learners", learners::run(Arc::clone(groups)));
-    tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));
-    tasks.spawn("resharding", resharding::run(Arc::clone(groups)));
-    tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
+
+    let lease_owners = Arc::new(RemoteLeaseOwners::new(Arc::clone(groups)));
+    gate::spawn_after(groups, "local replicas", local_replicas::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "rebuild", rebuild::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "leader balancer", leader_balancer::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "commit reports", commit_reports::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "takeover", takeover::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "maintenance", maintenance::run(Arc::clone(groups), lease_owners));
+    gate::spawn_after(groups, "verification", divergence::run(Arc::clone(groups), verify_every));
+    gate::spawn_after(groups, "learners", learners::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "placement", placement_driver::drive(Arc::clone(groups)));
+    gate::spawn_after(groups, "resharding", resharding::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "quiesce", quiesce::driver::run(Arc::clone(groups)));
 }
 
 /// Transfers the leadership of all groups led here, so that a planned stop causes no election.

@@ -16,7 +16,6 @@
 //! | `divergence` | finds replicas that differ |
 //! | `disk_space` | keeps a leader from filling the disks of its followers |
 //! | `rpc_channels`, `rpc_server` | define and answer the calls between nodes |
-//! | `compat` | moves replicas as older releases do, until an upgrade is finalized |
 //!
 //! Promises: no acknowledged write is lost while a majority of each group keeps its disks; a failed
 //! flush stops the node. Relies on: `storage` for durable logs and state, `peer` for the transport,
@@ -24,7 +23,6 @@
 //! namespaces or the eventual module.
 
 pub mod background;
-pub mod compat;
 mod detour;
 mod disk_space;
 pub mod divergence;

@@ -1,13 +1,12 @@
 //! The channels of the consensus module, each with the types of its messages.
 //!
 //! Its numbers are those that neither the service (16 to 19, 22, 24, 40 to 63) nor the eventual module
-//! (32 to 39) has. `docs/internals/peer-protocol.md` says what older releases do with each.
+//! (32 to 39) has. 6 and 23 are retired. `docs/internals/peer-protocol.md` lists them all.
 
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::compat::replica_moves::MoveReply;
 use crate::divergence::digests::{Begin, Begun, Values};
 use crate::divergence::{NoDigest, Verdict};
 use crate::follower_commit::NoticeHeader;
@@ -17,6 +16,7 @@ use crate::membership::identity::BootstrapRecord;
 use crate::membership::member_list::MemberList;
 use crate::membership::node_report::NodeReport;
 use crate::membership::placement_view::PlacementReport;
+use crate::membership::replica_change::MoveReply;
 use crate::membership::rollback_detector::PeerLogClaim;
 use crate::quiesce::messages::QuiesceHeartbeat;
 use crate::raft::codec;
@@ -30,7 +30,7 @@ use crate::reads::commit_reports::{ReportsReply, ReportsRequest};
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
 use tetrarch_model::codec::{CodecError, decode};
-use tetrarch_model::{ClusterId, GroupId, LeaseId, NamespaceId, NodeId};
+use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_peer::Priority::{Control, Data};
 use tetrarch_peer::{BulkChannel, CallChannel, Channel, Encoding, StreamChannel};
 use tetrarch_placement::ReplicaChange;
@@ -53,12 +53,12 @@ pub(crate) const SNAPSHOT: BulkChannel<SnapshotHeader, Flushed<SnapshotResponse>
 /// The commit reports of the groups that a node leads. Request and reply say how fit their sender is.
 pub(crate) const COMMIT_REPORTS: CallChannel<ReportsRequest, ReportsReply> =
     CallChannel::new(4, Control, ReportsRequest::ENCODING, ReportsReply::ENCODING);
+/// That request as releases 0.2.0 to 0.5.0 read it: with `true` they give the sender no leadership for 3 seconds. Only a
+/// node below the gate sends it.
+pub(crate) const REFUSE_LEADERSHIP: CallChannel<bool, ()> = CallChannel::postcard(4, Control);
 /// The bootstrap record for a founding member.
 pub(crate) const BOOTSTRAP: CallChannel<BootstrapRecord, ()> =
     CallChannel::new(5, Control, Encoding::POSTCARD, Encoding::EMPTY);
-/// One step of the move of a replica from one node to another.
-pub(crate) const REPLICA_MOVE: CallChannel<(GroupId, NodeId, NodeId), MoveReply> =
-    CallChannel::postcard(6, Data);
 /// The deleted namespaces that a node's groups have purged.
 pub(crate) const PURGED_NAMESPACES: CallChannel<(), PurgedNamespaces> =
     CallChannel::postcard(7, Data);
@@ -91,9 +91,6 @@ pub(crate) const MEMBER_LIST: CallChannel<(), Option<MemberList>> =
     CallChannel::postcard(20, Control);
 /// A request to hold back proposals for a moment, or to release them.
 pub(crate) const WRITE_HOLD: CallChannel<HoldRequest, ()> = CallChannel::postcard(21, Control);
-/// The catalog format that a founding member knew.
-pub(crate) const FOUNDING_FORMAT: CallChannel<ClusterId, Option<u64>> =
-    CallChannel::postcard(23, Data);
 /// A poll of the voters of groups whose leader may be lost, or a prompt to campaign.
 pub(crate) const TAKEOVER: CallChannel<takeover::Request, Vec<Option<takeover::ReplicaState>>> =
     CallChannel::postcard(25, Control);
@@ -239,6 +236,7 @@ mod tests {
         assert_eq!(request(&RAFT_APPEND, &(group, append)), expected);
         let relayed = ReportsRequest { fitness: None };
         assert_eq!(request(&COMMIT_REPORTS, &relayed), (4, vec![1, 0, 0, 1]));
+        assert_eq!(request(&REFUSE_LEADERSHIP, &true), (4, vec![1, 1]));
         assert_eq!(request(&PURGED_NAMESPACES, &()), (7, vec![1]));
         let command = (group, Bytes::from_static(b"c"));
         assert_eq!(request(&RESHARD_PROPOSE, &command), (28, vec![1, 0, 7, 1, b'c']));

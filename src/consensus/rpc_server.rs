@@ -26,17 +26,16 @@ use super::raft::{codec, rebuild};
 use super::reads::commit_reports;
 use super::rpc_channels::{
     ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
-    DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, LINK_PROBE,
-    MEMBER_LIST, NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES,
-    QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
-    REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY,
-    RESHARD_PROGRESS, RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
+    DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, Flushed, LINK_PROBE, MEMBER_LIST,
+    NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE,
+    RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
+    REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS,
+    RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
 use super::{detour, disk_space, follower_commit, quiesce, resharding, takeover};
-use crate::compat::replica_moves;
+use crate::membership::gate;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
-use tetrarch_placement::ReplicaMove;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::Checkpoint;
 
@@ -66,8 +65,12 @@ impl ConsensusRpcServer {
     }
 
     fn group(&self, id: GroupId) -> Result<Arc<Group>, Rejected> {
-        match self.groups()?.group(id) {
-            None => Err(Rejected::new(format!("group {id} is not here"))),
+        let groups = self.groups()?;
+        match groups.group(id) {
+            None => {
+                gate::check_peer_request(groups)?;
+                Err(Rejected::new(format!("group {id} is not here")))
+            }
             // openraft would log an error for each call.
             Some(group) if group.is_closing() => {
                 Err(Rejected::new(format!("group {id} has stopped here")))
@@ -179,6 +182,22 @@ impl ConsensusRpcServer {
     }
 }
 
+/// Returns whether a call is needed to run the system group, to verify peers, or to pass the gate.
+fn is_served_below_gate(channel: Channel, body: &Bytes) -> bool {
+    const CHANNELS: [Channel; 8] = [
+        // All Raft calls share this channel.
+        RAFT_APPEND.number(),
+        CHECK_LEADER.number(),
+        COMMIT_REPORTS.number(),
+        BOOTSTRAP.number(),
+        NODE_REPORT.number(),
+        MEMBER_LIST.number(),
+        ACCEPTED_CLAIM.number(),
+        OUTDATE_COPIES.number(),
+    ];
+    CHANNELS.contains(&channel) || RESHARD_PROPOSE.accepts(channel, body)
+}
+
 /// Answers for each claim whether this node's newest vote is for that leader.
 pub(crate) fn check_leader(
     groups: &Groups,
@@ -219,6 +238,9 @@ impl PeerRequestHandler for ConsensusRpcServer {
         } else if channel == LINK_PROBE {
             return Ok(body);
         }
+        if !is_served_below_gate(channel, &body) {
+            gate::check_peer_request(groups()?)?;
+        }
         serve_calls!(from, channel, &body, {
             RAFT_APPEND((id, request)) => {
                 let group = self.group(id)?;
@@ -243,9 +265,6 @@ impl PeerRequestHandler for ConsensusRpcServer {
             CHECK_LEADER(claims) => check_leader(groups()?, claims),
             COMMIT_REPORTS(request) => commit_reports::answer(groups()?, from, request).await,
             BOOTSTRAP(record) => self.bootstrap.receive(record)?,
-            FOUNDING_FORMAT(cluster) => self.bootstrap.founding_format().answer(cluster)?,
-            REPLICA_MOVE((group, from, to)) =>
-                replica_moves::step(groups()?, &ReplicaMove { group, from, to }).await,
             ACCEPTED_CLAIM(node) => groups()?.rollback_detector().accepted_claim(node),
             OUTDATE_COPIES(()) => self.write_batch().await?,
             NODE_REPORT(()) => node_report::here(groups()?),

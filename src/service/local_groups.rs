@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::fitness::Assessment;
-use tetrarch_consensus::membership::{finalization, placement_view};
+use tetrarch_consensus::membership::{finalization, gate, placement_view};
 use tetrarch_consensus::raft::write_hold::HoldRequest;
 use tetrarch_consensus::resharding::{self, ReshardProgress};
 use tetrarch_consensus::{
@@ -161,6 +161,13 @@ pub trait LocalGroups: LocalReader {
 
     /// Asks all nodes what the upgrade waits for that is not finalized.
     async fn pending_upgrade(&self, catalog: &Catalog) -> PendingUpgrade;
+
+    /// Finalizes an upgrade from a format in which no node serves. See [`gate::finalize`].
+    async fn pass_gate(
+        self: Arc<Self>,
+        catalog: &Catalog,
+        without: &[NodeId],
+    ) -> Result<(), gate::FinalizeError>;
 
     /// Asks a node to hold back the writes of its groups for a moment, or to release them; returns
     /// whether it has confirmed that.
@@ -324,6 +331,14 @@ impl LocalGroups for Groups {
 
     async fn pending_upgrade(&self, catalog: &Catalog) -> PendingUpgrade {
         finalization::pending_upgrade(self, catalog).await
+    }
+
+    async fn pass_gate(
+        self: Arc<Self>,
+        catalog: &Catalog,
+        without: &[NodeId],
+    ) -> Result<(), gate::FinalizeError> {
+        gate::finalize(&self, catalog, without).await
     }
 
     async fn hold_writes(&self, node: NodeId, request: HoldRequest) -> bool {

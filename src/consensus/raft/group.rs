@@ -83,7 +83,7 @@ impl RaftTiming {
             enable_pre_vote: Some(true),
             // A restarted leader would begin an election at once, and depose the node that has taken over.
             enable_leader_restore: Some(false),
-            // `membership::replica_moves` transfers leadership itself, to a target that it has
+            // `membership::replica_change` transfers leadership itself, to a target that it has
             // checked.
             removed_leader_step_down: StepDownPolicy::Never,
             // `check_quorum` does this instead, because it knows about quiesced groups.

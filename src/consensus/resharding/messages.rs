@@ -109,7 +109,7 @@ pub(crate) async fn propose_here(groups: &Groups, id: GroupId, command: Bytes) -
 }
 
 /// Proposes a command that may be repeated, until it is applied. Returns its index and its reply.
-pub(super) async fn propose(
+pub(crate) async fn propose(
     groups: &Arc<Groups>,
     group: GroupId,
     command: &Command,

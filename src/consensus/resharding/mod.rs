@@ -27,7 +27,9 @@ use tetrarch_model::GroupId;
 
 pub(crate) use copier::{CopyOrder, CopyStatus, order};
 pub use driver::run;
-pub(crate) use messages::{ProposalResult, progress_here, propose_here};
+pub(crate) use messages::{
+    ProposalResult, progress_here, propose as propose_at_leader, propose_here,
+};
 pub use messages::{ReshardProgress, ReshardStage, progress};
 pub(crate) use retired::unwanted_parent;
 

@@ -123,6 +123,9 @@ pub(crate) async fn authorize(
     if need == Need::Nothing || (need == Need::Metrics && state.has_open_metrics) {
         return Ok(());
     }
+    if need != Need::Metrics && !is_finalization(entry) {
+        check_gate(state)?;
+    }
     let is_change = need.is_admin() && !request.method.is_safe();
     admit(state, (need, is_change), request_ctx, || decide(state, entry, need, request)).await
 }
@@ -141,7 +144,13 @@ pub(crate) async fn authorize_by(
         let rights = |()| lacks(&access).map_or(Ok(()), |what| Err(forbidden(&access, &what)));
         Some((admission, verdict.and_then(rights)))
     };
+    check_gate(state)?;
     admit(state, (Need::User, false), request_ctx, decide).await
+}
+
+/// Refuses a request while the catalog has the format of a release that this one only upgrades.
+fn check_gate(state: &ApiState) -> Result<(), HttpError> {
+    state.admin.gate_refusal().map_or(Ok(()), |reason| Err(unavailable(&reason)))
 }
 
 /// Decides by the catalog that [`authorize`] describes. `is_change` says whether the request changes the cluster.
@@ -158,6 +167,7 @@ async fn admit(
             return Ok(());
         }
         state.service.wait_for_catalog(&request_ctx.context()).boxed().await?;
+        check_gate(state)?;
         decided = decide();
     }
     let service = &state.service;
@@ -216,7 +226,7 @@ fn decide(
         Err(reason) => return Some((Admission::default(), Err(unauthenticated(reason, request)))),
     };
     let verdict = match admission.access() {
-        Access::Open if !state.must_require_auth || enables_tokens(entry) => Ok(()),
+        Access::Open if !state.must_require_auth || is_finalization(entry) => Ok(()),
         Access::Open => {
             Err(unavailable("the cluster is starting, and does not require tokens yet: retry soon"))
         }
@@ -261,7 +271,7 @@ fn is_for_nodes(entry: Option<&RouteEntry>, need: Need) -> bool {
 }
 
 /// Returns whether a request finalizes an upgrade. A catalog of format 1 cannot require tokens before that.
-fn enables_tokens(entry: Option<&RouteEntry>) -> bool {
+fn is_finalization(entry: Option<&RouteEntry>) -> bool {
     entry.is_some_and(|entry| entry.path == FINALIZE_PATH)
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
+use tetrarch_consensus::membership::gate::FinalizeError;
 use tetrarch_consensus::raft::write_hold::HoldRequest;
 use tetrarch_consensus::{
     CommandBytes, FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError,
@@ -194,6 +195,14 @@ impl LocalGroups for FakeLocalGroups {
 
     async fn pending_upgrade(&self, _catalog: &Catalog) -> PendingUpgrade {
         self.world.state.lock().pending_upgrade.clone()
+    }
+
+    async fn pass_gate(
+        self: Arc<Self>,
+        _catalog: &Catalog,
+        _without: &[NodeId],
+    ) -> Result<(), FinalizeError> {
+        Err(FinalizeError::Waits("the nodes of this world report no formats".to_owned()))
     }
 
     fn assessment(&self) -> watch::Receiver<tetrarch_consensus::fitness::Assessment> {
