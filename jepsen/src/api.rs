@@ -2,8 +2,7 @@
 //!
 //! Why it exists: one place decides what a response means for the history, from the server's
 //! `outcome` alone. Promises: a request without a complete response is `Unknown`, unless the
-//! connection was refused before anything was sent. Over HTTP/2 without TLS, reqwest sends a request
-//! again that the node reports not to have begun. Relies on: reqwest; on none of the server's code.
+//! connection was refused before anything was sent. Relies on: none of the server's code.
 
 mod batch;
 mod batch_results;

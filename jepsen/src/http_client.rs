@@ -1,10 +1,11 @@
 //! Sends HTTP requests to nodes, over TLS and with a token if the cluster is secure.
 //!
-//! Why it exists: the TLS of reqwest, once compiled in, panics in every program of the workspace that
-//! has not chosen a library for cryptography. So requests over TLS go through hyper. Promises: time
-//! limits and errors mean the same on both paths; without credentials, only reqwest sends requests.
+//! Promises: a request is sent at most once, and its time limit includes the body of the response. Relies on: hyper
+//! for all connections. reqwest only builds requests and reads responses: its TLS, once compiled in, panics in every
+//! binary of the workspace that has not chosen a library for cryptography.
 
 use std::borrow::Borrow;
+use std::error::Error;
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -17,7 +18,7 @@ use futures_util::future::BoxFuture;
 use hyper::body::{Body as HttpBody, Bytes, Frame, Incoming, SizeHint};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::{Client, Error as TlsClientError};
+use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use reqwest::{Body, Method, RequestBuilder, Response};
 use rustls::pki_types::CertificateDer;
@@ -57,7 +58,7 @@ impl fmt::Debug for Token {
 /// What a client needs to use a secure cluster.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    tls: Arc<ClientConfig>,
+    roots: Arc<RootCertStore>,
     token: Option<Token>,
 }
 
@@ -75,20 +76,13 @@ impl Credentials {
             let certificate = certificate.map_err(|error| failed(error.to_string()))?;
             roots.add(certificate).map_err(|error| failed(error.to_string()))?;
         }
-        #[allow(deprecated, reason = "the other provider does not build with cargo and gcc alone")]
-        let provider = rustls::crypto::ring::default_provider();
-        let tls = ClientConfig::builder_with_provider(Arc::new(provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| failed(error.to_string()))?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(Self { tls: Arc::new(tls), token: Some(token) })
+        Ok(Self { roots: Arc::new(roots), token: Some(token) })
     }
 
     /// Returns the same credentials with the token of another user, or without a token.
     #[must_use]
     pub fn with_token(&self, token: Option<Token>) -> Self {
-        Self { tls: Arc::clone(&self.tls), token }
+        Self { roots: Arc::clone(&self.roots), token }
     }
 }
 
@@ -112,17 +106,41 @@ impl<T: fmt::Debug> fmt::Debug for Opaque<T> {
 /// Sends requests with one version of HTTP.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
-    plain: Opaque<reqwest::Client>,
+    builder: Opaque<reqwest::Client>,
+    pool: Opaque<Pool>,
     connect_within: Duration,
     http2: bool,
-    secure: Option<Opaque<SecureClient>>,
+    credentials: Option<Credentials>,
 }
 
-/// The part of a client that is only for secure clusters.
-#[derive(Clone, Debug)]
-struct SecureClient {
-    credentials: Credentials,
-    http: Client<HttpsConnector<HttpConnector>, Body>,
+type Pool = Client<HttpsConnector<HttpConnector>, Body>;
+
+/// Creates the connections of a client. Without credentials it trusts no CA.
+fn pool(connect_within: Duration, http2: bool, credentials: Option<&Credentials>) -> Opaque<Pool> {
+    let roots = credentials.map(|credentials| Arc::clone(&credentials.roots));
+    #[allow(deprecated, reason = "the other provider does not build with cargo and gcc alone")]
+    let provider = rustls::crypto::ring::default_provider();
+    let mut tls = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions of TLS")
+        .with_root_certificates(roots.unwrap_or_else(|| Arc::new(RootCertStore::empty())))
+        .with_no_client_auth();
+    let protocol: &[u8] = if http2 { b"h2" } else { b"http/1.1" };
+    tls.alpn_protocols = vec![protocol.to_owned()];
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(connect_within));
+    let (silence, within) = PING;
+    let pool: Pool = Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .timer(TokioTimer::new())
+        .pool_max_idle_per_host(IDLE_MAX)
+        .http2_only(http2)
+        .http2_keep_alive_interval(http2.then_some(silence))
+        .http2_keep_alive_timeout(within)
+        .build(HttpsConnector::from((tcp, Arc::new(tls))));
+    Opaque(Arc::new(pool))
 }
 
 impl HttpClient {
@@ -130,57 +148,32 @@ impl HttpClient {
     ///
     /// # Errors
     ///
-    /// When reqwest cannot create it.
+    /// When reqwest cannot create its builder of requests.
     pub fn new(connect_within: Duration, http2: bool) -> Result<Self, reqwest::Error> {
-        let mut builder = reqwest::Client::builder()
-            .connect_timeout(connect_within)
-            .pool_max_idle_per_host(IDLE_MAX)
-            .tcp_nodelay(true)
-            .no_proxy();
-        if http2 {
-            let (silence, within) = PING;
-            builder = builder.http2_prior_knowledge();
-            builder = builder.http2_keep_alive_interval(silence).http2_keep_alive_timeout(within);
-        }
-        Ok(Self { plain: Opaque(Arc::new(builder.build()?)), connect_within, http2, secure: None })
+        Ok(Self {
+            builder: Opaque(Arc::new(reqwest::Client::builder().no_proxy().build()?)),
+            pool: pool(connect_within, http2, None),
+            connect_within,
+            http2,
+            credentials: None,
+        })
     }
 
-    /// Returns a client that uses TLS for `https://` URLs, and sends the token of the credentials.
+    /// Returns a client that trusts the CA of the credentials, and sends their token.
     #[must_use]
     pub fn with_credentials(self, credentials: Option<&Credentials>) -> Self {
-        let secure = credentials.map(|credentials| {
-            let mut tls = ClientConfig::clone(&credentials.tls);
-            let protocol: &[u8] = if self.http2 { b"h2" } else { b"http/1.1" };
-            tls.alpn_protocols = vec![protocol.to_owned()];
-            let mut tcp = HttpConnector::new();
-            tcp.enforce_http(false);
-            tcp.set_nodelay(true);
-            tcp.set_connect_timeout(Some(self.connect_within));
-            let (silence, within) = PING;
-            let http = Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
-                .timer(TokioTimer::new())
-                .pool_max_idle_per_host(IDLE_MAX)
-                .http2_only(self.http2)
-                .http2_keep_alive_interval(self.http2.then_some(silence))
-                .http2_keep_alive_timeout(within)
-                .build(HttpsConnector::from((tcp, Arc::new(tls))));
-            Opaque::<SecureClient>(Arc::new(SecureClient {
-                credentials: credentials.clone(),
-                http,
-            }))
-        });
-        Self { secure, ..self }
+        let pool = pool(self.connect_within, self.http2, credentials);
+        Self { pool, credentials: credentials.cloned(), ..self }
     }
 
     /// Returns the credentials for a secure cluster.
     pub fn credentials(&self) -> Option<&Credentials> {
-        self.secure.as_ref().map(|secure| &secure.get().credentials)
+        self.credentials.as_ref()
     }
 
     /// Creates a request, which [`Self::send`] sends.
     pub fn request(&self, method: Method, url: impl AsRef<str>) -> RequestBuilder {
-        let request = self.plain.get().request(method, url.as_ref());
+        let request = self.builder.get().request(method, url.as_ref());
         match self.credentials().and_then(|credentials| credentials.token.as_ref()) {
             Some(token) => request.bearer_auth(token.text()),
             None => request,
@@ -198,12 +191,8 @@ impl HttpClient {
 
     async fn execute(&self, request: RequestBuilder) -> Result<Response, HttpError> {
         let request = request.build()?;
-        let Some(secure) = self.secure.as_ref().filter(|_| request.url().scheme() == "https")
-        else {
-            return Ok(self.plain.get().execute(request).await?);
-        };
         let mut sleep = request.timeout().map(|timeout| Box::pin(tokio::time::sleep(*timeout)));
-        let sent = secure.get().http.request(hyper::Request::try_from(request)?);
+        let sent = self.pool.get().request(hyper::Request::try_from(request)?);
         let response = match &mut sleep {
             None => sent.await,
             Some(sleep) => tokio::select! {
@@ -218,12 +207,12 @@ impl HttpClient {
 /// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// The request could not be built, or a plain connection failed.
+    /// The request could not be built.
     #[error(transparent)]
-    Plain(#[from] reqwest::Error),
-    /// A connection with TLS failed.
+    Invalid(#[from] reqwest::Error),
+    /// No connection was established, or it failed.
     #[error(transparent)]
-    Tls(#[from] TlsClientError),
+    Connection(#[from] ClientError),
     /// The time limit of the request is over.
     #[error("timed out")]
     TimedOut,
@@ -232,24 +221,22 @@ pub enum HttpError {
 impl HttpError {
     /// Returns whether no connection was established, so that nothing of the request was sent.
     pub fn is_connect(&self) -> bool {
-        match self {
-            Self::Plain(error) => error.is_connect(),
-            Self::Tls(error) => error.is_connect(),
-            Self::TimedOut => false,
-        }
+        matches!(self, Self::Connection(error) if error.is_connect())
     }
 
-    /// Returns whether a time limit is over.
+    /// Returns whether the time limit of the request or of its connection is over.
     pub fn is_timeout(&self) -> bool {
-        match self {
-            Self::Plain(error) => error.is_timeout(),
-            Self::Tls(_) => false,
-            Self::TimedOut => true,
-        }
+        let mut causes = std::iter::successors(self.source(), |&cause| cause.source());
+        matches!(self, Self::TimedOut) || causes.any(is_timeout_of_connection)
     }
 }
 
-/// The body of a response over TLS, which must end within the time limit of its request.
+fn is_timeout_of_connection(cause: &(dyn Error + 'static)) -> bool {
+    cause.downcast_ref().is_some_and(hyper::Error::is_timeout)
+        || cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::TimedOut)
+}
+
+/// The body of a response, which must end within the time limit of its request.
 struct TimedBody {
     body: Incoming,
     sleep: Option<Pin<Box<Sleep>>>,
@@ -257,7 +244,7 @@ struct TimedBody {
 
 impl HttpBody for TimedBody {
     type Data = Bytes;
-    type Error = Box<dyn std::error::Error + Send + Sync>;
+    type Error = Box<dyn Error + Send + Sync>;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
@@ -284,7 +271,57 @@ impl HttpBody for TimedBody {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket};
+
     use super::*;
+
+    const LONG: Duration = Duration::from_secs(600);
+
+    async fn get(url: String, http2: bool, timeout: Duration) -> Result<Response, HttpError> {
+        let client = HttpClient::new(LONG, http2).unwrap();
+        client.send(client.request(Method::GET, url).timeout(timeout)).await
+    }
+
+    async fn listen() -> (TcpListener, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        (listener, url)
+    }
+
+    #[tokio::test]
+    async fn only_a_refused_connection_has_sent_nothing() {
+        for http2 in [false, true] {
+            let not_listening = TcpSocket::new_v4().unwrap();
+            not_listening.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let url = format!("http://{}", not_listening.local_addr().unwrap());
+            assert!(get(url, http2, LONG).await.unwrap_err().is_connect());
+
+            let (listener, url) = listen().await;
+            let closing = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
+            let (response, _) = tokio::join!(get(url, http2, LONG), closing);
+            let error = response.unwrap_err();
+            assert!(!error.is_connect() && !error.is_timeout(), "{error:?}");
+
+            let (_silent, url) = listen().await;
+            let error = get(url, http2, Duration::from_millis(1)).await.unwrap_err();
+            assert!(!error.is_connect() && error.is_timeout(), "{error:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn time_limit_includes_the_body() {
+        let (listener, url) = listen().await;
+        let answering = async {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            connection.read_u8().await.unwrap();
+            connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\na").await.unwrap();
+            connection
+        };
+        let (response, _open) = tokio::join!(get(url, false, LONG), answering);
+        tokio::time::pause();
+        assert!(response.unwrap().bytes().await.unwrap_err().is_timeout());
+    }
 
     #[test]
     fn a_token_is_not_in_debug_output() {
