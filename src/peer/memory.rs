@@ -232,6 +232,11 @@ impl MemoryNetwork {
         self.inner.lock().closed_channels.push(channel);
     }
 
+    /// Undoes [`Self::close_channel`].
+    pub fn open_channel(&self, channel: crate::Channel) {
+        self.inner.lock().closed_channels.retain(|closed| *closed != channel);
+    }
+
     /// Removes all cuts, blocks, slow links, limits of bandwidth and losses.
     pub fn heal_all(&self) {
         let mut inner = self.inner.lock();

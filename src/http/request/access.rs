@@ -124,7 +124,7 @@ pub(crate) async fn authorize(
         return Ok(());
     }
     if need != Need::Metrics && !is_finalization(entry) {
-        check_gate(state)?;
+        check_gate(state, ErrorCode::Unavailable)?;
     }
     let is_change = need.is_admin() && !request.method.is_safe();
     admit(state, (need, is_change), request_ctx, || decide(state, entry, need, request)).await
@@ -144,13 +144,14 @@ pub(crate) async fn authorize_by(
         let rights = |()| lacks(&access).map_or(Ok(()), |what| Err(forbidden(&access, &what)));
         Some((admission, verdict.and_then(rights)))
     };
-    check_gate(state)?;
+    // etcd's API replaces the text of `Unavailable` with that of etcd.
+    check_gate(state, ErrorCode::NotReady)?;
     admit(state, (Need::User, false), request_ctx, decide).await
 }
 
 /// Refuses a request while the catalog has the format of a release that this one only upgrades.
-fn check_gate(state: &ApiState) -> Result<(), HttpError> {
-    state.admin.gate_refusal().map_or(Ok(()), |reason| Err(unavailable(&reason)))
+fn check_gate(state: &ApiState, code: ErrorCode) -> Result<(), HttpError> {
+    state.admin.gate_refusal().map_or(Ok(()), |reason| Err(HttpError::refused(code, reason)))
 }
 
 /// Decides by the catalog that [`authorize`] describes. `is_change` says whether the request changes the cluster.
@@ -167,7 +168,7 @@ async fn admit(
             return Ok(());
         }
         state.service.wait_for_catalog(&request_ctx.context()).boxed().await?;
-        check_gate(state)?;
+        check_gate(state, ErrorCode::Unavailable)?;
         decided = decide();
     }
     let service = &state.service;
