@@ -137,7 +137,7 @@ impl Schedule<'_> {
         };
         tokio::select! {
             trial = trial => trial,
-            never = self.watcher.watch(&healthy) => match never {},
+            never = self.watcher.watch(&healthy) => never,
         }
     }
 

@@ -53,8 +53,7 @@ enum Schedule {
 impl Schedule {
     /// Returns the schedules of a run with these faults.
     fn of(workload: &str, target: &Target, faults: &[String]) -> Vec<Self> {
-        // An older release has no takeover.
-        let Target::Start { older_binary: None, backend, link_delay, .. } = target else {
+        let Target::Start { backend, link_delay, .. } = target else {
             return Vec::new();
         };
         let has = |name: &str, variant: &str| {
@@ -176,10 +175,10 @@ mod tests {
     use super::*;
     use crate::checker::verdict::Validity;
 
-    fn target(flags: &[&str], older_binary: Option<&str>) -> Target {
+    fn target(flags: &[&str]) -> Target {
         Target::Start {
             binary: "tetrarch".into(),
-            older_binary: older_binary.map(Into::into),
+            older_binary: None,
             nodes: 3,
             backend: Backend::Proxy,
             link_delay: Duration::ZERO,
@@ -195,21 +194,20 @@ mod tests {
             let faults: Vec<String> = faults.split(',').map(str::to_owned).collect();
             Schedule::of(workload, target, &faults)
         };
-        let plain = target(&[], None);
+        let plain = target(&[]);
         assert_eq!(of(FAILOVER, &plain, "partition,kill,pause,packet").len(), 4);
         assert_eq!(of(FAILOVER, &plain, "kill:leaders,pause:all"), [Schedule::Kill]);
         assert_eq!(of("stale", &plain, "packet:delay,kill"), [Schedule::LateAnswers]);
         assert_eq!(of("register", &plain, "partition,kill,pause,packet"), []);
-        assert_eq!(of(FAILOVER, &target(&[], Some("old")), "kill"), []);
-        assert_eq!(of("stale", &target(&["--heartbeat-ms=900"], None), "packet"), []);
+        assert_eq!(of("stale", &target(&["--heartbeat-ms=900"]), "packet"), []);
     }
 
     #[test]
     fn heartbeat_is_read_from_flags_and_environment() {
         let second = Some(Duration::from_secs(1));
-        assert_eq!(target(&["--groups", "4"], None).heartbeat(), None);
-        assert_eq!(target(&["--heartbeat-ms", "1000"], None).heartbeat(), second);
-        let mut both = target(&["--heartbeat-ms=1s"], None);
+        assert_eq!(target(&["--groups", "4"]).heartbeat(), None);
+        assert_eq!(target(&["--heartbeat-ms", "1000"]).heartbeat(), second);
+        let mut both = target(&["--heartbeat-ms=1s"]);
         let Target::Start { environment, .. } = &mut both else { panic!("it is started") };
         environment.push(("TETRARCH_HEARTBEAT_MS".into(), "50".into()));
         assert_eq!(both.heartbeat(), second);

@@ -279,7 +279,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(600);
 
     async fn get(url: String, http2: bool, timeout: Duration) -> Result<Response, HttpError> {
-        let client = HttpClient::new(LONG, http2).unwrap();
+        let client = HttpClient::new(Duration::from_secs(5), http2).unwrap();
         client.send(client.request(Method::GET, url).timeout(timeout)).await
     }
 

@@ -1,6 +1,6 @@
 //! The options of a run, and the errors for which it has no verdict.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -51,30 +51,13 @@ impl Target {
         matches!(self, Self::Start { link_delay, .. } if link_delay.saturating_mul(2) >= DISTANT)
     }
 
-    /// Returns whether some nodes run an older release.
-    pub(crate) const fn has_older_release(&self) -> bool {
-        matches!(self, Self::Start { older_binary: Some(_), .. })
-    }
-
-    /// Returns whether the idle groups of every node quiesce; those of an older release or of distant nodes may not.
+    /// Returns whether the idle groups of every node quiesce; those of distant nodes may not.
     pub(crate) fn groups_quiesce(&self) -> bool {
-        let Self::Start { older_binary: None, flags, environment, .. } = self else { return false };
+        let Self::Start { flags, environment, .. } = self else { return false };
         let variables = environment.iter().map(|(name, text)| format!("{name}={text}"));
         let is_off =
             |setting: String| setting.to_lowercase().replace('=', " ").contains("quiesce off");
         !self.is_distant() && !variables.chain([flags.join(" ")]).any(is_off)
-    }
-
-    /// Returns whether the run can make every node serve etcd's API.
-    pub(crate) fn can_serve_etcd(&self) -> bool {
-        let Self::Start { older_binary, .. } = self else { return false };
-        older_binary.as_ref().is_none_or(|older| has_flag(older, "--etcd-listen"))
-    }
-
-    /// Returns whether the cluster is the run's own, and compares its replicas by itself.
-    pub(crate) fn can_verify(&self) -> bool {
-        let Self::Start { binary, older_binary: None, .. } = self else { return false };
-        has_flag(binary, "--verify-every")
     }
 
     /// Returns the heartbeat interval of the nodes, if the run sets one.
@@ -95,12 +78,6 @@ impl Target {
             Self::Attach(urls) => u32::try_from(urls.len()).unwrap_or(u32::MAX),
         }
     }
-}
-
-/// Returns whether `serve` of a release has a flag.
-fn has_flag(binary: &Path, flag: &str) -> bool {
-    let help = std::process::Command::new(binary).args(["serve", "--help"]).output();
-    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains(flag))
 }
 
 /// The options of a test.

@@ -119,7 +119,7 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     let logs = run_dir.keep_logs(&cluster.log_files())?;
     let mut findings = Vec::new();
     if !attached {
-        let searched = logs::search(&logs, &plan.names(), options.target.has_older_release());
+        let searched = logs::search(&logs, &plan.names());
         findings = searched.anomalies.iter().filter_map(finding).collect();
         known.push(searched);
     }
@@ -149,8 +149,7 @@ async fn not_started(
 ) -> Result<Finished, RunError> {
     let logs = (1..=options.target.nodes()).map(|n| (n, log_file(&run_dir.cluster_dir(), n)));
     let logs: Vec<_> = logs.filter(|(_, log)| log.exists()).collect();
-    let searched =
-        logs::search(&run_dir.keep_logs(&logs)?, &[], options.target.has_older_release());
+    let searched = logs::search(&run_dir.keep_logs(&logs)?, &[]);
     let findings: Vec<_> = searched.anomalies.iter().filter_map(finding).collect();
     // A node also logs an error when it refuses the flags of the run.
     if searched.anomalies.iter().all(|anomaly| anomaly.kind == "log-error") {
@@ -280,7 +279,7 @@ async fn prepare(
     known: &mut Vec<Verdict>,
 ) -> Result<Prepared, RunError> {
     let mut api = Api::new(cluster.urls(), options.request_timeout)?;
-    api.has_older_release = options.target.has_older_release();
+    api.has_older_release = matches!(options.target, Target::Start { older_binary: Some(_), .. });
     let api = api.with_credentials(cluster.credentials()).with_topology(options.target.topology());
     let api = api.with_command_line(cluster.command_line()).with_home(options.home.then_some(HOME));
     let api = Arc::new(api.named(run_name(options, run_dir)));
@@ -394,7 +393,7 @@ async fn isolate(
 async fn work_under_faults<T>(
     options: &TestOptions,
     clients: &mut Clients,
-    repeating: impl Future<Output = std::convert::Infallible>,
+    repeating: impl Future<Output = !>,
     inject: impl AsyncFnOnce(&Timing<'_>) -> T,
     is_covered: Goal<'_>,
 ) -> Result<T, Crashed> {
@@ -414,7 +413,7 @@ async fn work_under_faults<T>(
     let working = async {
         let worked = tokio::select! {
             worked = clients.work(until) => worked,
-            never = repeating => match never {},
+            never = repeating => never,
             () = covered.cancelled() => Ok(()),
         };
         clients.stop();
@@ -477,7 +476,7 @@ fn variations(
 }
 
 /// Repeats writes for as long as the clients work.
-async fn repeat(api: &Api, pacing: &Pacing, rate: f64, seed: u64) -> std::convert::Infallible {
+async fn repeat(api: &Api, pacing: &Pacing, rate: f64, seed: u64) -> ! {
     if let Some(variations) = api.variations() {
         variations.repeat(api, pacing, rate, seed).await;
     }

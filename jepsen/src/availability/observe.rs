@@ -6,7 +6,6 @@
 //! reports without asking the others.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -96,14 +95,14 @@ impl<'a> Watcher<'a> {
     }
 
     /// Watches the cluster until it is dropped. Sick nodes are only asked what they lead.
-    pub(super) async fn watch(&self, healthy: &[u32]) -> Infallible {
+    pub(super) async fn watch(&self, healthy: &[u32]) -> ! {
         let leaders = join_all(self.api.nodes().into_iter().map(|node| self.follow_leaders(node)));
         let readiness = join_all(healthy.iter().map(|node| self.follow_readiness(*node)));
         let stalls = join_all(healthy.iter().map(|node| self.measure_stalls(*node)));
         tokio::join!(self.send_requests(healthy), leaders, readiness, stalls).0
     }
 
-    async fn send_requests(&self, healthy: &[u32]) -> Infallible {
+    async fn send_requests(&self, healthy: &[u32]) -> ! {
         let groups = || self.probes.keys().keys().copied().chain([SYSTEM_GROUP]);
         let round = |number: usize| {
             let is_write = !number.is_multiple_of(READS_ONE_IN);

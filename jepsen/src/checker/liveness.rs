@@ -3,19 +3,17 @@
 //! Why it exists: a key that is locked for good only makes requests fail, which no history forbids.
 //! Promises: within a time limit, no transaction has an intent, each lease with a short time to live
 //! has ended with its locks and keys, and every key takes a write. What cannot be read counts as stuck.
-//! The verdict names what an older release does not list. In an attached cluster only the namespaces
-//! of the run are used. Relies on: the clients have ended; `voters` checks moves and reshardings.
+//! In an attached cluster only the namespaces of the run are used. Relies on: the clients have ended; `voters` checks
+//! moves and reshardings.
 
 mod abandoned;
 #[cfg(test)]
 mod tests;
 mod writes;
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
@@ -70,14 +68,12 @@ struct Check<'a> {
     scope: Scope,
     /// The number of requests so far; they go to the nodes in turn.
     turn: AtomicUsize,
-    /// What a node of an older release does not list.
-    unlisted: Mutex<BTreeSet<&'static str>>,
 }
 
 /// Waits until all that the clients have abandoned is free, and then writes every key. Each of the
 /// two steps repeats what fails for the time `within`.
 pub async fn check(api: &Api, scope: Scope, within: Duration) -> Verdict {
-    let check = Check { api, scope, turn: AtomicUsize::new(0), unlisted: Mutex::default() };
+    let check = Check { api, scope, turn: AtomicUsize::new(0) };
     let began = Instant::now();
     let (namespaces, mut stuck) = loop {
         let mut stuck = Vec::new();
@@ -102,12 +98,8 @@ pub async fn check(api: &Api, scope: Scope, within: Duration) -> Verdict {
     for Stuck { kind, words } in stuck {
         findings.add(kind, format!("after {within:?} without faults, {words}"), []);
     }
-    let unlisted = Vec::from_iter(check.unlisted.into_inner());
-    let mut fine = format!("all that was abandoned is free, and all {written} keys took a write");
-    if !unlisted.is_empty() {
-        fine = format!("{fine}; not every node lists {}", unlisted.join(", "));
-    }
-    findings.verdict(NAME, written, fine, json!({ "free_ms": free_ms, "unlisted": unlisted }))
+    let fine = format!("all that was abandoned is free, and all {written} keys took a write");
+    findings.verdict(NAME, written, fine, json!({ "free_ms": free_ms }))
 }
 
 impl Check<'_> {

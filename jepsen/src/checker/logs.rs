@@ -141,10 +141,6 @@ const ALLOWED_WITH_DISK_FAULTS: &[(&[&str], &str)] = &[
     (&["the node stops"], "what follows from a poisoned log: the node ends itself"),
 ];
 
-/// Raft's refusal of a membership change while an earlier one is not committed. Only releases up to 0.5.0 ask for one then.
-const REPEATS_MEMBERSHIP_CHANGE: &[&str] =
-    &["openraft::raft::api::management", "already undergoing a configuration change"];
-
 /// What a node prints when it refuses to open a file that was damaged on purpose, or does without it;
 /// allowed only then.
 const NOTICES_DAMAGE: &[&[&str]] = &[
@@ -160,12 +156,11 @@ const WRITES_MANIFEST: &str = "the manifest that had no room is written";
 /// What its starts between the two may print about the same group.
 const MISSES_HISTORY: &[&str] = &["a history file cannot be read", "the file is missing"];
 
-/// Searches the logs of the nodes. `faults` has the names of the run's faults, which allow further lines, as nodes of
-/// an older release do.
-pub fn search(files: &[(u32, PathBuf)], faults: &[String], has_older_release: bool) -> Verdict {
+/// Searches the logs of the nodes. `faults` has the names of the run's faults, which allow further lines.
+pub fn search(files: &[(u32, PathBuf)], faults: &[String]) -> Verdict {
     let has = |kind: &str| faults.iter().any(|name| name.starts_with(kind));
     let (damaged, disks_fail) = (has("files"), has("disk") || has("power") || has("files"));
-    let mut found = Found { damaged, disks_fail, has_older_release, ..Found::default() };
+    let mut found = Found { damaged, disks_fail, ..Found::default() };
     for (node, path) in files {
         if let Err(error) = found.read(*node, path) {
             found.unread.push(format!("node {node}: {error}"));
@@ -178,7 +173,6 @@ pub fn search(files: &[(u32, PathBuf)], faults: &[String], has_older_release: bo
 struct Found {
     damaged: bool,
     disks_fail: bool,
-    has_older_release: bool,
     /// The nodes that have removed history files without a new manifest, and the directories of these.
     removed_history: BTreeSet<(u32, String)>,
     lines: u64,
@@ -221,8 +215,7 @@ impl Found {
         let refuses = self.damaged && NOTICES_DAMAGE.iter().any(has_all);
         let is_removed = |(at, dir): &(u32, String)| *at == node && line.contains(dir);
         let misses = has_all(&MISSES_HISTORY) && self.removed_history.iter().any(is_removed);
-        let is_of_older_release = self.has_older_release && has_all(&REPEATS_MEMBERSHIP_CHANGE);
-        let is_expected = refuses || misses || is_of_older_release;
+        let is_expected = refuses || misses;
         let Some(kind) = kind.filter(|kind| *kind == "panic" || !is_expected) else {
             self.allowed += 1;
             return;
@@ -316,7 +309,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.log");
         std::fs::write(&path, text).unwrap();
-        search(&[(1, path)], &[fault.to_owned()], fault == "upgrade")
+        search(&[(1, path)], &[fault.to_owned()])
     }
 
     #[test]
@@ -324,14 +317,6 @@ mod tests {
         let verdict =
             of("2026-11-21T15:00:00Z  INFO ready\n2026-11-21T15:00:01Z  WARN slow error=timeout\n");
         assert_eq!(verdict.validity, Validity::Valid, "{verdict:?}");
-    }
-
-    #[test]
-    fn only_an_older_release_may_repeat_a_membership_change() {
-        let line = "2026-11-21T15:00:00Z ERROR openraft::raft::api::management: the cluster is already undergoing a \
-                    configuration change\n";
-        assert_eq!(under("upgrade", line).validity, Validity::Valid);
-        assert_eq!(under("join", line).validity, Validity::Invalid);
     }
 
     #[test]
@@ -443,7 +428,7 @@ mod tests {
 
     #[test]
     fn missing_log_is_not_valid() {
-        let verdict = search(&[(1, PathBuf::from("/nowhere/1.log"))], &[], false);
+        let verdict = search(&[(1, PathBuf::from("/nowhere/1.log"))], &[]);
         assert_eq!(verdict.validity, Validity::Unknown);
     }
 }

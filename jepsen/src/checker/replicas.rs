@@ -3,9 +3,8 @@
 //! Why it exists: clients mostly read from leaders, so that a diverged replica shows only when it
 //! becomes the leader. Promises: it compares the digest of every group's state on all nodes at an
 //! equal applied index, and every key of every namespace as each node's own replica has it
-//! (`read=stale`) with a linearizable scan. It reports what cannot be compared: an older binary has
-//! no digests, and a cluster whose indexes do not become equal is `unknown`. Relies on: no client
-//! writes any more.
+//! (`read=stale`) with a linearizable scan. A cluster whose indexes do not become equal is `unknown`.
+//! Relies on: no client writes any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,8 +39,6 @@ enum Comparison {
     Different(Vec<Anomaly>),
     /// The replicas cannot be compared yet.
     NotYet(String),
-    /// The replicas cannot be compared with this binary.
-    Never(String),
 }
 
 /// Compares all replicas; waits until they can be compared, within a time limit.
@@ -60,7 +57,7 @@ async fn repeat_until_final(look: impl AsyncFn() -> Comparison) -> Comparison {
         let comparison = look().await;
         let late = Duration::from_nanos(clock.now()) > EQUAL_WITHIN;
         match comparison {
-            Comparison::Equal(_) | Comparison::Never(_) => return comparison,
+            Comparison::Equal(_) => return comparison,
             Comparison::Different(_) | Comparison::NotYet(_) if late => return comparison,
             _ => tokio::time::sleep(PAUSE).await,
         }
@@ -80,15 +77,12 @@ fn verdict(digests: Comparison, rows: Comparison) -> Verdict {
             }
             Comparison::Different(found) => anomalies.extend(found),
             Comparison::NotYet(why) => unknown.push(format!("{what}: {why}")),
-            Comparison::Never(why) => results.push(format!("{what} were not compared: {why}")),
         }
     }
     let verdict = if !anomalies.is_empty() {
         Verdict::invalid("replicas", "replicas differ", anomalies)
     } else if !unknown.is_empty() {
         Verdict::unknown("replicas", unknown.join("; "))
-    } else if compared.is_empty() {
-        Verdict::unknown("replicas", results.join("; "))
     } else {
         Verdict::valid("replicas", results.join("; "))
     };
@@ -103,7 +97,6 @@ async fn digests(api: &Api, equal: &Mutex<BTreeSet<u64>>) -> Comparison {
     for (node, reply) in join_all(api.nodes().into_iter().map(ask)).await {
         match reply.status {
             200 => nodes.insert(node, digests_in(&reply.json())),
-            404 | 405 => return Comparison::Never("this binary has no digest".into()),
             status => return Comparison::NotYet(format!("node {node} answers {status}")),
         };
     }
@@ -161,7 +154,7 @@ fn equal_digests(nodes: &BTreeMap<u32, Digests>, equal: &mut BTreeSet<u64>) -> C
 
 async fn rows(api: &Api) -> Comparison {
     let nodes = api.nodes();
-    let Some(first) = nodes.first().copied() else { return Comparison::Never("no nodes".into()) };
+    let Some(first) = nodes.first().copied() else { return Comparison::NotYet("no nodes".into()) };
     let reply = api.send(first, Request::new(Method::GET, "/v1/namespaces")).await;
     let answer = reply.json();
     let Some(namespaces) = answer.get("namespaces").and_then(Json::as_array) else {
@@ -294,14 +287,6 @@ mod tests {
         };
         let found = difference("n", 2, &rows(&[("a", "1"), ("b", "2")]), &rows(&[("a", "9")]));
         assert_eq!(found.len(), 2);
-    }
-
-    #[test]
-    fn binary_without_digests_is_compared_by_keys() {
-        let never = Comparison::Never("this binary has no digest".into());
-        let verdict = verdict(never, Comparison::Equal(3));
-        assert_eq!(verdict.validity, Validity::Valid);
-        assert!(verdict.reason.contains("no digest"));
     }
 
     #[test]

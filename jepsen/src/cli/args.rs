@@ -46,7 +46,7 @@ pub(super) struct RunArgs {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: u32,
     /// Put the nodes into regions of at least three, and give the workload's namespaces a home in the first
-    #[arg(long, conflicts_with_all = ["attach", "older_binary", "availability"])]
+    #[arg(long, conflicts_with_all = ["attach", "availability"])]
     home: bool,
     /// URLs of the nodes of a running cluster to test instead, without faults
     #[arg(long, value_name = "URL,..", value_delimiter = ',')]
@@ -113,7 +113,7 @@ pub(super) struct RunArgs {
     http2: bool,
     /// Inject each variant of the nemesis `gray` alone, for --time-limit, and check that the healthy
     /// nodes go on serving
-    #[arg(long, conflicts_with_all = ["attach", "older_binary", "until_ok"])]
+    #[arg(long, conflicts_with_all = ["attach", "until_ok"])]
     availability: bool,
     /// Time that --availability adds to each of its bounds, for a busy machine
     #[arg(long, default_value = "1s", value_parser = parse_duration, requires = "availability")]

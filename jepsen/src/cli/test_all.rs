@@ -139,9 +139,10 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
 /// Returns the options of all runs, with ascending seeds.
 fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
     let workloads = if args.workloads.is_empty() {
-        let has_etcd = args.run.target().can_serve_etcd();
-        let all = workload::all().into_iter().filter(|it| has_etcd || it.etcd_layout().is_none());
-        let all = all.filter(|workload| !(args.run.is_attached() && workload.needs_binary()));
+        let all = workload::all().into_iter().filter(|workload| {
+            let needs_own_cluster = workload.needs_binary() || workload.etcd_layout().is_some();
+            !(needs_own_cluster && args.run.is_attached())
+        });
         let all = all.filter(|workload| !args.run.has_home() || fits_home(&**workload, args));
         all.map(|workload| workload.name().to_owned()).collect()
     } else {
@@ -154,14 +155,7 @@ fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
     let runs = pairs.zip(0..).map(|((workload, nemesis), offset)| {
         with_all_cases(args.run.options(workload, &nemesis, first.wrapping_add(offset)))
     });
-    let mut runs: Vec<_> = runs.collect();
-    if args.workloads.is_empty() && args.run.has_older_binary() {
-        for refused in workload::all().iter().filter(|it| it.needs_finalized_upgrade()) {
-            print::complain(format!("{} is not run: it needs a finalized upgrade", refused.name()));
-            runs.retain(|run| run.workload != refused.name());
-        }
-    }
-    runs
+    runs.collect()
 }
 
 /// Returns whether a workload can run with `--home`. The user of a secure run may create no home.
@@ -313,14 +307,6 @@ mod tests {
                 assert_eq!(count, 1, "{} under {}", workload.name(), kind.name);
             }
         }
-    }
-
-    #[test]
-    fn older_release_gets_no_workload_that_it_refuses() {
-        let words = ["test-all", "--older-binary", "/nonexistent/tetrarch"];
-        let runs = planned_runs(&Command::try_parse_from(words).unwrap().args);
-        let has = |name: &str| runs.iter().any(|run| run.workload == name);
-        assert!(has("bank-spread") && !has("bank-watch"));
     }
 
     #[test]

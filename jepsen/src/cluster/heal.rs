@@ -207,8 +207,6 @@ impl Cluster {
         // eventual namespaces.
         self.until(&url, |view| view.moves_left == 0 && is_now(view, &["replaced", "removed"]))
             .await;
-        // Until an upgrade is finalized, the order to drop them counts only for a node that is empty.
-        drop(self.status_client.change(&url, "replace", &body).await);
         while self.status_client.ready(&url).await.is_err() {
             sleep(POLL_INTERVAL).await;
         }

@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Returns whether nodes may run an older release.
-    pub async fn has_older_release(&self) -> bool {
+    async fn has_older_release(&self) -> bool {
         let Some((_, node)) = self.test_nodes().into_iter().next() else { return false };
         node.lock().await.node_command.older_binary.is_some()
     }

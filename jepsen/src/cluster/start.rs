@@ -50,10 +50,9 @@ pub(super) async fn bootstrap(options: ClusterOptions) -> Result<Cluster, Cluste
         let nodes = options.nodes;
         return Err(ClusterError::Broken(format!("{nodes} nodes: give 1 to {NODES_MAX}")));
     }
-    let hides_sources = options.secure || options.older_binary.is_some();
-    if options.backend == Backend::Proxy && hides_sources && !proxy::has_own_addresses() {
+    if options.backend == Backend::Proxy && options.secure && !proxy::has_own_addresses() {
         return Err(ClusterError::Unavailable(
-            "--secure and --older-binary need a loopback address for each node. On macOS, run: \
+            "--secure needs a loopback address for each node. On macOS, run: \
              for n in $(seq 120); do sudo ifconfig lo0 alias 127.0.1.$n; done"
                 .to_owned(),
         ));

@@ -57,8 +57,7 @@ impl Fault for Clock {
             results.push((*node, cluster.set_clock(*node, fault(kind, rng)).await));
         }
         self.wrong = results.iter().filter(|(_, r)| r.is_ok()).map(|(node, _)| *node).collect();
-        let older = ("older-release", cluster.has_older_release().await.into());
-        self.value = map([("kind", keyword(kind)), ("nodes", nodes(&self.wrong)), older]);
+        self.value = map([("kind", keyword(kind)), ("nodes", nodes(&self.wrong))]);
         if self.wrong.is_empty() {
             return FaultEffect::of_nodes(results);
         }

@@ -32,13 +32,12 @@ pub(super) async fn final_state(options: &TestOptions, voters: &Voters, api: &Ap
         Target::Start { .. } => {
             // Replicas can be compared when none moves any more.
             let voters = voters.compare(api).await;
-            (vec![replicas::compare(api).await, voters], Scope::Cluster)
+            let replicas = replicas::compare(api).await;
+            let verification = verification::check(api, options.recovery).await;
+            (vec![replicas, voters, verification], Scope::Cluster)
         }
         Target::Attach(_) => (Vec::new(), Scope::Run),
     };
-    if options.target.can_verify() {
-        verdicts.push(verification::check(api, options.recovery).await);
-    }
     // This comes last, since its writes could replace a row in which replicas differ.
     verdicts.push(liveness::check(api, scope, options.recovery).await);
     verdicts

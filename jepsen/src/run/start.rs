@@ -34,11 +34,8 @@ pub(super) fn check_usage(
     if attached && !plan.is_empty() {
         return Err("faults cannot be injected into an attached cluster: use -n none".into());
     }
-    if attached && workload.needs_binary() {
+    if attached && (workload.needs_binary() || workload.etcd_layout().is_some()) {
         return Err(format!("{name} cannot use --attach"));
-    }
-    if workload.etcd_layout().is_some() && !options.target.can_serve_etcd() {
-        return Err(format!("{name} cannot use --attach, or an --older-binary before 0.3.0"));
     }
     if options.home {
         check_home(&options.target, workload)?;

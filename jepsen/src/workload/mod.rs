@@ -97,11 +97,6 @@ pub trait Workload: Send + Sync {
         &[]
     }
 
-    /// Returns whether a cluster refuses its requests until the upgrade from the last release is finalized.
-    fn needs_finalized_upgrade(&self) -> bool {
-        false
-    }
-
     /// Returns whether it runs commands of the server's binary, which a run with `--attach` lacks.
     fn needs_binary(&self) -> bool {
         false

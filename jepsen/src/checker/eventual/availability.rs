@@ -7,8 +7,7 @@
 //! stopped or paused then or just before, it had been asked to leave the cluster, another fault
 //! affected all nodes, or the request itself was invalid. A node may also refuse the removal of a key that it is
 //! receiving by a state sync, during a fault or just after it, if the workload marks that with `in-state-sync`.
-//! A wrong clock excuses only the refusal
-//! of a write, and only in a run with an older release. The verdict is `unknown`
+//! A wrong clock excuses nothing. The verdict is `unknown`
 //! if no operation was answered, or none during the partitions. Latencies during link faults, and
 //! of nodes without a majority, are reported beside those before (`cut_off`), but not checked:
 //! other programs use the machine too.
@@ -36,11 +35,6 @@ const AFTERMATH: u64 = 10_000_000_000;
 const LEAD: u64 = 5_000_000_000;
 /// The time that a removal or a replacement is assumed to have taken if the history does not record it.
 const LEAD_OF_LEAVING: u64 = 30_000_000_000;
-/// How long a node of release 0.3.0 or earlier may refuse writes after its clock was wrong, because it
-/// compares clocks periodically.
-const AFTERMATH_OF_CLOCKS: u64 = 45_000_000_000;
-/// The error code of such a node that refuses writes because its clock is ahead.
-const CLOCK_LEADS: &str = "unavailable";
 /// Error codes of requests that every node must refuse.
 const EARNED: &[&str] = &["too_many_siblings"];
 
@@ -131,6 +125,9 @@ fn field<'a>(window: &'a Window, name: &str) -> Option<&'a Value> {
 
 /// Returns whether a fault, other than of links, excuses that this operation was not answered.
 fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
+    if window.name == "clock" {
+        return false;
+    }
     let node = operation.complete.and_then(|event| event.node).map(i64::from);
     let since = window.begin.saturating_sub(LEAD);
     let assumed =
@@ -139,19 +136,10 @@ fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     if let Some(leaving) = leaving(window) {
         return node.is_none_or(|node| node == leaving) && ended(operation) >= named_since;
     }
-    let is_clock = window.name == "clock";
-    let after = if is_clock { AFTERMATH_OF_CLOCKS } else { AFTERMATH };
     let named = nodes(field(window, "nodes").unwrap_or(&window.value));
     let since = if node.is_some_and(|node| named.contains(&node)) { named_since } else { since };
     let touches =
-        operation.invoke.time <= window.end.saturating_add(after) && ended(operation) >= since;
-    if is_clock {
-        let failure = operation.complete.filter(|event| event.kind == Kind::Fail);
-        let leads = failure.and_then(|event| event.error.as_deref()) == Some(CLOCK_LEADS);
-        // The histories of those releases lack the field.
-        let may_refuse = field(window, "older-release") != Some(&false.into());
-        return may_refuse && touches && leads && operation.invoke.f != "read";
-    }
+        operation.invoke.time <= window.end.saturating_add(AFTERMATH) && ended(operation) >= since;
     let spares = OWN.contains(&window.name.as_str())
         && node.is_some_and(|node| !named.is_empty() && !named.contains(&node));
     touches && !spares
@@ -300,22 +288,10 @@ mod tests {
     }
 
     #[test]
-    fn wrong_clock_excuses_only_refused_writes() {
-        assert_eq!(verdict("clock", Kind::Fail, "unavailable").validity, Validity::Valid);
+    fn wrong_clock_excuses_nothing() {
+        assert_eq!(verdict("clock", Kind::Fail, "unavailable").validity, Validity::Invalid);
         assert_eq!(verdict("clock", Kind::Fail, "overloaded").validity, Validity::Invalid);
         assert_eq!(verdict("clock", Kind::Info, "timeout").validity, Validity::Invalid);
-    }
-
-    #[test]
-    fn wrong_clock_excuses_only_an_older_release() {
-        for (is_older, found) in [(true, Validity::Valid), (false, Validity::Invalid)] {
-            let mut script = Script::default();
-            script.operation("read", 1, Kind::Ok, 1);
-            fault(&mut script, "start-clock").value =
-                Value::Map(vec![(Value::Keyword("older-release".into()), is_older.into())]);
-            script.operation("write", 1, Kind::Fail, 1).error = Some(CLOCK_LEADS.into());
-            assert_eq!(Availability.check(&script.history(), Budget::default()).validity, found);
-        }
     }
 
     #[test]

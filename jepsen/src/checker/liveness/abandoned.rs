@@ -21,7 +21,7 @@ impl Check<'_> {
     ) -> Result<Vec<Namespace>, Stuck> {
         if self.scope == Scope::Cluster {
             self.find_intents(stuck).await?;
-            for lease in self.list_if_known("/v1", "leases").await?.into_iter().filter(is_short) {
+            for lease in self.list_under("/v1", "leases").await?.into_iter().filter(is_short) {
                 stuck.push(Stuck { kind: "stuck-lease", words: format!("a lease lives: {lease}") });
             }
         }
@@ -48,7 +48,7 @@ impl Check<'_> {
                     let words = format!("node {node} has {count} intents of transactions");
                     stuck.push(Stuck { kind: "stuck-transaction", words });
                 }
-                None => self.unlisted.lock().extend(["intents"]),
+                None => return Err(Stuck::unreadable("/metrics", &reply)),
             }
         }
         Ok(())
@@ -62,7 +62,7 @@ impl Check<'_> {
         let name = text(&settings, "/name");
         let is_eventual = text(&settings, "/mode") == "eventual";
         if !is_eventual && !is_etcd(&settings) {
-            for lock in self.list_if_known(&format!("/v1/ns/{name}"), "locks").await? {
+            for lock in self.list_under(&format!("/v1/ns/{name}"), "locks").await? {
                 // A listed lock without a holder has waiters, of which one should hold it.
                 let lease = text(&lock, "/holder/lease");
                 if lease.is_empty() || self.must_end(lease).await? {
@@ -95,17 +95,10 @@ impl Check<'_> {
         }
     }
 
-    /// Returns a list that releases before 0.3.0 lack; it is empty if a node has no such route.
-    async fn list_if_known(&self, parent: &str, what: &'static str) -> Result<Vec<Json>, Stuck> {
+    /// Returns the list `what` below a path.
+    async fn list_under(&self, parent: &str, what: &str) -> Result<Vec<Json>, Stuck> {
         let path = format!("{parent}/{what}?limit={PAGE}");
-        match self.list(&path, what).await {
-            Ok(items) => Ok(items),
-            Err(reply) if [404, 405].contains(&reply.status) => {
-                self.unlisted.lock().insert(what);
-                Ok(Vec::new())
-            }
-            Err(reply) => Err(Stuck::unreadable(&path, &reply)),
-        }
+        self.list(&path, what).await.map_err(|reply| Stuck::unreadable(&path, &reply))
     }
 }
 

@@ -45,18 +45,13 @@ async fn each_stuck_item_is_invalid() {
         ("unwritable-key", ("PATCH /v1/ns/a-run/key?key64=_w ", 503, "")),
         ("unreadable", (SECOND_PAGE, 503, "")),
         ("unreadable", (LOCKS, 503, "")),
+        ("unreadable", (LOCKS, 404, "")),
         ("unreadable", ("GET /metrics", 503, "")),
+        ("unreadable", ("GET /metrics", 200, "")),
     ] {
         let verdict = verdict(Scope::Cluster, &[route]).await;
         assert_eq!((verdict.validity, verdict.reason), (Validity::Invalid, format!("1 × {kind}")));
     }
-}
-
-#[tokio::test]
-async fn verdict_names_what_an_older_release_does_not_list() {
-    let older = [("GET /metrics", 200, ""), ("GET /v1/leases?", 405, ""), (LOCKS, 404, "")];
-    let verdict = verdict(Scope::Cluster, &older).await;
-    assert!(verdict.reason.ends_with("lists intents, leases, locks"), "{verdict:?}");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! macOS has only 127.0.0.1. There the proxy reads the source from the `User-Agent` of the connection's first request,
-//! which needs plain HTTP and nodes that send one.
+//! which needs plain HTTP.
 //!
 //! Promises: what a stalled link holds back is delivered, in order, when it opens, as TCP would
 //! retransmit it; a connection is established only when both directions are open. It does not

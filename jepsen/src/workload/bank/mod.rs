@@ -117,7 +117,7 @@ impl Bank {
     async fn read(&self, api: &Api, node: u32, client: ClientId, keys: &Keys) -> Completion {
         match client.thread % 4 {
             0 if self.is_spread => scans::snapshot(api, node, keys).await,
-            // The default scans of an older release show parts of transactions across groups.
+            // The default scans of 0.6.0 show parts of transactions across groups.
             1 if !(self.is_spread && api.has_older_release) => {
                 let number = self.default_scans.fetch_add(1, Ordering::Relaxed);
                 let is_export = self.is_spread && number.is_multiple_of(EXPORT_EVERY);
@@ -158,10 +158,6 @@ impl Workload for Bank {
             (false, true) => &[FastPath::ForwardBatchLocked],
             (false, false) => &[],
         }
-    }
-
-    fn needs_finalized_upgrade(&self) -> bool {
-        self.mirrors.is_some()
     }
 
     fn crosses_groups(&self) -> bool {

@@ -22,7 +22,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -37,7 +36,7 @@ use crate::checker::anomalies::{at, int, number, text};
 use crate::checker::eventual::{Agreement, Availability, FateChecker};
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
-use crate::workload::test_namespace::{PAUSE, foreign};
+use crate::workload::test_namespace::foreign;
 use crate::workload::{ClientId, Task, Workload, requests};
 
 const TYPE: &str = "lww";
@@ -50,8 +49,6 @@ const HOT: i64 = 4;
 const ZIPF: f64 = 0.99;
 /// One key in so many is written without the context of the read.
 const BLIND: i64 = 6;
-/// A node of release 0.3.0 or earlier refuses writes for less than this after its clock is corrected.
-const TAKES_WITHIN: Duration = Duration::from_secs(60);
 /// The number of lost writes that are restored.
 const RESTORED: i64 = 3;
 
@@ -204,7 +201,7 @@ impl Loss {
         extra.extend(vector_extra("heard-before", &reply));
         let sent = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         extra.insert("sent-us".into(), int(sent));
-        let reply = self.send(api, node, request).await;
+        let reply = api.send(node, request).await;
         let mut completion = eventual_requests::written(&reply, Value::keyed(key, value));
         if let Some(receipt) = completion.extra.get("receipt").and_then(Value::as_text) {
             self.receipts.lock().entry(key).or_default().push(receipt.to_owned());
@@ -212,18 +209,6 @@ impl Loss {
         completion.extra.extend(vector_extra("heard", &reply));
         completion.extra.extend(extra);
         completion
-    }
-
-    /// Sends a write; after the faults it is repeated until it is accepted, within a time limit.
-    async fn send(&self, api: &Api, node: u32, request: Request) -> Reply {
-        loop {
-            let reply = api.send(node, request.clone()).await;
-            let waits = self.spaces.since_over().is_some_and(|since| since < TAKES_WITHIN);
-            if !waits || reply.error.as_deref() != Some("unavailable") {
-                return reply;
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
     }
 
     async fn read(&self, api: &Api, node: u32, space: &str, key: i64) -> Completion {
@@ -295,7 +280,7 @@ impl Loss {
         };
         let receipt = eventual_requests::escaped(&receipt);
         let path = format!("/v1/ns/{space}/conflicts/{receipt}/restore?key=k{key}");
-        let reply = self.send(api, node, Request::new(Method::POST, path)).await;
+        let reply = api.send(node, Request::new(Method::POST, path)).await;
         if reply.outcome != Outcome::Applied {
             return reply.completion();
         }

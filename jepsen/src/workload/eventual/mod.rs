@@ -17,7 +17,6 @@ pub mod loss;
 pub mod resurrection;
 
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -55,11 +54,6 @@ impl Spaces {
     /// have had the same time.
     pub(crate) fn over(&self) -> Instant {
         *self.over.get_or_init(Instant::now)
-    }
-
-    /// Returns the time since all faults were over, if they are.
-    pub(crate) fn since_over(&self) -> Option<Duration> {
-        self.over.get().map(Instant::elapsed)
     }
 
     /// Returns the name of the namespace of a type.

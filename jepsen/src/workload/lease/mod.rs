@@ -41,7 +41,7 @@ const WATCHED: u64 = 12;
 /// The number of abandoned leases that are read repeatedly.
 const OLD_LEASES: usize = 400;
 /// The time limit for abandoned leases to end after the faults: they end late by the time for which
-/// their group had no leader, and in release 0.2.0 by a whole time to live for each new leader.
+/// their group had no leader.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
 /// The lease of a thread, and what the thread has done with it.

@@ -121,10 +121,6 @@ impl Workload for Restore {
         "restore"
     }
 
-    fn needs_finalized_upgrade(&self) -> bool {
-        true
-    }
-
     fn needs_binary(&self) -> bool {
         true
     }

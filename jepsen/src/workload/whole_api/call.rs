@@ -40,9 +40,6 @@ pub(super) struct Space {
     pub(super) value_bytes: usize,
     pub(super) quota: Option<usize>,
     pub(super) has_history: bool,
-    /// Whether the cluster has what release 0.2.0 lacks: leases with owners, idempotency keys of
-    /// users, a time to live of a year, and a limit on the result of a transaction.
-    pub(super) is_current: bool,
 }
 
 /// The sender of a request; [`super::users`] has the rights.

@@ -50,6 +50,8 @@ const NEEDED: &[(&str, &str)] = &[
     ("release", "token, lease, lock_not_held"),
     ("repeat", "put, delete, patch, txn, batch, grant, acquire, release, refusal"),
     ("refusal", "key_too_long"),
+    ("txn", "result_too_large"),
+    ("write", "ttl of a year"),
 ];
 
 /// The further cases of a secure cluster.
@@ -58,13 +60,9 @@ const NEEDED_WITH_USERS: &[(&str, &str)] = &[
     ("forbidden", "Reader, Writer, Clerk, get, put, patch, txn, scan, acquire"),
     ("batch", "forbidden"),
     ("refusal", "unauthenticated"),
+    ("lease of another user", "allowed, forbidden"),
+    ("repeat", "key of another user"),
 ];
-
-/// The further cases of a cluster that is newer than release 0.2.0, without and with users.
-const NEEDED_IF_CURRENT: &[(&str, &str)] =
-    &[("txn", "result_too_large"), ("write", "ttl of a year")];
-const NEEDED_IF_BOTH: &[(&str, &str)] =
-    &[("lease of another user", "allowed, forbidden"), ("repeat", "key of another user")];
 
 #[derive(Default)]
 struct Counts(BTreeMap<String, u64>);
@@ -73,14 +71,8 @@ struct Counts(BTreeMap<String, u64>);
 pub(super) fn count(history: &History, has_users: bool) -> BTreeMap<String, u64> {
     let mut counts = Counts::default();
     let calls = call::recorded(history).unwrap_or_default();
-    let is_current = calls.iter().any(|recorded| recorded.call.space.is_current);
-    let lists = [
-        (true, NEEDED),
-        (has_users, NEEDED_WITH_USERS),
-        (is_current, NEEDED_IF_CURRENT),
-        (is_current && has_users, NEEDED_IF_BOTH),
-    ];
-    for (subject, details) in lists.into_iter().filter(|list| list.0).flat_map(|list| list.1) {
+    let with_users = if has_users { NEEDED_WITH_USERS } else { &[] };
+    for (subject, details) in NEEDED.iter().chain(with_users) {
         counts.need(subject, details.split(", "));
     }
     counts.need("txn if", COMPARISONS.into_iter().chain(NUMBERS));

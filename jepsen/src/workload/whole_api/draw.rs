@@ -95,8 +95,6 @@ pub(super) struct Draw<'a> {
     pub(super) hints: &'a Hints,
     /// A number that no other operation has.
     pub(super) number: u64,
-    /// Whether some nodes run an older release.
-    pub(super) has_older_release: bool,
     /// The number of malformed requests so far; they are sent in turn.
     pub(super) malformed: &'a mut usize,
 }
@@ -139,7 +137,7 @@ impl Draw<'_> {
     fn ttl(&mut self) -> u64 {
         match self.rng.u32(..6) {
             0..3 => SHORT_TTL,
-            3 if self.space.is_current => YEAR_TTL,
+            3 => YEAR_TTL,
             _ => LONG_TTL,
         }
     }
@@ -159,9 +157,7 @@ impl Draw<'_> {
                 };
                 Op::Write(write, returns)
             }
-            50 if self.space.is_current && self.space.value_bytes > LARGE_BYTES => {
-                self.large_result()
-            }
+            50 if self.space.value_bytes > LARGE_BYTES => self.large_result(),
             50..70 => Op::Txn(self.txn()),
             70..76 => self.batch(),
             76 => Op::DeletePrefix(self.one_of(&[FOLDER, FOLDER, "{t}"])),
@@ -213,8 +209,7 @@ impl Draw<'_> {
     fn get(&mut self) -> Get {
         let (key, form) = (self.key(), self.rng.u32(..5));
         let condition = match self.rng.u32(..12) {
-            // Releases up to 0.5.0 answer a future date with 304.
-            0 => Condition::ModifiedSince { is_future: self.rng.bool() && !self.has_older_release },
+            0 => Condition::ModifiedSince { is_future: self.rng.bool() },
             1 => Condition::UnmodifiedSince { is_future: self.rng.bool() },
             _ => self.condition(&key, 2),
         };

@@ -64,8 +64,7 @@ pub(super) fn request(name: &str, space: &Space) -> Request {
     let txn = |gets: Vec<String>| {
         let gets = gets.into_iter().map(|key| json!({ "get": key }));
         let then: Vec<Json> = gets.chain([json!({ "put": KEYS[0], "value": "refused" })]).collect();
-        under(Method::POST, if space.is_current { "txn?single_group=1" } else { "txn" })
-            .body(json!({ "then": then }).to_string())
+        under(Method::POST, "txn?single_group=1").body(json!({ "then": then }).to_string())
     };
     match name {
         "unknown parameter" => put("?colour=red"),

@@ -37,7 +37,6 @@ use crate::pacing::Readers;
 use crate::workload::{ClientId, Task, Workload};
 use call::{
     Answer, Call, Change, Condition, Expiry, Idempotency, KEYS, Op, Returns, Space, User, Write,
-    YEAR_TTL,
 };
 use draw::{Draw, Hints};
 use send::{Sender, Sent};
@@ -89,8 +88,6 @@ struct State {
     calls: u64,
     /// The end of the names of this run.
     run: String,
-    is_current: bool,
-    has_older_release: bool,
     /// The number of groups with keys before the first fault.
     founding_groups: u64,
     /// The number of malformed requests so far.
@@ -123,20 +120,6 @@ fn takes_key(op: &Op) -> bool {
         }
         op => !op.is_read(),
     }
-}
-
-/// Returns whether all nodes are newer than release 0.2.0, and the upgrade from it is finalized.
-async fn is_current(api: &Api) -> Result<bool, ApiError> {
-    let mut is_current = true;
-    for node in api.nodes() {
-        let get =
-            |path| repeat_until_ok(api, path, move |_| (node, Request::new(Method::GET, path)));
-        let (limits, cluster) = (get("/v1/limits").await?.json(), get("/v1/cluster").await?.json());
-        is_current &= limits.pointer("/limits/lease_ttl/value").and_then(Json::as_u64)
-            >= Some(YEAR_TTL)
-            && cluster.pointer("/upgrade/format").and_then(Json::as_u64).is_none_or(|it| it >= 3);
-    }
-    Ok(is_current)
 }
 
 /// Returns the number of groups with keys.
@@ -174,7 +157,7 @@ impl Namespace {
             Change::Put { value: "other".into(), content_type: None, expiry: Expiry::Never };
         let write = Write { key: KEYS[0].into(), change, condition: Condition::None };
         let op = Op::Write(write, Returns::Nothing);
-        if has_users && self.space.is_current && rng.bool() && self.shared.insert(key.clone()) {
+        if has_users && rng.bool() && self.shared.insert(key.clone()) {
             return Some(Call { user: User::Writer, op, ..first });
         }
         Some(Call { idempotency: Idempotency::Mismatch(key), op, ..first })
@@ -226,7 +209,6 @@ impl State {
             value_bytes: if number.is_multiple_of(3) { 1 << 20 } else { 200 },
             quota: (number % 3 == 1).then_some(240),
             has_history: !number.is_multiple_of(5),
-            is_current: self.is_current,
         };
         administration(space, Op::Create)
     }
@@ -260,8 +242,7 @@ impl State {
         let reused = reuses_key.then(|| namespace.reuse_key(rng, has_users)).flatten();
         let call = reused.unwrap_or_else(|| {
             let Namespace { space, hints, last, left, .. } = &mut *namespace;
-            let (has_older_release, malformed) = (self.has_older_release, &mut self.malformed);
-            let mut draw = Draw { rng, space, hints, number, has_older_release, malformed };
+            let mut draw = Draw { rng, space, hints, number, malformed: &mut self.malformed };
             let op = if only_reads {
                 draw.read()
             } else if *left == 1 && number.is_multiple_of(2) {
@@ -326,11 +307,9 @@ impl Workload for WholeApi {
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         let tokens = users::create(api).await?;
         self.tokens.get_or_init(|| tokens);
-        let (run, is_current) = (api.unique_name(""), is_current(api).await?);
+        let run = api.unique_name("");
         let founding_groups = data_groups(api).await?;
-        let has_older_release = api.has_older_release;
-        *self.state.lock() =
-            State { run, is_current, has_older_release, founding_groups, ..State::default() };
+        *self.state.lock() = State { run, founding_groups, ..State::default() };
         let mut why = String::new();
         for node in api.nodes().into_iter().cycle().take(TRIES.try_into().unwrap_or(usize::MAX)) {
             if self.state.lock().fresh.len() >= ACTIVE + SPARE {

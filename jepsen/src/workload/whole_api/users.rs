@@ -59,7 +59,7 @@ pub(super) fn draw(call: &Call, rng: &mut fastrand::Rng) -> User {
     let uses_lease =
         matches!(op, Op::Renew(_) | Op::Revoke(_) | Op::Write(..) | Op::Acquire { .. });
     let others: &[User] = match op {
-        _ if uses_lease && op.lease().is_some() && call.space.is_current => {
+        _ if uses_lease && op.lease().is_some() => {
             &[User::Reader, User::Writer, User::Writer, User::Clerk, User::Clerk]
         }
         Op::Batch(lines)

@@ -40,7 +40,6 @@ impl Run {
             value_bytes: 200,
             quota: Some(100),
             has_history: true,
-            is_current: true,
         };
         Call { space, user: User::Owner, idempotency: Idempotency::None, op }
     }
