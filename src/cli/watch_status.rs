@@ -1,7 +1,5 @@
 //! What both forms of `tetrarch kv watch` do in an outage: they read a token file again, and report on standard error.
 
-use std::convert::Infallible;
-
 use super::connection::print_warning;
 use super::{CommandError, ConnectionArgs, print};
 use tetrarch_client::{Client, WatchStatus};
@@ -21,7 +19,7 @@ pub(super) fn watch_client(connection: &ConnectionArgs, env: &Env) -> Result<Cli
 }
 
 /// Prints when a watch is out of date and why, and when it is current again. It never returns.
-pub(super) async fn report_outages(mut status: WatchStatus, as_json: bool) -> Infallible {
+pub(super) async fn report_outages(mut status: WatchStatus, as_json: bool) -> ! {
     let mut has_warned = false;
     while status.changed().await {
         if let Some(error) = status.error() {

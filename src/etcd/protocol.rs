@@ -5,7 +5,6 @@
 
 pub(crate) mod compression;
 
-use std::convert::Infallible;
 use std::marker::PhantomData;
 
 use axum::body::Body;
@@ -109,7 +108,7 @@ impl Protocol {
         let mut frame = Vec::new();
         frames::write(message, &mut frame);
         let frames = [Frame::data(charged(frame, memory)), Frame::trailers(Status::success())];
-        self.with_body(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))))
+        self.with_body(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, !>)))))
     }
 
     /// Returns the response of a call that has failed.
@@ -196,7 +195,7 @@ impl Protocol {
                 yield frame;
             }
         };
-        self.with_body(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
+        self.with_body(Body::new(StreamBody::new(frames.map(Ok::<_, !>))))
     }
 
     /// Waits for the memory to encode long messages of a stream. A revision is sent whole, however long it is, so one

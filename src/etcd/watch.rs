@@ -9,7 +9,6 @@
 mod outbox;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::response::Response;
@@ -124,7 +123,7 @@ impl WatchStream {
         mut self,
         requests: Incoming<WatchRequest>,
         progress_every: Duration,
-    ) -> Result<Infallible, Failure> {
+    ) -> Result<!, Failure> {
         let mut requests = Some(requests);
         let mut ticks = interval_at(Instant::now() + progress_every, progress_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

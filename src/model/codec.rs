@@ -13,8 +13,6 @@
 
 mod budget;
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -130,7 +128,7 @@ pub fn decode_as<H: DeserializeOwned>(
 }
 
 /// Why postcard cannot decode a slice.
-pub(crate) type PostcardError = DeserializerError<UnexpectedEnd, Infallible>;
+pub(crate) type PostcardError = DeserializerError<UnexpectedEnd, !>;
 
 /// Returns the error for a record that postcard cannot decode.
 fn malformed(what: &'static str, error: &PostcardError) -> CodecError {

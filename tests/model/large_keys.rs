@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use bytes::Bytes;
 use tetrarch::model::eventual::{
@@ -32,15 +31,15 @@ struct Summarized {
 }
 
 impl CellReader for Summarized {
-    type Error = Infallible;
+    type Error = !;
 
     const SMALL_CELLS_MAX: usize = 0;
 
-    fn cell(&self, _: &[u8], field: &Field) -> Result<Option<Cell>, Infallible> {
+    fn cell(&self, _: &[u8], field: &Field) -> Result<Option<Cell>, !> {
         Ok(self.cells.get(field).cloned())
     }
 
-    fn cells_of(&self, _: &[u8]) -> Result<Vec<(Field, Cell)>, Infallible> {
+    fn cells_of(&self, _: &[u8]) -> Result<Vec<(Field, Cell)>, !> {
         Ok(self.cells.clone().into_iter().collect())
     }
 

@@ -48,11 +48,11 @@ impl Download {
         tokio::select! {
             biased;
             done = work => done,
-            never = self.read_ahead() => match never {},
+            never = self.read_ahead() => never,
         }
     }
 
-    async fn read_ahead(&mut self) -> std::convert::Infallible {
+    async fn read_ahead(&mut self) -> ! {
         loop {
             tokio::time::sleep(READ_AHEAD_EVERY).await;
             let until = (self.ahead_bytes + READ_AHEAD_BYTES).min(READ_AHEAD_BYTES_MAX);

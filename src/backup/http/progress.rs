@@ -3,7 +3,6 @@
 //! The progress of a response is seen as it arrives. That of a request is seen only until its bytes are in a
 //! buffer, so the wait for the response includes the time in which a slow line drains the buffers.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -38,12 +37,12 @@ fn time_to_drain(bytes: usize) -> Duration {
 
 impl Body for WatchedBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let length = self.rest.len().min(SEND_BYTES);
         if length == 0 {
             return Poll::Ready(None);

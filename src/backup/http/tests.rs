@@ -1,7 +1,6 @@
 //! Tests of the requests to object stores. All requests go to stores that the tests start.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -45,7 +44,7 @@ async fn download_ends_only_when_its_bytes_stop() {
     let download = async |pause: Duration| {
         let parts = stream::iter(0..50).then(move |_| async move {
             sleep(pause).await;
-            Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"x")))
+            Ok::<_, !>(Frame::data(Bytes::from_static(b"x")))
         });
         let send = async |_| Ok(hyper::Response::new(StreamBody::new(parts.boxed())));
         progress::exchange(request(Method::GET, &chunk_uri(), 0), send).await

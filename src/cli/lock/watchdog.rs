@@ -11,7 +11,6 @@
 //! `lock` or from its terminal reaches it. It ignores the signals that ask for an end. A watchdog that was killed is
 //! replaced at once. Relies on [`leftovers`](super::leftovers) to find the processes.
 
-use std::convert::Infallible;
 use std::io::{self, Read, Write};
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -90,7 +89,7 @@ impl Watchdog {
     }
 
     /// Passes each renewal on, and replaces a watchdog that has ended.
-    pub(super) async fn follow(&self, guard: &LockGuard, env: &Env) -> Infallible {
+    pub(super) async fn follow(&self, guard: &LockGuard, env: &Env) -> ! {
         let mut states = guard.states();
         let mut child_signals = self.child_signals.lock().await;
         loop {

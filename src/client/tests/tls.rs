@@ -1,7 +1,5 @@
 //! Tests of connections with TLS, against servers that note what they are asked.
 
-use std::convert::Infallible;
-
 use http_body_util::Full;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -89,7 +87,7 @@ async fn start(
                             .into(),
                         ),
                     };
-                    std::future::ready(Ok::<_, Infallible>(response.unwrap()))
+                    std::future::ready(Ok::<_, !>(response.unwrap()))
                 });
                 let stream = TokioIo::new(stream);
                 if is_http2 {

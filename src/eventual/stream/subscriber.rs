@@ -5,7 +5,6 @@
 //! here. A link with scheduled hours carries data only within them. Relies on its task being
 //! cancelled when the link is removed.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,7 +103,7 @@ impl Subscriber {
             self.opening().await;
             let began = self.sync.env.clock.now();
             let end = match self.subscribe_once(all).await {
-                Ok(never) => match never {},
+                Ok(never) => never,
                 Err(end) => end,
             };
             self.sync.ended(from);
@@ -171,7 +170,7 @@ impl Subscriber {
 
     /// Reads one stream until the link's scheduled hours end. That also interrupts a long backlog
     /// or a state sync, which continues the next time.
-    async fn subscribe_once(&self, all: bool) -> Result<Infallible, StreamEnd> {
+    async fn subscribe_once(&self, all: bool) -> Result<!, StreamEnd> {
         tokio::select! {
             biased;
             () = self.closing() => Err(StreamEnd::Shut),
@@ -179,7 +178,7 @@ impl Subscriber {
         }
     }
 
-    async fn follow(&self, all: bool) -> Result<Infallible, StreamEnd> {
+    async fn follow(&self, all: bool) -> Result<!, StreamEnd> {
         let shard = &self.sync.shard;
         let mut vectors = shard.vectors();
         let vector = (**vectors.borrow_and_update()).clone();

@@ -26,7 +26,6 @@ mod tests;
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -208,7 +207,7 @@ fn answer(
     lines: LineReader,
     tasks: &Tasks,
     user_permit: UserPermit,
-) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> + use<> {
+) -> impl futures_util::Stream<Item = Result<Bytes, !>> + use<> {
     let (remaining, results) = (CancellationToken::new(), Arc::clone(&run.results));
     let cancel_on_drop = remaining.clone().drop_guard();
     tasks.spawn("batch", async move {

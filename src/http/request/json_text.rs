@@ -6,7 +6,6 @@
 //!
 //! Promises: the bytes that are sent are those of `serde_json`.
 
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -174,12 +173,12 @@ impl Iterator for Pieces {
 
 impl hyper::body::Body for Pieces {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         Poll::Ready(self.next().map(|piece| Ok(Frame::data(piece))))
     }
 

@@ -2,7 +2,6 @@
 //! records messages.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -266,7 +265,7 @@ async fn serve_upgrade<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
             request.extensions_mut().insert(owner);
         }
         let peers = peers.clone();
-        async move { Ok::<_, Infallible>(peers.accept(request.map(axum::body::Body::new)).await) }
+        async move { Ok::<_, !>(peers.accept(request.map(axum::body::Body::new)).await) }
     });
     let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
     drop(connection.with_upgrades().await);

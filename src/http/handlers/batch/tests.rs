@@ -20,7 +20,7 @@ fn limits() -> ChunkLimits {
 }
 
 fn body(chunks: Vec<Vec<u8>>) -> Body {
-    Body::from_stream(futures_util::stream::iter(chunks.into_iter().map(Ok::<_, Infallible>)))
+    Body::from_stream(futures_util::stream::iter(chunks.into_iter().map(Ok::<_, !>)))
 }
 
 async fn send(api: &TestApi, body: Body, headers: &[(&str, &str)]) -> (u16, Vec<Value>) {
@@ -95,8 +95,7 @@ async fn overlong_line_ends_batch_after_earlier_lines() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_batch_executes_received_lines() {
-    let first =
-        futures_util::stream::iter([Ok::<_, Infallible>("{\"put\":\"a\",\"value\":\"1\"}\n")]);
+    let first = futures_util::stream::iter([Ok::<_, !>("{\"put\":\"a\",\"value\":\"1\"}\n")]);
     let never = first.chain(futures_util::stream::pending());
     let mut lines = LineReader::new(
         NamespaceMode::Linearizable,
@@ -113,8 +112,7 @@ async fn stalled_batch_executes_received_lines() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_stops_waits_for_no_further_lines() {
-    let first =
-        futures_util::stream::iter([Ok::<_, Infallible>("{\"put\":\"a\",\"value\":\"1\"}\n")]);
+    let first = futures_util::stream::iter([Ok::<_, !>("{\"put\":\"a\",\"value\":\"1\"}\n")]);
     let never = Body::from_stream(first.chain(futures_util::stream::pending()));
     let (tasks, day) = (Tasks::default(), Duration::from_secs(86_400));
     let mut lines = LineReader::new(NamespaceMode::Linearizable, never, day, &tasks, limits());
@@ -279,7 +277,7 @@ async fn unread_results_limit_stops_execution() {
     let (ended, end) = oneshot::channel();
     let body = async_stream::stream! {
         for n in 0..count {
-            yield Ok::<_, Infallible>(put(n));
+            yield Ok::<_, !>(put(n));
         }
         ended.send(()).unwrap();
     };
@@ -344,7 +342,7 @@ async fn a_line_is_answered_before_the_next_one_is_sent() {
     let (sender, mut lines) = tokio::sync::mpsc::channel::<String>(1);
     let body = async_stream::stream! {
         while let Some(line) = lines.recv().await {
-            yield Ok::<_, Infallible>(line);
+            yield Ok::<_, !>(line);
         }
     };
     let request = Request::post("/v1/ns/default/batch").body(Body::from_stream(body)).unwrap();

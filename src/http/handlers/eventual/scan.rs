@@ -4,8 +4,6 @@
 //! page shows what this node holds while it is read, so a key written between two pages may be in
 //! either.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -187,7 +185,7 @@ fn lines(
     scan: EventualScanRequest,
     item_form: ItemForm,
     permit: UserPermit,
-) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
+) -> impl futures_util::Stream<Item = Result<Bytes, !>> {
     async_stream::stream! {
         let (mut count, mut cursor) = (0u64, None::<String>);
         loop {

@@ -19,7 +19,6 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -249,7 +248,7 @@ fn lines(
     until: TokioInstant,
     max: u64,
     env: Env,
-) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
+) -> impl futures_util::Stream<Item = Result<Bytes, !>> {
     async_stream::stream! {
         let mut text = Vec::new();
         line(&mut text, &head);

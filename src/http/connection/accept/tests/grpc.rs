@@ -1,7 +1,5 @@
 //! Tests of the connection rules for gRPC.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Request, Response};
@@ -39,7 +37,7 @@ fn server() -> (MemoryServer, MemoryBudget, UnboundedReceiver<HeaderMap>) {
                 "/" => Body::empty(),
                 "/lock" | "/slow" => std::future::pending().await,
                 _ => {
-                    let data = Ok::<_, Infallible>(held.attach(vec![0; DATA_BYTES]));
+                    let data = Ok::<_, !>(held.attach(vec![0; DATA_BYTES]));
                     Body::from_stream(stream::iter([data]).chain(stream::pending()))
                 }
             })
