@@ -15,9 +15,7 @@ use tetrarch_http::HttpService;
 use tetrarch_http::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
 use tetrarch_http::request::access::is_token;
 use tetrarch_peer::ClusterSecret;
-use tetrarch_placement::{
-    AccessCommand, AccessState, Feature, RejectionCode, TokenEntry, TokenHash,
-};
+use tetrarch_placement::{AccessCommand, AccessState, TokenEntry, TokenHash};
 use tetrarch_runtime::{causes, read_secret, redacted_path};
 use tetrarch_service::{Context, ErrorKind, Outcome, token_hash};
 
@@ -102,13 +100,7 @@ pub(super) async fn keep(admin: Admin, api: HttpService, token: AdminToken) {
                 created_ms: clock.wall_ms(),
                 expires_ms: None,
             };
-            let command = match service
-                .catalog()
-                .is_some_and(|catalog| catalog.allows(Feature::CheckedRights))
-            {
-                true => AccessCommand::RequireFromReserve { hash, token },
-                false => AccessCommand::Require { hash, token },
-            };
+            let command = AccessCommand::RequireFromReserve { hash, token };
             if let Some(audited) = &mut audited {
                 audited.outcome = Outcome::Unknown;
             }
@@ -123,8 +115,8 @@ pub(super) async fn keep(admin: Admin, api: HttpService, token: AdminToken) {
             }
             match result.map_err(|error| error.kind) {
                 Ok(_) => tracing::info!(user = USER, "the cluster requires tokens"),
-                // Waiting does not help here, unlike for an upgrade that is not finalized.
-                Err(ErrorKind::Refused { code, reason }) if code != RejectionCode::NotFinalized => {
+                // Waiting does not help here.
+                Err(ErrorKind::Refused { code, reason }) => {
                     if last_refusal.replace(code) != Some(code) {
                         tracing::error!(
                             reason,

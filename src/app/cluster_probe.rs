@@ -4,8 +4,8 @@
 //! wait until each node in the setting `founding-probe` has answered that it has no cluster, or is absent from DNS.
 //! Then they look for backups (`backups`).
 //!
-//! Promises: a node that is still reading its files is not taken for one without a cluster. The requests need no token,
-//! and work with nodes of release 0.3.0 and later. A node in `founding-probe` has to answer only once, since one that
+//! Promises: a node that is still reading its files is not taken for one without a cluster. The requests need no token.
+//! A node in `founding-probe` has to answer only once, since one that
 //! cannot join may exit and restart meanwhile.
 
 mod backups;

@@ -3,7 +3,7 @@
 use super::error::AppError;
 use tetrarch_consensus::raft::rebuild;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_storage::{State, StorageError};
 
@@ -36,9 +36,7 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
 /// know the children of a later resharding.
 fn is_dispensable(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
     let is_later = group.0 < EVENTUAL_GROUP_BASE && catalog.hosted_group(group).is_none();
-    let has_other_replicas = catalog.allows(Feature::ReplicaRebuild)
-        && catalog.replicas > 1
-        && catalog.present_nodes().count() > 1;
+    let has_other_replicas = catalog.replicas > 1 && catalog.present_nodes().count() > 1;
     rebuild::is_possible(catalog, group, node)
         || catalog.retired(group).is_some()
         || catalog.is_dropped(group)

@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use super::limits::{OPEN_CHECK_EVERY, OPEN_REPORT_EVERY};
 use super::{AppError, Node};
 use tetrarch_config::Config;
+use tetrarch_consensus::membership::gate;
 use tetrarch_etcd::EtcdOptions;
 use tetrarch_http as http;
 use tetrarch_placement::EtcdUrls;
@@ -77,7 +78,7 @@ impl EtcdListeners {
         let derived = self.0.iter().map(|(name, bound, _)| (name.to_string(), url(bound)));
         let derived = derived.filter(|(name, _)| given.iter().all(|(known, _)| known != name));
         let urls: EtcdUrls = derived.chain(given.iter().cloned()).collect();
-        tasks.spawn("etcd urls", node.etcd.clone().announce_urls(urls));
+        gate::spawn_after(&node.groups, "etcd urls", node.etcd.clone().announce_urls(urls));
         if let Some(warning) = shared_ca_warning(config) {
             tracing::warn!("{warning}");
         }
@@ -88,7 +89,8 @@ impl EtcdListeners {
         let api = node.router.other_api().expect("the node is built");
         let serve = |(namespace, _, listener): (Arc<str>, _, _)| {
             if let Some(age) = config.etcd.compact_after {
-                tasks.spawn(
+                gate::spawn_after(
+                    &node.groups,
                     "etcd compaction",
                     node.etcd.clone().compact_by_age(Arc::clone(&namespace), age),
                 );

@@ -1,7 +1,6 @@
 //! Asks the members that the setting `join` names to add this node, with its zone and role.
 //!
-//! Promises: the request may be repeated after any failure or crash. A *reader* (a read replica, which must never vote)
-//! does not join a cluster that would make it a voter.
+//! Promises: the request may be repeated after any failure or crash.
 
 use futures_util::future::join_all;
 
@@ -10,14 +9,13 @@ use super::cluster_probe::cluster_at;
 use super::error::AppError;
 use super::security;
 use crate::app::limits::{ANNOUNCE_RETRY, JOIN_PROBE_MAX, JOIN_RETRIES};
-use tetrarch_admin::cluster::READER_WOULD_VOTE;
-use tetrarch_client::{Client, ClientError, ClientOptions, ConnectionOptions};
+use tetrarch_client::{Client, ClientOptions, ConnectionOptions};
 use tetrarch_config::Config;
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{ChangeReply, KnownNode, NewNode, NodeView, Outcome};
+use tetrarch_wire::{ChangeReply, KnownNode, NewNode, Outcome};
 
 /// The start of the progress text that a node shows after its request has failed.
 const RETRYING: &str = "it is trying again to join the cluster";
@@ -63,12 +61,7 @@ pub(super) async fn ask(
     progress.set(format!("it asks {endpoint} to add it to the cluster"));
     let mut failures = 0;
     let joined = loop {
-        let result = match would_vote_as_reader(&client, request).await {
-            Ok(true) => return Err(failed(READER_WOULD_VOTE.to_owned())),
-            Ok(false) => client.add_node(request).await,
-            Err(error) => Err(error),
-        };
-        let error = match result {
+        let error = match client.add_node(request).await {
             Ok(joined) => break joined,
             // Adding the same directory again changes nothing, so a retry also settles an unknown outcome.
             Err(error) if error.is_retryable() || error.outcome() == Outcome::Unknown => error,
@@ -124,34 +117,6 @@ fn without_nested_retry(error: &str) -> String {
     match error.split_once(RETRYING) {
         Some((before, _nested)) => format!("{before}the node that answered has not joined either"),
         None => error.to_owned(),
-    }
-}
-
-/// Returns whether a member of an older release, which ignores the role in the request, could give this
-/// reader votes. It does so while it has fewer voting nodes than replicas.
-async fn would_vote_as_reader(client: &Client, request: &NewNode) -> Result<bool, ClientError> {
-    if !request.reader {
-        return Ok(false);
-    }
-    let status = client.cluster_status().await?;
-    let mut releases = status.view.nodes.iter().filter_map(|node| node.version.as_deref());
-    if !releases.any(|release| release.starts_with("0.1.") || release.starts_with("0.2.")) {
-        return Ok(false);
-    }
-    let described = || status.placement.iter().flat_map(|placement| &placement.nodes);
-    let votes = |node: &&NodeView| {
-        let is_reader = described().any(|known| known.id == node.id && known.reader);
-        node.id != request.id && !is_reader && ["active", "joining"].contains(&&*node.state)
-    };
-    let voters = status.view.nodes.iter().filter(votes).count();
-    match client.cluster_settings().await {
-        Ok(settings) => Ok(u64::try_from(voters).is_ok_and(|voters| voters < settings.replicas)),
-        Err(error) if error.is_retryable() => Err(error),
-        // A node's certificate does not allow reading the settings.
-        Err(_refused) => {
-            let mut data_groups = status.view.groups.iter().filter(|group| group.id != 0);
-            Ok(data_groups.any(|group| group.voters.len() >= voters))
-        }
     }
 }
 

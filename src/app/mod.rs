@@ -1,8 +1,8 @@
 //! Builds the components of a node, connects them, and stops them in order.
 //!
 //! This module holds no logic of its own: `consensus::membership::bootstrap` decides what happens
-//! at a start, `consensus::membership::peer_verifier` which peers may connect, and
-//! `consensus::membership::local_replicas` which groups run here.
+//! at a start, `consensus::membership::peer_verifier` which peers may connect, `consensus::membership::gate` when
+//! the node serves, and `consensus::membership::local_replicas` which groups run here.
 //!
 //! Promises: nothing is acknowledged before the node was accepted by its peers. A stop flushes the
 //! state and the log, so that the next start is quick. After a violated invariant (a failed flush,
@@ -19,6 +19,7 @@ mod disk_quota;
 mod error;
 mod etcd;
 mod from_config;
+mod gated_handler;
 mod join;
 pub mod limits;
 mod machine;
@@ -45,13 +46,13 @@ use crate::app::limits::{STOP_ANSWERS_MAX, STOP_LEADER_TRANSFER_MAX, STOP_MAX, S
 use tetrarch_config::{Config, FaultInjectionSettings};
 use tetrarch_consensus::background::{self, BackgroundOptions};
 use tetrarch_consensus::membership::identity::IdentityError;
-use tetrarch_consensus::membership::local_replicas;
+use tetrarch_consensus::membership::{gate, local_replicas};
 use tetrarch_http as http;
 use tetrarch_jobs::mode_switch;
 use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_runtime::{Clock, Env, Tasks, boxed};
-use tetrarch_service::{Homes, usage};
+use tetrarch_service::{Homes, transactions, usage};
 use tetrarch_storage::engine::{SledSideStore, is_panic_tolerated};
 
 pub use administrator::AdminToken;
@@ -237,18 +238,18 @@ pub async fn hand_over(node: &Node) {
 ///
 /// When the node may not take part in the cluster, or no longer.
 pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
+    let groups = &node.groups;
+    let tasks = &groups.env().tasks;
     // Started before any peer answers: eventual namespaces are served with the catalog that is
     // stored here.
-    node.groups.env().tasks.spawn("shards", Arc::clone(&node.shards).run());
-    node.groups.env().tasks.spawn("streams", Arc::clone(&node.streams).run());
-    node.groups.env().tasks.spawn("timeline", Arc::clone(&node.recorder).run());
+    gate::spawn_after(groups, "shards", Arc::clone(&node.shards).run());
+    gate::spawn_after(groups, "streams", Arc::clone(&node.streams).run());
+    gate::spawn_after(groups, "timeline", Arc::clone(&node.recorder).run());
     // A node that starts in a cut-off region gets no further, and forwards the requests to its homes.
     let service = node.service.clone();
     let confirmation = async move { Homes(&service).confirm_access().await };
-    node.groups.env().tasks.spawn("first confirmation", confirmation);
+    gate::spawn_after(groups, "first confirmation", confirmation);
     let record = node.join_or_bootstrap(config).await?;
-    let groups = &node.groups;
-    let tasks = &groups.env().tasks;
     local_replicas::open_system(groups, &record).await?;
     // A node without replicas of data groups is ready from here on.
     tasks.progress().clear();
@@ -256,43 +257,50 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     let shards = Arc::clone(&node.shards);
     let options = BackgroundOptions {
         record,
-        founding_format: node.bootstrap.founding_format(),
         log_budget: config.log.checkpoint_after_bytes,
         verify_every: config.verify_every,
         catalog_stored: Box::new(move |epoch| shards.set_stored_epoch(epoch)),
     };
     background::spawn_all(groups, options);
-    tasks.spawn(
-        "usage",
-        usage::run(
-            Arc::clone(groups) as Arc<_>,
-            Arc::clone(&node.service.coordinator.shards),
-            node.usage(),
-        ),
-    );
-    tasks.spawn("mode switches", mode_switch::driver::run(node.jobs.clone()));
-    tasks
-        .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
-    tasks.spawn("etcd deletions", node.etcd.clone().finish_deletions());
-    tasks.spawn("history starts", node.jobs.clone().maintain_history_starts());
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks
         .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));
     tasks.spawn("peers", node.track_peers());
-    tasks.spawn("readiness", node.admin.clone().wait_until_ready());
-    tasks.spawn("activation", node.admin.clone().activate(limits::ACTIVATION_CHECK_EVERY));
-    if let Some(token) = &node.admin_token {
-        let keep = administrator::keep(node.admin.clone(), node.router.clone(), token.clone());
-        tasks.spawn("administrator", keep);
-    }
-    if let Some(backups) = &node.backups {
-        tasks.spawn("backups", backups.run(node, config)?);
-    }
+    spawn_serving_tasks(config, node)?;
     // A final rejection must end the node even while its address cannot be announced.
     tokio::select! {
         ended = node.bootstrap.wait_until_rejected(&*node.peers) => Ok(ended?),
         never = async { node.announce_address().await; std::future::pending().await } => never,
     }
+}
+
+/// Starts the background work of the layers above consensus, once the node has passed the gate.
+fn spawn_serving_tasks(config: &Config, node: &Node) -> Result<(), AppError> {
+    let groups = &node.groups;
+    let shards = Arc::clone(&node.service.coordinator.shards);
+    gate::spawn_after(
+        groups,
+        "usage",
+        usage::run(Arc::clone(groups) as Arc<_>, shards, node.usage()),
+    );
+    gate::spawn_after(groups, "mode switches", mode_switch::driver::run(node.jobs.clone()));
+    gate::spawn_after(groups, "transactions", transactions::resolver::run(node.service.clone()));
+    gate::spawn_after(groups, "etcd deletions", node.etcd.clone().finish_deletions());
+    gate::spawn_after(groups, "history starts", node.jobs.clone().maintain_history_starts());
+    gate::spawn_after(groups, "readiness", node.admin.clone().wait_until_ready());
+    gate::spawn_after(
+        groups,
+        "activation",
+        node.admin.clone().activate(limits::ACTIVATION_CHECK_EVERY),
+    );
+    if let Some(token) = &node.admin_token {
+        let keep = administrator::keep(node.admin.clone(), node.router.clone(), token.clone());
+        gate::spawn_after(groups, "administrator", keep);
+    }
+    if let Some(backups) = &node.backups {
+        gate::spawn_after(groups, "backups", backups.run(node, config)?);
+    }
+    Ok(())
 }
 
 /// Stops the node after a panic on any thread. The node cannot watch openraft's own tasks, and a

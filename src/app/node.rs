@@ -10,6 +10,7 @@ use super::error::AppError;
 use super::from_config::{
     about, http_options, plan, raft_timing, size_memory_budget, warn_of_other_settings,
 };
+use super::gated_handler::GatedHandler;
 use super::node_storage::{NodeStorage, close_files};
 use super::platform::Platform;
 use super::{join, machine, security};
@@ -19,6 +20,7 @@ use tetrarch_admin::timeline::Recorder;
 use tetrarch_config::{ClusterEntry, Config};
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_consensus::membership::bootstrap::{Bootstrap, BootstrapPlan};
+use tetrarch_consensus::membership::gate;
 use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::peer_verifier::{PeerVerifier, VerifierInputs};
 use tetrarch_consensus::membership::rollback_detector::RollbackDetector;
@@ -34,7 +36,7 @@ use tetrarch_jobs::Jobs;
 use tetrarch_model::GroupId;
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Dispatcher, PeerMetrics, PeerPool, Transport};
-use tetrarch_placement::Feature;
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
@@ -118,7 +120,7 @@ impl Node {
         let jobs = Jobs::new(service.clone());
         let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
-        peers.set_inbox(dispatcher(&consensus_rpc, &streams, &service, &admin, &jobs));
+        peers.set_inbox(dispatcher(&consensus_rpc, &groups, &streams, &service, &admin, &jobs));
         let etcd = EtcdStore::new(admin.clone());
         let (loader, options) = (Arc::new(etcd.clone()), http_options(config, security, env)?);
         Ok(Self {
@@ -242,21 +244,16 @@ impl Node {
     /// Records this node's present address in the catalog, if the address has changed.
     pub(super) async fn announce_address(&self) {
         let mut catalog = self.groups.catalog();
-        let identity = self.verifier.identity();
+        let node = self.groups.node();
         loop {
             let known = catalog
                 .borrow_and_update()
                 .as_ref()
-                .and_then(|c| c.nodes.get(&identity.node).map(|n| n.address.clone()));
+                .and_then(|c| c.nodes.get(&node).map(|n| n.address.clone()));
             match known {
                 Some(address) if address == self.address => return,
                 Some(_) => {
-                    let deadline = self.env.clock.now() + CATALOG_PROPOSE_MAX;
-                    let context = Context::new(deadline, "announce");
-                    let (node, address) = (identity.node, self.address.clone());
-                    let added = self.admin.add_node(node, address, identity.incarnation, context);
-                    if let Err(error) = added.await {
-                        tracing::info!(%error, "cannot announce the new address, retrying");
+                    if !self.try_to_announce_address().await {
                         // A leader that has joined since cannot reach this node before this node connects to it.
                         let known = self.verifier.other_members();
                         self.bootstrap.ask_for_members(&*self.peers, known).await;
@@ -270,6 +267,24 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Proposes this node's address; returns whether the catalog has taken it. Below the gate the other nodes know the
+    /// address only from the handshake.
+    async fn try_to_announce_address(&self) -> bool {
+        if !gate::is_passed(&self.groups) {
+            return false;
+        }
+        let identity = self.verifier.identity();
+        let context = Context::new(self.env.clock.now() + CATALOG_PROPOSE_MAX, "announce");
+        let address = self.address.clone();
+        let added =
+            self.admin.add_node(identity.node, address, identity.incarnation, context).await;
+        added
+            .inspect_err(
+                |error| tracing::info!(%error, "cannot announce the new address, retrying"),
+            )
+            .is_ok()
     }
 
     /// Stops the groups and the shards, and flushes the log and the state.
@@ -291,7 +306,9 @@ impl Node {
             return Ok(());
         }
         close_files(log, state, &self.env).await?;
-        self.recorder.close().await;
+        if gate::is_passed(&self.groups) {
+            self.recorder.close().await;
+        }
         Ok(())
     }
 }
@@ -305,7 +322,7 @@ fn verifier_inputs(
 ) -> Result<VerifierInputs, StorageError> {
     let start = FlushedBatch { process_id: env.rng.next(), lsn: node_storage.log.recovered_lsn() };
     let may_create =
-        node_storage.catalog.borrow().as_ref().is_some_and(|it| it.allows(Feature::Lineage));
+        node_storage.catalog.borrow().as_deref().is_some_and(Catalog::has_serving_format);
     Ok(VerifierInputs {
         log: node_storage.log.clone(),
         rollback_detector: Arc::clone(rollback_detector),
@@ -339,16 +356,20 @@ fn service(
 /// Returns the handler for all calls and streams of other nodes.
 fn dispatcher(
     consensus: &Arc<ConsensusRpcServer>,
+    groups: &Arc<Groups>,
     streams: &Arc<Streams>,
     service: &Service,
     admin: &Admin,
     jobs: &Jobs,
 ) -> Arc<Dispatcher> {
     let mut dispatcher = Dispatcher::new(Arc::clone(consensus) as _);
+    // Below the gate the service finds only the system group, whose reads `cluster finalize` needs.
     dispatcher.register(Arc::new(ServiceRpcServer::new(service.clone())));
-    dispatcher.register(Arc::new(EventualRpcServer::new(Arc::clone(streams))));
+    let eventual = EventualRpcServer::new(Arc::clone(streams));
+    dispatcher.register(Arc::new(GatedHandler { groups: Arc::clone(groups), handler: eventual }));
     dispatcher.register(Arc::new(admin.clone()));
-    dispatcher.register(Arc::new(jobs.clone()));
+    dispatcher
+        .register(Arc::new(GatedHandler { groups: Arc::clone(groups), handler: jobs.clone() }));
     Arc::new(dispatcher)
 }
 

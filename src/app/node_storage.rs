@@ -13,7 +13,7 @@ use tetrarch_consensus::membership::identity::Identity;
 use tetrarch_consensus::membership::own_cluster::{Standing, examine};
 use tetrarch_consensus::raft::state_machine::CatalogSender;
 use tetrarch_model::{self as model, GroupId};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{DirectoryLock, Env, causes};
@@ -82,8 +82,8 @@ impl NodeStorage {
         }));
         let stored = state.get(GroupId::SYSTEM.0, model::CATALOG_KEY)?.value;
         let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok()).map(Arc::new);
-        if catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::LogMarks)) {
-            log.allow_marks();
+        if catalog.as_deref().is_some_and(Catalog::has_serving_format) {
+            state.allow_current_formats();
         }
         let lock = platform.lock.take();
         let catalog = Arc::new(watch::Sender::new(catalog));

@@ -30,7 +30,7 @@ use tetrarch_runtime::Env;
 use tetrarch_storage::Disk;
 
 /// The reason in the identity of a directory that is being discarded.
-const DISCARDED: &str = "it is being emptied to join a cluster; start release 0.3.0 or later on it";
+const DISCARDED: &str = "it is being emptied to join a cluster; start the node again";
 
 /// Returns the setting that names other nodes than this one, if there is one.
 pub(super) fn naming_others(config: &Config, address: &str) -> Option<&'static str> {

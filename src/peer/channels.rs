@@ -17,7 +17,7 @@ use super::{Channel, PeerError, PeerStream, Priority, Rejected, Transport};
 use tetrarch_model::NodeId;
 use tetrarch_model::codec::{self, CodecError};
 
-/// The rejection of a request that the node does not know, as release 0.1.0 words it.
+/// The rejection of a request that the node does not know. Nodes compare the text, so it never changes.
 pub const UNKNOWN_CHANNEL: &str = "unknown channel";
 
 const WHAT: &str = "peer message";

@@ -35,8 +35,8 @@ const COPY_BYTES_MAX: usize = 32 * 1024;
 /// The id of the `Pong` with which a node announces that it stops.
 const STOPS: u64 = u64::MAX;
 
-/// The id of the `StreamCredit` by which a node says that it joins parts. No stream has it, and so nodes of
-/// older releases ignore the frame.
+/// The id of the `StreamCredit` by which a node says that it joins parts. No stream has it. Releases 0.1.0 and
+/// 0.2.0, which a node meets while it waits for the upgrade of all others, neither send nor read the frame.
 const JOINS_PARTS: u64 = 0;
 
 /// One end of a connection.

@@ -81,12 +81,6 @@ impl AccessCommand {
         !matches!(self, Self::Open | Self::DeleteRole { .. } | Self::AddToken { .. })
     }
 
-    /// Returns whether the command gives a user the role `backup` or `monitor` in this state.
-    pub fn needs_built_in_roles(&self, access: &AccessState) -> bool {
-        let Self::SetUser { roles, .. } = self else { return false };
-        roles.iter().any(|role| role != ADMIN_ROLE && access.built_in(role).is_some())
-    }
-
     /// Returns whether the command changes this state, and only adds to it.
     pub fn only_adds_to(&self, access: &AccessState) -> bool {
         match self {

@@ -49,7 +49,7 @@ pub struct Catalog {
     pub deleted_namespaces: BTreeMap<NamespaceId, u64>,
     /// The id of the next namespace.
     pub next_namespace: NamespaceId,
-    /// What moves replicas; `None` as long as a node of release 0.1.0 may have to read the catalog.
+    /// What moves replicas; `None` in format 1.
     #[serde(skip)]
     pub placement: Option<PlacementState>,
     /// Who may do what. Empty while `placement` is `None`.

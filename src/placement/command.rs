@@ -135,10 +135,9 @@ pub enum CatalogCommand {
         /// The step.
         step: ModeSwitchStep,
     },
-    /// Moves replicas, or changes what decides about their moves. A node of release 0.1.0 cannot
-    /// read it.
+    /// Moves replicas, or changes what decides about their moves.
     Placement(PlacementCommand),
-    /// Changes who may do what. A node of release 0.1.0 cannot read it.
+    /// Changes who may do what.
     Access(AccessCommand),
     /// Changes the catalog to a newer format, see [`CATALOG_FORMAT`]. From then on, no node of a
     /// release that does not know the format can read it.

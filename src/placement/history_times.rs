@@ -15,7 +15,7 @@ use super::catalog::{Catalog, Mode, NamespaceEntry};
 use super::change::Change;
 use super::legacy::LegacyFeature;
 use crate::limits::{RETIRED_CLOCK_MARGIN_MS, SHORT_HISTORY_MS_MAX};
-use tetrarch_model::{Command, GroupId, Maintenance, NamespaceId};
+use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_runtime::CollectBTree;
 
 /// The time of an event. A pending one is greater than all others.
@@ -163,16 +163,6 @@ impl Catalog {
         let latest = EventTime::At(now_ms.checked_sub(kept_ms + RETIRED_CLOCK_MARGIN_MS)?);
         let expired = self.history_times.commits.iter().take_while(|(_, time)| **time <= latest);
         expired.last().map(|(id, _)| *id)
-    }
-
-    /// Returns the command for a leader's background work, with its time if it ends leases.
-    pub fn maintenance_command(&self, work: Maintenance, now_ms: u64) -> Command {
-        let ends_leases = !work.expired_leases.is_empty() || !work.remote_expired.is_empty();
-        if ends_leases {
-            Command::TimedMaintenance(work, now_ms)
-        } else {
-            Command::Maintenance(work)
-        }
     }
 
     /// Notes that the present change ends a gap in the history of a namespace.

@@ -1,10 +1,13 @@
 //! What catalogs below [`SERVING_FORMAT_MIN`](crate::SERVING_FORMAT_MIN) lacked, as far as it still matters.
 //!
 //! No node serves with such a catalog. But the log of the system group can begin in any format, and each of its entries
-//! must be applied as the release that wrote it did. `inspect` and `recover` read such directories too, and a node that
-//! waits for the upgrade writes only what the old release can read. No other code asks for these features.
+//! must be applied as the release that wrote it did. `inspect` and `recover` read such directories too. No other code
+//! asks for these features.
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, NodeState};
+use super::command::{CatalogCommand, PlacementCommand};
+use super::placement_state::ReplicaChange;
+use tetrarch_model::{GroupId, NodeId};
 
 /// Something that came with one of the formats 3 to 6. Format 2 added [`Catalog::placement`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,5 +64,84 @@ impl Catalog {
     /// Returns whether the format of this catalog has a feature.
     pub fn had(&self, feature: LegacyFeature) -> bool {
         self.format() >= feature.min_format()
+    }
+
+    /// Returns the commands that take this catalog to a serving format.
+    ///
+    /// Format 1 did not record which replica was moving, though the new one may vote already. So that move is planned
+    /// before any node serves: its node would otherwise delete the replica, or keep it from voting.
+    pub fn upgrade_commands(&self, format: u64) -> Vec<CatalogCommand> {
+        let unrecorded = next_move(self).filter(|_| self.placement.is_none());
+        let Some(ReplicaMove { group, from, to }) = unrecorded else {
+            return vec![CatalogCommand::Finalize { format }];
+        };
+        let change = ReplicaChange::new(Some(to), Some(from));
+        vec![
+            CatalogCommand::Finalize { format: 2 },
+            CatalogCommand::Placement(PlacementCommand::PlanChange { group, change }),
+            // The node has never had another replica of the group, so all of its log counts.
+            CatalogCommand::Placement(PlacementCommand::CountReplica { group, node: to, index: 0 }),
+            CatalogCommand::Finalize { format },
+        ]
+    }
+}
+
+/// The move of one replica from a replaced node to its replacement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReplicaMove {
+    /// The group.
+    pub group: GroupId,
+    /// The replaced node.
+    pub from: NodeId,
+    /// Its replacement.
+    pub to: NodeId,
+}
+
+/// Returns the move that a replacement in format 1 makes next: group 0 first, then in the order of groups.
+pub fn next_move(catalog: &Catalog) -> Option<ReplicaMove> {
+    catalog.groups.iter().find_map(|(&group, entry)| {
+        entry.replicas.iter().find_map(|&from| match catalog.nodes.get(&from)?.state {
+            NodeState::Replaced { by: to } => Some(ReplicaMove { group, from, to }),
+            _ => None,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SERVING_FORMAT_MIN;
+    use tetrarch_model::{ClusterId, Incarnation};
+
+    fn apply(catalog: &mut Catalog, command: &CatalogCommand) {
+        let reply = catalog.apply(command);
+        assert!(reply.epoch().is_some(), "{command:?}: {reply:?}");
+    }
+
+    #[test]
+    fn replica_that_format_1_was_moving_stays_and_votes() {
+        let mut catalog = Catalog::unfounded();
+        let nodes = (1..=3).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n))).collect();
+        apply(
+            &mut catalog,
+            &CatalogCommand::Found { cluster: ClusterId(1), nodes, groups: 2, replicas: 3 },
+        );
+        let old = NodeId(3);
+        let new = NodeId(4);
+        let address = "h:4".to_owned();
+        apply(
+            &mut catalog,
+            &CatalogCommand::AddNode { node: new, address, incarnation: Incarnation(4) },
+        );
+        apply(&mut catalog, &CatalogCommand::Replace { old, new });
+        apply(&mut catalog, &CatalogCommand::Moved { group: GroupId::SYSTEM, from: old, to: new });
+
+        for command in catalog.upgrade_commands(SERVING_FORMAT_MIN) {
+            assert!(!catalog.has_serving_format(), "a node serves before {command:?}");
+            apply(&mut catalog, &command);
+        }
+        assert_eq!(catalog.format(), SERVING_FORMAT_MIN);
+        assert!(catalog.assigns_replica(GroupId(1), new));
+        assert_eq!(catalog.counts_from(GroupId(1), new), Some(0));
     }
 }

@@ -72,13 +72,10 @@ pub use homes::{Home, HomeChange};
 pub use mode_switch::{
     ModeSettings, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings,
 };
-pub use namespaces::{NO_EVENTUAL_QUOTA, check_namespace_name};
+pub use namespaces::check_namespace_name;
 pub use placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 pub use planner::{Action, ClusterFacts, GroupFacts, NodeFacts, plan};
-pub use rebalance::{
-    MisplacedLeader, MoveFacts, MoveStep, ReplicaMove, TransferLimits, move_step, next_move,
-    transfers,
-};
+pub use rebalance::{MisplacedLeader, TransferLimits, transfers};
 pub use recovery::OnlyNode;
 pub use resharding::{GroupCount, Lineage, Operation, ReshardCommand, Resharding};
 pub use slots::{SlotTable, ranges, slot_of, tagged_prefix};

@@ -4,7 +4,7 @@ use tetrarch_runtime::limits::KEY_BYTES_MAX;
 
 const _: () = assert!(
     VALUE_BYTES_MAX + KEY_BYTES_MAX + 2048 <= 9 * 1024 * 1024 / 8,
-    "older releases need a put to fit into an eighth of the smallest segment"
+    "a put must fit into an eighth of the smallest segment"
 );
 
 /// Most nodes of a cluster. Every node holds a replica of group 0 and a connection to every other

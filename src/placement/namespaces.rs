@@ -39,9 +39,8 @@ use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
-/// Why an eventual namespace gets no quota before the upgrade is finalized. The words are those of release 0.5.0, since
-/// all replicas must store the same reply.
-pub const NO_EVENTUAL_QUOTA: &str =
+/// Why an eventual namespace gets no quota before format 6. A replay must give the same reply.
+const NO_EVENTUAL_QUOTA: &str =
     "no node of an eventual namespace knows what the others hold: it takes no quota";
 
 /// The settings of a new namespace, besides its name.

@@ -1,9 +1,7 @@
 //! The part of the catalog that moves replicas: settings, the nodes' zones and roles, and the planned
 //! changes of groups.
 //!
-//! A node of release 0.1.0 cannot read it. A catalog has it only once no such node is left (see
-//! [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize)), and is stored in another format
-//! from then on.
+//! A catalog of format 1 lacks it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

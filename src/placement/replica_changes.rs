@@ -326,7 +326,7 @@ impl Catalog {
 
     fn prefer(&mut self, leaders: &[(GroupId, NodeId)]) -> Result<Change, CatalogRejection> {
         for (group, node) in leaders {
-            // Older releases refuse a retired group.
+            // Older formats refuse a retired group.
             let is_known = self.groups.contains_key(group) || self.had(LegacyFeature::Drain);
             let Some(entry) = self.placed_group(*group).filter(|_| is_known) else {
                 return unknown_group(*group);

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, NodeState};
-use crate::Feature;
 use tetrarch_model::zone::is_in_zone;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::CollectBTree;
@@ -123,30 +122,6 @@ impl Catalog {
             answering: answering.clone(),
         });
         self.fault_tolerance(&groups.collect::<Vec<_>>())
-    }
-
-    /// Returns the sets of voters that a group probably has, if only their union is known.
-    ///
-    /// While the union has all nodes of the group's planned change, the group may be between the voters
-    /// before and after that change, and both sets count.
-    pub fn inferred_voter_sets(&self, group: GroupId, voters: &[NodeId]) -> Vec<BTreeSet<NodeId>> {
-        let planned = self.change_of(group).map(|change| (change.add, change.remove));
-        // A catalog of format 1 has replacements in the place of planned changes.
-        let replacements = voters.iter().filter_map(|node| match self.nodes.get(node)?.state {
-            NodeState::Replaced { by } if !self.allows(Feature::Placement) => {
-                Some((Some(by), Some(*node)))
-            }
-            _ => None,
-        });
-        let is_joint = |(add, remove): &(Option<NodeId>, Option<NodeId>)| {
-            add.iter().chain(remove).all(|node| voters.contains(node))
-        };
-        let without =
-            |node| voters.iter().copied().filter(|voter| Some(*voter) != node).collect_btree();
-        match planned.into_iter().chain(replacements).find(is_joint) {
-            Some((add, remove)) => vec![without(add), without(remove)],
-            None => vec![without(None)],
-        }
     }
 }
 

@@ -20,7 +20,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::founding_format::FoundingFormatFile;
 use super::identity::{BootstrapRecord, FoundingMember, Identity};
 use super::member_list;
 use super::peer_verifier::PeerVerifier;
@@ -116,11 +115,6 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the file with the newest catalog format that this node knew as a founding member.
-    pub fn founding_format(&self) -> FoundingFormatFile {
-        FoundingFormatFile::new(Arc::clone(&self.disk))
-    }
-
     /// Handles a bootstrap record from a peer: the first one is stored, the same one again changes
     /// nothing, and another one is rejected.
     ///
@@ -158,10 +152,6 @@ impl Bootstrap {
     ///
     /// When the disk fails.
     pub fn store(&self, record: BootstrapRecord) -> Result<(), StorageError> {
-        // First, because a node that has the record does not store it again after a crash.
-        if record.is_founders() {
-            self.founding_format().write(record.cluster)?;
-        }
         // A directory that may create no cluster can still join one, which ends its refusal.
         let bootstrap_record = Some(record.clone());
         let identity = Identity { bootstrap_record, rejection: None, ..self.verifier.identity() };

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::replica_change::{add_learner, remove_learners};
-use crate::compat::replica_moves::is_settled;
+use super::replica_change::{add_learner, is_settled, remove_learners};
 use crate::limits::{LEARNERS_REST, MOVE_TICK};
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::CollectBTree;
 
 /// Adds and removes learners, for ever.
@@ -19,7 +18,7 @@ pub async fn run(groups: Arc<Groups>) {
     loop {
         let catalog = changes.borrow_and_update().clone();
         let mut is_complete = true;
-        if let Some(catalog) = catalog.filter(|catalog| catalog.allows(Feature::Placement)) {
+        if let Some(catalog) = catalog {
             let led = groups.all().into_iter().filter(|group| group.is_leader());
             for group in led {
                 is_complete &= correct(&groups, &catalog, &group).await;

@@ -28,7 +28,7 @@ use crate::raft::group::Group;
 use crate::raft::groups::{Groups, OpenError};
 use crate::raft::rebuild;
 use tetrarch_model::{self as model, Command, GroupId, NodeId};
-use tetrarch_placement::{Catalog, Feature, GroupEntry};
+use tetrarch_placement::{Catalog, GroupEntry};
 use tetrarch_runtime::clock::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{CollectBTree, boxed, causes};
@@ -108,12 +108,12 @@ async fn reconcile(
         if !is_system && (!catalog.assigns_replica(*id, node) || is_dropped) {
             if groups.group(*id).is_some() {
                 is_settled = false;
-                if may_delete && is_removed_from_group(groups, catalog, *id) || is_dropped {
+                if may_delete && has_stopped_leading(groups, *id) || is_dropped {
                     discard(groups, *id).await;
                 } else {
                     is_reconciled = false;
                 }
-            } else if catalog.allows(Feature::Placement) && has_stored_data(groups, *id) {
+            } else if has_stored_data(groups, *id) {
                 is_settled = false;
                 if may_delete {
                     discard(groups, *id).await;
@@ -204,17 +204,13 @@ async fn discard_dropped(groups: &Groups, catalog: &Catalog, may_delete: bool) -
     ids.is_empty()
 }
 
-/// Returns whether the group itself, not only the catalog, has removed this node.
-fn is_removed_from_group(groups: &Groups, catalog: &Catalog, id: GroupId) -> bool {
+/// Returns whether a replica that the catalog has removed no longer leads its group.
+///
+/// A change ends in the catalog only after the group has removed the replica, which may never hear of it. A leader that
+/// was cut off meanwhile never hears of the new one either, if the replicas that it knows are gone.
+fn has_stopped_leading(groups: &Groups, id: GroupId) -> bool {
     groups.group(id).is_some_and(|group| {
-        // A planned change ends in the catalog only after the group has removed the replica, which
-        // may never hear of it.
-        let is_recorded = catalog.allows(Feature::Placement);
-        // A leader that was cut off meanwhile never hears of the new one either, if the replicas that
-        // it knows are gone.
-        let is_cut_off = || is_recorded && has_lost_quorum(&group, groups.timing().heartbeat);
-        (is_recorded || !group.status().learners.contains(&groups.node()))
-            && (!group.is_leader() || is_cut_off())
+        !group.is_leader() || has_lost_quorum(&group, groups.timing().heartbeat)
     })
 }
 

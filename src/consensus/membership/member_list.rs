@@ -45,8 +45,7 @@ impl MemberList {
     }
 }
 
-/// Asks another node for the members that it knows; `None` if it does not answer, knows none or runs
-/// a release that has no such list.
+/// Asks another node for the members that it knows; `None` if it does not answer, or knows none.
 pub(super) async fn ask(transport: &dyn Transport, node: NodeId) -> Option<MemberList> {
     MEMBER_LIST.call_at_any_distance(transport, node, &(), MEMBER_LIST_MAX).await.ok()?
 }

@@ -1,9 +1,11 @@
 //! Which nodes belong to the cluster, and which groups have a replica on this node.
 
 pub mod bootstrap;
+pub(crate) mod catalog_proposal;
 pub(crate) mod checked_file;
 pub mod finalization;
-pub mod founding_format;
+pub(crate) mod first_catalog;
+pub mod gate;
 pub mod identity;
 pub mod leader_balancer;
 pub mod learners;

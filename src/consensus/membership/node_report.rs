@@ -1,8 +1,7 @@
 //! What a node reports to the driver of replica changes: its zone and role, its disk, its replicas,
 //! and what it knows of newer formats.
 //!
-//! A node of release 0.1.0 does not know the request, and the driver notices this by the rejection.
-//! New fields of a report go to its end, where an older driver ignores them.
+//! New fields of a report go to its end, where the driver of the previous release ignores them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,9 +14,9 @@ use crate::limits::NODE_REPORT_MAX;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::{NODE_REPORT, REPLICA_READY};
 use tetrarch_model::{GroupId, NodeId, codec};
-use tetrarch_peer::{Encoding, PeerError, UNKNOWN_CHANNEL};
+use tetrarch_peer::{Encoding, PeerError};
 use tetrarch_placement::limits::FREE_SPACE_PART;
-use tetrarch_placement::{CATALOG_FORMAT, Feature, NodeAttributes, NodeState};
+use tetrarch_placement::{CATALOG_FORMAT, NodeAttributes, NodeState};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::budget::DiskPressure;
 
@@ -75,12 +74,12 @@ pub struct NodeReport {
     /// How long every node must have run before an upgrade is finalized without a request, in
     /// milliseconds; `None` for ever.
     pub finalize_after_ms: Option<u64>,
-    /// What release 0.3.0 does not report. It follows the report only if it is not empty.
+    /// Further fields, which follow the report only if they are not empty.
     #[serde(skip)]
     pub later: LaterFields,
 }
 
-/// The part of a report that release 0.3.0 does not know.
+/// The part of a report that is encoded after the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterFields {
     /// The groups of which it knows a divergence.
@@ -123,8 +122,7 @@ pub struct ReplicaReport {
 /// The requests that the leader of a group has served. Only the differences between two reports of
 /// one node have a meaning.
 ///
-/// Batches and large values count as several requests. Release 0.2.0 counts each log entry and each
-/// read as one.
+/// Batches and large values count as several requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderReport {
     /// The writes that the replica has applied since its start.
@@ -172,9 +170,6 @@ pub fn here(groups: &Groups) -> NodeReport {
 }
 
 fn history_bytes(groups: &Groups) -> BTreeMap<GroupId, u64> {
-    if !groups.catalog().borrow().as_ref().is_some_and(|it| it.allows(Feature::KeyHistory)) {
-        return BTreeMap::new();
-    }
     let ids = groups.all().into_iter().map(|group| group.id());
     ids.map(|id| (id, groups.state().disk_bytes(id.0).1))
         .filter(|(_, bytes)| *bytes > 0)
@@ -183,12 +178,6 @@ fn history_bytes(groups: &Groups) -> BTreeMap<GroupId, u64> {
 
 fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns whether a node has rejected a request because it does not know its channel. Older releases
-/// say so only by this text.
-pub fn is_from_older_release(error: &PeerError) -> bool {
-    matches!(error, PeerError::Refused { reason } if reason == UNKNOWN_CHANNEL)
 }
 
 /// Requests the report of another node.

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use super::finalization::PendingUpgrade;
 use super::node_report::{self, LeaderReport, NodeReport};
 use crate::limits::READ_COST_US;
+use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::PeerError;
+use tetrarch_peer::{PeerError, UNKNOWN_CHANNEL};
 use tetrarch_placement::planner::WRITE_COST_US;
-use tetrarch_placement::{CATALOG_FORMAT, Catalog, ClusterFacts, GroupFacts, NodeFacts};
+use tetrarch_placement::{CATALOG_FORMAT, ClusterFacts, GroupFacts, NodeFacts};
 use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::budget::DiskPressure;
 
@@ -56,6 +57,14 @@ const fn smoothed(average: u64, measured: u64) -> u64 {
 }
 
 impl Observations {
+    /// Returns what these nodes report now.
+    pub(super) async fn ask(groups: &Groups, nodes: Vec<NodeId>) -> Self {
+        let reports = node_report::ask_all(groups, nodes).await;
+        let mut observations = Self::default();
+        observations.record_all(groups.env().clock.now(), reports);
+        observations
+    }
+
     /// Records the answers of all nodes of the cluster, and forgets nodes that were removed.
     pub(super) fn record_all(
         &mut self,
@@ -135,16 +144,12 @@ impl Observations {
         formats.fold(CATALOG_FORMAT, u64::min)
     }
 
-    /// Returns whether a node runs release 0.1.0, which does not know the request for its report.
-    pub(super) fn has_first_release(&self) -> bool {
-        self.common_format() == 1
-    }
-
-    /// Returns what an upgrade waits for that is not finalized.
-    pub(super) fn pending_upgrade(&self, catalog: &Catalog) -> PendingUpgrade {
+    /// Returns what the change of the catalog to a format waits for.
+    pub(super) fn pending_upgrade(&self, nodes: &[NodeId], format: u64) -> PendingUpgrade {
+        let is_older = |report| known_format(report).is_some_and(|known| known < format);
         let mut pending = PendingUpgrade::default();
         let mut reports = Vec::new();
-        for (node, _) in catalog.present_nodes() {
+        for &node in nodes {
             match self.nodes.get(&node).map(|node| &node.report) {
                 Some(report) if is_older(report) => pending.older.push(node),
                 Some(Ok(report)) => reports.push((node, report)),
@@ -153,7 +158,7 @@ impl Observations {
         }
         let holds_back = reports.iter().filter(|(_, report)| report.finalize_after_ms.is_none());
         pending.held_back_by = holds_back.map(|(node, _)| *node).collect();
-        if pending.obstacle(None).is_none() && pending.held_back_by.is_empty() {
+        if pending.obstacle(&[]).is_none() && pending.held_back_by.is_empty() {
             let after = reports.iter().filter_map(|(_, report)| report.finalize_after_ms).max();
             let uptime = reports.iter().map(|(_, report)| report.uptime_ms).min();
             pending.ms_left = after.zip(uptime).map(|(after, up)| after.saturating_sub(up));
@@ -224,13 +229,10 @@ impl Observations {
 fn known_format(report: &Result<NodeReport, PeerError>) -> Option<u64> {
     match report {
         Ok(report) => Some(report.format),
-        Err(error) => node_report::is_from_older_release(error).then_some(1),
+        // Release 0.1.0 does not know the request.
+        Err(PeerError::Refused { reason }) if reason == UNKNOWN_CHANNEL => Some(1),
+        Err(_) => None,
     }
-}
-
-/// Returns whether a node has answered that it does not know the request, or the newest format.
-fn is_older(report: &Result<NodeReport, PeerError>) -> bool {
-    known_format(report).is_some_and(|format| format < CATALOG_FORMAT)
 }
 
 #[cfg(test)]
@@ -239,9 +241,7 @@ mod tests {
 
     use super::*;
     use crate::membership::node_report::ReplicaReport;
-    use tetrarch_model::{ClusterId, Incarnation};
-    use tetrarch_peer::UNKNOWN_CHANNEL;
-    use tetrarch_placement::{CatalogCommand, NodeAttributes};
+    use tetrarch_placement::NodeAttributes;
 
     fn at(seconds: u64) -> Instant {
         Instant::default() + Duration::from_secs(seconds)
@@ -295,12 +295,10 @@ mod tests {
     fn removed_node_no_longer_counts() {
         let mut observations = Observations::default();
         observations.record_all(at(1), vec![(NodeId(1), report(None)), (NodeId(2), older())]);
-        assert!(observations.has_first_release());
+        assert_eq!(observations.common_format(), 1);
         observations.record_all(at(2), vec![(NodeId(1), report(None))]);
-        assert!(
-            !observations.has_first_release()
-                && !observations.facts(at(2)).nodes.contains_key(&NodeId(2))
-        );
+        assert_eq!(observations.common_format(), CATALOG_FORMAT);
+        assert!(!observations.facts(at(2)).nodes.contains_key(&NodeId(2)));
     }
 
     #[test]
@@ -315,34 +313,38 @@ mod tests {
 
     #[test]
     fn upgrade_waits_for_all_nodes_then_its_time() {
-        let nodes = (1..=3).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n))).collect();
-        let mut catalog = Catalog::unfounded();
-        let cluster = ClusterId(1);
-        drop(catalog.apply(&CatalogCommand::Found { cluster, nodes, groups: 1, replicas: 3 }));
+        let nodes = [1, 2, 3].map(NodeId);
         let mut observations = Observations::default();
         let has_run = |uptime_ms, finalize_after_ms| {
             report(None).map(|report| NodeReport { uptime_ms, finalize_after_ms, ..report })
         };
-        let obstacle = |observations: &Observations, without| {
-            observations.pending_upgrade(&catalog).obstacle(without).unwrap_or_default()
+        let obstacle = |observations: &Observations, without: &[NodeId]| {
+            observations
+                .pending_upgrade(&nodes, CATALOG_FORMAT)
+                .obstacle(without)
+                .unwrap_or_default()
         };
 
         observations.record(at(1), NodeId(1), has_run(500, Some(1_000)));
         observations.record(at(1), NodeId(2), older());
-        let waits = obstacle(&observations, None);
+        let waits = obstacle(&observations, &[]);
         assert!(waits.contains("node 2 runs an older") && waits.contains("node 3 does"), "{waits}");
         let outdated = report(None).map(|report| NodeReport { format: 1, ..report });
         observations.record(at(2), NodeId(2), outdated);
         observations.record(at(2), NodeId(3), older());
-        let waits = obstacle(&observations, Some(NodeId(3)));
+        let waits = obstacle(&observations, &[NodeId(3)]);
         assert!(waits.contains("nodes 2, 3 run an older release"), "{waits}");
 
         observations.record(at(3), NodeId(2), has_run(300, Some(2_000)));
         observations.record(at(3), NodeId(3), silent());
-        assert_eq!(obstacle(&observations, Some(NodeId(3))), "", "node 3 is gone for good");
-        assert_eq!(observations.pending_upgrade(&catalog).ms_left, None, "node 3 has not answered");
+        assert_eq!(obstacle(&observations, &[NodeId(3)]), "", "node 3 is gone for good");
+        assert_eq!(
+            observations.pending_upgrade(&nodes, CATALOG_FORMAT).ms_left,
+            None,
+            "node 3 has not answered"
+        );
         let time_left = |observations: &Observations| {
-            let pending = observations.pending_upgrade(&catalog);
+            let pending = observations.pending_upgrade(&nodes, CATALOG_FORMAT);
             (pending.ms_left, pending.held_back_by)
         };
         observations.record(at(4), NodeId(3), has_run(9_000, None));

@@ -5,9 +5,8 @@
 //! ```
 //!
 //! The driver runs at the leader of the system group. Promises: each change is in the catalog before
-//! its first step, and any later driver continues it. No group waits for another one. Until an
-//! upgrade from release 0.1.0 is finalized, only replaced nodes are emptied, as that release does it
-//! (`replica_moves`). Relies on: `placement::plan`, `replica_change`.
+//! its first step, and any later driver continues it. No group waits for another one.
+//! Relies on: `placement::plan`, `replica_change`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,51 +16,40 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
-use super::finalization::Finalizer;
-use super::founding_format::FoundingFormatFile;
-use super::identity::BootstrapRecord;
+use super::catalog_proposal::propose;
+use super::finalization::{PendingUpgrade, present_nodes};
 use super::node_report::{self, NodeReport};
 use super::observations::Observations;
 use super::placement_view::PlacementReport;
-use super::replica_change;
-use crate::compat::replica_moves::{MoveReply, OlderMoves, likely_leader, propose};
+use super::replica_change::{self, MoveReply};
 use crate::limits::{
-    MOVE_REST, MOVE_STEP_MAX, MOVE_TICK, NODE_REPORT_REST, NODE_REPORT_TICK, OLDER_NODE_REST,
-    PREFER_PAUSE,
+    MOVE_REST, MOVE_STEP_MAX, MOVE_TICK, NODE_REPORT_REST, NODE_REPORT_TICK, PREFER_PAUSE,
 };
 use crate::raft::groups::Groups;
 use crate::rpc_channels::REPLICA_CHANGE;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::PeerError;
+use tetrarch_peer::{PeerError, Transport};
 use tetrarch_placement::{
-    Action, CATALOG_FORMAT, Catalog, CatalogCommand, Feature, NodeAttributes, NodeState,
-    PlacementCommand, ReplicaChange, plan,
+    Action, CATALOG_FORMAT, Catalog, CatalogCommand, NodeAttributes, NodeState, PlacementCommand,
+    ReplicaChange, plan,
 };
 use tetrarch_runtime::{CollectBTree, Instant};
 
 /// Runs on every node with a replica of the system group; acts only where that replica leads.
-pub async fn drive(groups: Arc<Groups>, record: BootstrapRecord, file: FoundingFormatFile) {
+pub async fn drive(groups: Arc<Groups>) {
     let mut changes = groups.catalog();
     let mut driver = None;
-    let mut finalizer = Finalizer::new(record, file);
     loop {
         let is_leading = groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
         let catalog = changes.borrow_and_update().clone();
-        let pause = match (is_leading, catalog) {
-            (false, _) => {
-                if driver.take().is_some() {
-                    groups.placement_view().publish(None);
-                }
-                MOVE_TICK
+        let pause = if let Some(catalog) = catalog.filter(|_| is_leading) {
+            let driver = driver.get_or_insert_with(|| Driver::new(Arc::clone(&groups)));
+            driver.act(&catalog).await
+        } else {
+            if driver.take().is_some() {
+                groups.placement_view().publish(None);
             }
-            (true, None) => {
-                finalizer.found(&groups).await;
-                MOVE_TICK
-            }
-            (true, Some(catalog)) => {
-                let driver = driver.get_or_insert_with(|| Driver::new(Arc::clone(&groups)));
-                driver.act(&catalog, &mut finalizer).await
-            }
+            MOVE_TICK
         };
         let finished = async {
             match &mut driver {
@@ -112,7 +100,6 @@ struct Driver {
     running: FuturesUnordered<BoxFuture<'static, Finished>>,
     /// The nodes that want to be readers and must vote, of which the log has warned.
     needed_voters: BTreeSet<NodeId>,
-    older: OlderMoves,
     change_ms: u64,
 }
 
@@ -128,7 +115,6 @@ impl Driver {
             changes: BTreeMap::new(),
             running: FuturesUnordered::new(),
             needed_voters: BTreeSet::new(),
-            older: OlderMoves::default(),
             change_ms: 0,
         }
     }
@@ -138,21 +124,11 @@ impl Driver {
     }
 
     /// Does what can be done now; returns when to look again.
-    async fn act(&mut self, catalog: &Arc<Catalog>, finalizer: &mut Finalizer) -> Duration {
+    async fn act(&mut self, catalog: &Arc<Catalog>) -> Duration {
         self.request_reports(catalog);
-        if catalog.format() < CATALOG_FORMAT {
-            finalizer
-                .finalize_when_due(
-                    &self.groups,
-                    catalog,
-                    &self.observations.pending_upgrade(catalog),
-                )
-                .await;
-        }
-        if !catalog.allows(Feature::Placement) {
-            let is_at_rest = self.older.advance(&self.groups, catalog).await;
-            self.publish(catalog);
-            return if is_at_rest { MOVE_REST } else { MOVE_TICK };
+        if self.pending_upgrade(catalog).is_some_and(|pending| pending.ms_left == Some(0)) {
+            tracing::info!(format = CATALOG_FORMAT, "all nodes run the new release: finalizing");
+            propose(&self.groups, &CatalogCommand::Finalize { format: CATALOG_FORMAT }).await;
         }
         if self.planned_epoch != Some(catalog.epoch) {
             self.planned_epoch = Some(catalog.epoch);
@@ -164,23 +140,24 @@ impl Driver {
         if is_changing { MOVE_TICK } else { MOVE_REST }
     }
 
+    /// Returns what the upgrade waits for, if one is not finalized.
+    fn pending_upgrade(&self, catalog: &Catalog) -> Option<PendingUpgrade> {
+        (catalog.format() < CATALOG_FORMAT)
+            .then(|| self.observations.pending_upgrade(&present_nodes(catalog), CATALOG_FORMAT))
+    }
+
     /// Requests the reports of all nodes if the last ones are old.
     fn request_reports(&mut self, catalog: &Catalog) {
         let now = self.now();
         let is_moving = catalog.placement.as_ref().is_some_and(|p| !p.changes.is_empty())
             || catalog.present_nodes().any(|(_, entry)| entry.state != NodeState::Active);
-        let every = match is_moving {
-            // Such a node logs each request as a mistake.
-            _ if self.observations.has_first_release() => OLDER_NODE_REST,
-            true => NODE_REPORT_TICK,
-            false => NODE_REPORT_REST,
-        };
+        let every = if is_moving { NODE_REPORT_TICK } else { NODE_REPORT_REST };
         if self.is_asking || self.asked_at.is_some_and(|asked| now.since(asked) < every) {
             return;
         }
         (self.is_asking, self.asked_at) = (true, Some(now));
         let groups = Arc::clone(&self.groups);
-        let nodes: Vec<NodeId> = catalog.present_nodes().map(|(node, _)| node).collect();
+        let nodes = present_nodes(catalog);
         self.running.push(Box::pin(async move {
             Finished::Reports(node_report::ask_all(&groups, nodes).await)
         }));
@@ -316,10 +293,9 @@ impl Driver {
     }
 
     fn publish(&self, catalog: &Catalog) {
-        let is_pending = catalog.format() < CATALOG_FORMAT;
         self.groups.placement_view().publish(Some(PlacementReport {
             facts: self.observations.facts(self.now()),
-            upgrade: is_pending.then(|| self.observations.pending_upgrade(catalog)),
+            upgrade: self.pending_upgrade(catalog),
             steps: self.changes.iter().map(|(group, c)| (*group, c.step.clone())).collect_btree(),
             change_ms: self.change_ms,
         }));
@@ -329,9 +305,6 @@ impl Driver {
 /// Returns whether a node that has reported its handover confirms it by this catalog. The report may
 /// be from a removal that was cancelled, after which the node has accepted writes again.
 async fn confirms_handover(groups: &Groups, catalog: &Catalog, node: NodeId) -> bool {
-    if !catalog.allows(Feature::Departures) {
-        return true;
-    }
     if node == groups.node() {
         return node_report::here(groups).has_handed_over;
     }
@@ -364,4 +337,24 @@ async fn request_step(
             MoveReply::NotLeader { leader: None }
         }
     }
+}
+
+/// Returns a connected node that probably leads a group: the one that was named last, the one that
+/// this node knows, or any that holds it.
+fn likely_leader(
+    groups: &Groups,
+    catalog: &Catalog,
+    group: GroupId,
+    hint: Option<NodeId>,
+) -> Option<NodeId> {
+    let replicas = catalog.placed_group(group).map_or(&[][..], |entry| &entry.replicas);
+    let added = catalog.change_of(group).and_then(|change| change.add);
+    let holders: Vec<NodeId> = replicas.iter().copied().chain(added).collect();
+    // The first candidate varies: a replica may answer and yet know no leader.
+    let turn = usize::try_from(groups.env().rng.below(64)).unwrap_or(0);
+    let in_turn = holders.iter().copied().cycle().skip(turn).take(holders.len());
+    let reachable = |node: &NodeId| *node == groups.node() || groups.detours().is_connected(*node);
+    // A replica here that no leader reaches yet names the last one that it had heard of, for ever.
+    let own = groups.leader(group).filter(|_| turn % 4 > 0);
+    hint.into_iter().chain(own).chain(in_turn).find(reachable)
 }

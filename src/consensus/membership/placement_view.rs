@@ -31,7 +31,7 @@ pub struct PlacementReport {
 }
 
 impl PlacementReport {
-    /// The released fields, and then the sizes of the histories if there are any.
+    /// The fields, and then the sizes of the histories if there are any.
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
         |report| match report.facts.history_bytes.is_empty() {
             true => codec::encode(report, &[]),

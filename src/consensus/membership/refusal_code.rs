@@ -74,8 +74,5 @@ mod tests {
     fn old_copy_is_recognized_across_releases() {
         let released = "the node's data directory is an old copy (the node has written batch 9 in";
         assert_eq!(RefusalCode::of(released), Some(RefusalCode::OldCopy));
-        // `readmit` of release 0.5.0 needs this, as long as an upgrade can be rolled back to it.
-        let present = HandshakeRejection::RolledBack { seen_lsn: 9, found_lsn: 4 };
-        assert!(present.to_string().starts_with(OLD_COPY_WITHOUT_CODE));
     }
 }

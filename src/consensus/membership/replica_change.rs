@@ -13,17 +13,43 @@
 use std::collections::BTreeSet;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use serde::{Deserialize, Serialize};
 
 use super::node_report;
-use crate::compat::replica_moves::{MoveReply, is_settled};
 use crate::limits::{CATALOG_PROPOSE_MAX, MOVE_LAG_MAX};
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::waits::BLOCKED_STEP;
-use tetrarch_placement::{Catalog, Feature, ReplicaChange};
+use tetrarch_placement::{Catalog, ReplicaChange};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
+
+/// The reply of a group's leader to a request for the next step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveReply {
+    /// The change is complete.
+    Done,
+    /// The change is not complete: request the next step again.
+    Pending {
+        /// What the change waits for.
+        what: String,
+    },
+    /// This node does not lead the group.
+    NotLeader {
+        /// The leader, as far as this node knows.
+        leader: Option<NodeId>,
+    },
+    /// A node was added as a learner. This must be recorded in the catalog before it gets a vote.
+    Added {
+        /// The node.
+        node: NodeId,
+        /// The log index of the membership that contains it.
+        index: u64,
+    },
+    /// The change is cancelled, but its new voters were committed before, so it is complete.
+    Completed,
+}
 
 /// Takes the next step of a change, if this node leads the group.
 pub(crate) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) -> MoveReply {
@@ -41,10 +67,7 @@ pub(crate) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
     let members = Members::of(&group);
     let mut voters = change.voters_after(&entry.replicas);
     let new_voters = ReplicaChange { is_cancelled: false, ..change }.voters_after(&entry.replicas);
-    let is_too_late = change.is_cancelled
-        && catalog.allows(Feature::Departures)
-        && members.voters == new_voters
-        && !members.is_joint;
+    let is_too_late = change.is_cancelled && members.voters == new_voters && !members.is_joint;
     if is_too_late {
         voters = new_voters;
     }
@@ -78,6 +101,14 @@ pub(crate) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
         Ok(()) => pending("the voters have changed"),
         Err(error) => pending(error),
     }
+}
+
+/// Returns whether the present membership is committed; another leader may still undo one that is
+/// not.
+pub(super) fn is_settled(group: &Group) -> bool {
+    let metrics = group.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
 }
 
 fn pending(what: impl Into<String>) -> MoveReply {

@@ -46,7 +46,7 @@ use tetrarch_storage::Disk;
 use tetrarch_storage::log::{GroupState, Log, OfflineLog};
 
 /// The state of a node that is kept in this node's log: its directory, the process that wrote its newest known
-/// batch, and the LSN of that batch. Its last starts follow, which releases up to 0.4.0 ignore.
+/// batch, and the LSN of that batch. Its last starts follow.
 type PeerLogNote = (Incarnation, u64, u64);
 
 /// Returns how far a stopped node has seen the logs of others, with their data directories. Each of them

@@ -3,8 +3,7 @@
 //! The member connects to the address of the candidate and does the steps before the handshake, in which
 //! the candidate shows its certificate or proves the cluster secret. Then it closes the connection.
 //!
-//! Promises: a candidate passes by the same rules as every connection between nodes, and needs to know
-//! nothing of this check: a node of release 0.2.0 passes too.
+//! Promises: a candidate passes by the same rules as every connection between nodes.
 
 use std::net::IpAddr;
 

@@ -46,7 +46,7 @@ pub struct Hello {
     /// A random number of this process: the hellos of one run may arrive in another order than they
     /// were sent.
     pub process_id: u64,
-    /// It follows the other fields; releases up to 0.4.0 neither send nor read it.
+    /// It follows the other fields. Releases up to 0.4.0 send none, and must connect to be told of the upgrade.
     #[serde(skip)]
     pub lineage: NodeLineage,
 }
@@ -146,7 +146,7 @@ pub enum HandshakeRejection {
     /// The node that rejects is still starting, and cannot verify others yet.
     #[error("the node is still starting: it will be tried again")]
     NotReady,
-    /// Another process with its id is connected. Releases up to 0.4.0 cannot decode this and the next ones, and retry.
+    /// Another process with its id is connected.
     #[error("another process with this node's id is still connected: stop the one that is a copy")]
     Duplicate,
     /// The two nodes have worked with different copies of a node.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Mode, next_move};
+use crate::Mode;
+use crate::legacy::next_move;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 

@@ -305,7 +305,6 @@ fn format_2_stays_as_release_0_2_0_has_it() {
     cluster.create_eventual(manual(&[(1, 2)]));
     let entry = cluster.catalog.namespaces["far"].clone();
     cluster.replace(1, 4);
-    assert_eq!(cluster.in_use(), entry.topology);
     assert_eq!(cluster.refused(cancel(1)), RejectionCode::NotFinalized);
     assert_eq!(cluster.refused(drop_node(1)), RejectionCode::NotFinalized);
     cluster.settle();

@@ -1,9 +1,10 @@
 //! Tests of the events that begin a history, and of the longest history in each format.
 
 use super::*;
-use crate::restore::{RestoreSource, RestoreTarget};
-use crate::{CatalogReply, Layout, NamespaceLimits, OnlyNode, RejectionCode};
-use tetrarch_model::{ClusterId, Incarnation, LeaseId, NodeId};
+use crate::limits::HISTORY_MS_MAX;
+use crate::restore::{RestoreCommand, RestoreSource, RestoreTarget};
+use crate::{CatalogCommand, CatalogReply, Layout, NamespaceLimits, OnlyNode, RejectionCode};
+use tetrarch_model::{ClusterId, Incarnation, NodeId};
 
 const NAME: &str = "default";
 
@@ -71,13 +72,11 @@ fn only_a_history_that_was_off_begins_again() {
 #[test]
 fn times_begin_when_the_upgrade_is_finalized() {
     let catalog = &mut founded(3);
-    let work = Maintenance { remote_expired: vec![LeaseId(1)], ..Maintenance::default() };
     apply(catalog, &set_history(0));
     apply(catalog, &set_history(1));
     assert!(!catalog.has_undated());
     apply(catalog, &CatalogCommand::Finalize { format: 4 });
     check_gap(catalog);
-    assert_eq!(catalog.maintenance_command(work.clone(), 7), Command::TimedMaintenance(work, 7));
 }
 
 #[test]

@@ -101,15 +101,15 @@ fn zone_is_recorded_also_if_the_role_is_refused() {
 
 #[test]
 fn older_format_accepts_a_reader_only_beside_enough_voters() {
-    for (format, count, replicas) in [(1, 1, 1), (1, 3, 3), (2, 2, 3), (2, 3, 3), (2, 3, 5)] {
+    let cases =
+        [(1, 1, 1, false), (1, 3, 3, true), (2, 2, 3, false), (2, 3, 3, true), (2, 3, 5, false)];
+    for (format, count, replicas, accepts) in cases {
         let mut catalog = founded(format, count, replicas);
-        let accepts = catalog.accepts_reader();
         let (node, incarnation) = (NodeId(9), Incarnation(9));
         catalog.apply(&CatalogCommand::AddNode { node, address: "n9:1".into(), incarnation });
         catalog.apply(&CatalogCommand::Finalize { format: 2 });
         assert_eq!(catalog.apply(&make_reader(9)).epoch().is_some(), accepts, "{count} nodes");
     }
-    assert!(founded(CATALOG_FORMAT, 1, 3).accepts_reader());
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub struct ClusterFacts {
     /// The nodes whose disk has no space for a copy. Only the drivers know them.
     #[serde(skip)]
     pub scarce_disks: BTreeSet<NodeId>,
-    /// The bytes of the history files of the groups that have any. Messages append them to the released fields.
+    /// The bytes of the history files of the groups that have any. Messages append them to the other fields.
     #[serde(skip)]
     pub history_bytes: BTreeMap<GroupId, u64>,
 }

@@ -1,11 +1,10 @@
-//! Tests of the decisions: leadership moves to stable targets only, and a replaced node is emptied
-//! step by step.
+//! Tests that leadership moves to stable targets only.
+
+use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::CatalogCommand;
-use tetrarch_model::{ClusterId, Incarnation};
 
 const LIMITS: TransferLimits = TransferLimits { stable_ms: 3000, in_flight_max: 2 };
 
@@ -65,94 +64,4 @@ proptest! {
                 && led.target_stable_ms >= LIMITS.stable_ms));
         }
     }
-}
-
-fn founded() -> Catalog {
-    let mut catalog = Catalog::unfounded();
-    let nodes = (1..=3).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n))).collect();
-    apply(
-        &mut catalog,
-        &CatalogCommand::Found { cluster: ClusterId(1), nodes, groups: 4, replicas: 3 },
-    );
-    for n in [4, 5] {
-        let (node, address, incarnation) = (NodeId(n), format!("h:{n}"), Incarnation(n));
-        apply(&mut catalog, &CatalogCommand::AddNode { node, address, incarnation });
-    }
-    catalog
-}
-
-fn apply(catalog: &mut Catalog, command: &CatalogCommand) {
-    let reply = catalog.apply(command);
-    assert!(reply.epoch().is_some(), "{command:?}: {reply:?}");
-}
-
-fn replace(catalog: &mut Catalog, old: u64, new: u64) {
-    apply(catalog, &CatalogCommand::Replace { old: NodeId(old), new: NodeId(new) });
-}
-
-fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
-    nodes.iter().copied().map(NodeId).collect()
-}
-
-#[test]
-fn nothing_moves_while_nothing_is_replaced() {
-    assert_eq!(next_move(&founded()), None);
-    assert_eq!(next_move(&Catalog::unfounded()), None);
-}
-
-#[test]
-fn a_replaced_node_is_emptied_group_0_first() {
-    let mut catalog = founded();
-    replace(&mut catalog, 2, 4);
-    for group in 0..=4 {
-        let (group, from, to) = (GroupId(group), NodeId(2), NodeId(4));
-        assert_eq!(next_move(&catalog), Some(ReplicaMove { group, from, to }));
-        apply(&mut catalog, &CatalogCommand::Moved { group, from, to });
-    }
-    assert_eq!(next_move(&catalog), None);
-}
-
-#[test]
-fn a_move_goes_step_by_step() {
-    let mut catalog = founded();
-    replace(&mut catalog, 2, 4);
-    let replica_move = next_move(&catalog).unwrap();
-    let mut facts = MoveFacts { voters: set(&[1, 2, 3]), ..MoveFacts::default() };
-    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::AddLearner);
-    facts.learners = set(&[4]);
-    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::WaitCaughtUp);
-    facts.target_caught_up = true;
-    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::ChangeMembership);
-    let joint = MoveFacts {
-        voters: set(&[1, 2, 3, 4]),
-        learners: set(&[]),
-        joint: true,
-        target_caught_up: true,
-    };
-    assert_eq!(move_step(&catalog, &replica_move, &joint), MoveStep::ChangeMembership);
-    let moved = MoveFacts { voters: set(&[1, 3, 4]), ..MoveFacts::default() };
-    assert_eq!(move_step(&catalog, &replica_move, &moved), MoveStep::RecordMoved);
-    let ReplicaMove { group, from, to } = replica_move;
-    apply(&mut catalog, &CatalogCommand::Moved { group, from, to });
-    assert_eq!(move_step(&catalog, &replica_move, &moved), MoveStep::Done);
-}
-
-#[test]
-fn lost_replacement_is_removed_from_the_members() {
-    let mut catalog = founded();
-    replace(&mut catalog, 2, 4);
-    let given_up = next_move(&catalog).unwrap();
-    // Node 4 became a voter of group 0 and was lost before that was recorded.
-    replace(&mut catalog, 4, 5);
-    let facts = MoveFacts { voters: set(&[1, 3, 4]), ..MoveFacts::default() };
-    assert_eq!(move_step(&catalog, &given_up, &facts), MoveStep::Done);
-    let replica_move = next_move(&catalog).unwrap();
-    assert_eq!((replica_move.from, replica_move.to), (NodeId(2), NodeId(5)));
-    assert_eq!(replica_move.voters_after(&catalog), Some(set(&[1, 3, 5])));
-    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::AddLearner);
-    // The result is the same if the group never left its joint configuration.
-    let joint = MoveFacts { voters: set(&[1, 2, 3, 4]), joint: true, ..MoveFacts::default() };
-    assert_eq!(move_step(&catalog, &replica_move, &joint), MoveStep::AddLearner);
-    let known = MoveFacts { learners: set(&[5]), target_caught_up: true, ..joint };
-    assert_eq!(move_step(&catalog, &replica_move, &known), MoveStep::ChangeMembership);
 }

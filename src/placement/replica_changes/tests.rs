@@ -70,11 +70,17 @@ fn catalog_keeps_format_2_until_finalized() {
     drop(catalog.apply(&CatalogCommand::Finalize { format: 2 }));
     apply(&mut catalog, PlacementCommand::Prefer { leaders: Vec::new() });
     let mut catalog = Catalog::decode(&catalog.encode()).unwrap();
-    assert_eq!((catalog.encode().first(), catalog.allows(Feature::Departures)), (Some(&2), false));
+    assert_eq!(
+        (catalog.encode().first(), catalog.had(LegacyFeature::Departures)),
+        (Some(&2), false)
+    );
     drop(catalog.apply(&CatalogCommand::Finalize { format: CATALOG_FORMAT }));
     drop(catalog.apply(&CatalogCommand::Finalize { format: 2 }));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
-    assert_eq!((catalog.encode().first(), catalog.allows(Feature::Departures)), (Some(&7), true));
+    assert_eq!(
+        (catalog.encode().first(), catalog.had(LegacyFeature::Departures)),
+        (Some(&7), true)
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{CATALOG_FORMAT, CatalogCommand, ReplicaChange};
+use crate::{CATALOG_FORMAT, CatalogCommand};
 use tetrarch_model::{ClusterId, Incarnation};
 
 fn ids(nodes: &[u64]) -> BTreeSet<NodeId> {
@@ -66,18 +66,14 @@ fn system_group_and_regions_count() {
 
 #[test]
 fn joint_membership_needs_a_majority_of_both_sets() {
-    let mut catalog = cluster(&["a", "b", "c", "d"]);
-    let change = ReplicaChange::new(Some(NodeId(4)), Some(NodeId(3)));
-    catalog.placement.as_mut().unwrap().changes.insert(GroupId(1), change);
+    let catalog = cluster(&["a", "b", "c", "d"]);
     let tolerance = |voters: &[u64], answering| {
-        let sets = catalog.inferred_voter_sets(GroupId(1), &Vec::from_iter(ids(voters)));
+        let sets = vec![ids(&[1, 2, 3]), ids(&[1, 2, 4])];
         catalog.fault_tolerance(&[GroupVoters { sets, ..group(1, voters, answering) }])
     };
     let nodes = |voters, answering| tolerance(voters, answering).nodes;
-    assert_eq!(nodes(&[1, 2, 3], &[1, 2, 3]), Some(1), "the new replica is a learner");
     assert_eq!(nodes(&[1, 2, 3, 4], &[1, 2]), Some(0), "two of four are a majority of both");
     assert_eq!(nodes(&[1, 2, 3, 4], &[1, 3]), None);
-    assert_eq!(nodes(&[1, 2, 4], &[1, 2, 4]), Some(1), "the change is made");
     assert_eq!(tolerance(&[1, 2, 3, 4], &[1, 2, 4]).critical_nodes, ids(&[1, 2]));
 }
 

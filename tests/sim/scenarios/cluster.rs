@@ -62,14 +62,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all nodes, and waits until the cluster is founded.
-    pub async fn start(world: Arc<World>) -> Self {
+    /// Starts all nodes.
+    pub fn start_nodes(world: Arc<World>) -> Self {
         world.reset_links();
         let cluster =
             Self { world, paused: watch::Sender::default(), idempotency_keys: Cell::new(0) };
         for node in cluster.nodes() {
             cluster.world.start_node(node);
         }
+        cluster
+    }
+
+    /// Starts all nodes, and waits until the cluster is founded.
+    pub async fn start(world: Arc<World>) -> Self {
+        let cluster = Self::start_nodes(world);
         cluster.wait_for_preferred_leaders().await;
         // Each node writes a checkpoint of the catalog once after the bootstrap.
         let has_catalog = |node_run: Arc<NodeRun>| {

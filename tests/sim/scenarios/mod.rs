@@ -35,6 +35,7 @@ mod fencing;
 mod follower_commit;
 mod founders;
 mod full_disks;
+mod gate;
 mod gray_failures;
 mod history_times;
 mod homes;

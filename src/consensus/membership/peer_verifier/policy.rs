@@ -11,7 +11,6 @@ use crate::refusals::Refusal;
 use tetrarch_model::NodeId;
 use tetrarch_peer::handshake::hello::{FlushedBatch, NodeLineage, PROTOCOL};
 use tetrarch_peer::{Admission, HandshakePolicy, HandshakeRejection, Hello};
-use tetrarch_placement::Feature;
 
 /// Returns whether a rejection stays in force however long the node waits.
 ///
@@ -122,7 +121,7 @@ impl PeerVerifier {
         let lacked =
             theirs.lineage.seen.get(&ours.node).filter(|it| PeerLogClaim::of(&ours).lacks(**it));
         let has_provisional_batches =
-            self.catalog.borrow().as_ref().is_some_and(|it| it.allows(Feature::LogMarks));
+            self.catalog.borrow().as_ref().is_some_and(|catalog| catalog.has_serving_format());
         match (detector.check_claim(node, &claim), lacked) {
             // The peer is not merely older, and this node may be the one that has worked with a copy.
             (Err(HandshakeRejection::RolledBack { .. }), _)
