@@ -15,7 +15,7 @@ use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{ChangeReply, KnownNode, NewNode, Outcome};
+use tetrarch_wire::{ChangeReply, JoinRequest, KnownNode, Outcome};
 
 /// The start of the progress text that a node shows after its request has failed.
 const RETRYING: &str = "it is trying again to join the cluster";
@@ -32,9 +32,9 @@ pub(super) fn client(config: &Config, endpoints: &[String], env: &Env) -> Result
 }
 
 /// Returns the request for this node.
-pub(super) fn request(config: &Config, identity: &Identity, address: &str) -> NewNode {
+pub(super) fn request(config: &Config, identity: &Identity, address: &str) -> JoinRequest {
     let incarnation = identity.incarnation.to_string();
-    let mut request = NewNode::new(identity.node.0, address.to_owned(), incarnation);
+    let mut request = JoinRequest::new(identity.node.0, address.to_owned(), incarnation);
     let security = &config.security;
     request.zone.clone_from(&config.zone);
     request.reader = config.is_reader;
@@ -48,7 +48,7 @@ pub(super) fn request(config: &Config, identity: &Identity, address: &str) -> Ne
 pub(super) async fn ask(
     mut client: Client,
     token: Option<&AdminToken>,
-    request: &NewNode,
+    request: &JoinRequest,
     node_offset: u64,
     env: &Env,
 ) -> Result<BootstrapRecord, AppError> {

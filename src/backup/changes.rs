@@ -13,7 +13,7 @@ use tetrarch_model::rows::LEASE;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
-use tetrarch_wire::{CutDetails, NamespaceDetails};
+use tetrarch_wire::{CutView, NamespaceView};
 
 use super::create::{BackupReader, Listing, has_majority};
 use super::error::BackupError;
@@ -66,7 +66,7 @@ impl BackupReader<'_> {
 
     async fn changes_to(
         &mut self,
-        cut: CutDetails,
+        cut: CutView,
         listing: Listing,
         from: &BTreeMap<u64, u64>,
     ) -> Result<ChangesToMoment, BackupError> {
@@ -96,7 +96,7 @@ impl BackupReader<'_> {
     }
 
     /// Returns one index of each group, and the namespaces of the same moment. Gives up the homes that have none.
-    async fn cut(&mut self) -> Result<(CutDetails, Listing), BackupError> {
+    async fn cut(&mut self) -> Result<(CutView, Listing), BackupError> {
         let mut budget = RetryBudget::for_home(self.env);
         loop {
             let (cut, listing) = self.listed_cut().await?;
@@ -125,7 +125,7 @@ impl BackupReader<'_> {
     }
 
     /// Returns a cut before and after which the namespaces were the same.
-    async fn listed_cut(&mut self) -> Result<(CutDetails, Listing), BackupError> {
+    async fn listed_cut(&mut self) -> Result<(CutView, Listing), BackupError> {
         let mut before = self.listing().await?;
         for _ in 0..MOMENT_TRIES {
             let cut = self.dated_cut().await?;
@@ -139,7 +139,7 @@ impl BackupReader<'_> {
     }
 
     /// Asks an endpoint that knows the cluster time for a cut. A wrong time would make a restore choose another backup.
-    async fn dated_cut(&self) -> Result<CutDetails, BackupError> {
+    async fn dated_cut(&self) -> Result<CutView, BackupError> {
         let client = self.client();
         let what = "cannot read the indexes of all groups at one point in time";
         retry_read(what, self.env, || client.partial_cut()).await
@@ -173,7 +173,7 @@ impl BackupReader<'_> {
     /// of a group, its rows are read again. So are those of a new home.
     pub(super) async fn first_moment(
         &mut self,
-        first: &[NamespaceDetails],
+        first: &[NamespaceView],
         groups: &mut Vec<GroupRows>,
         mut followed: Vec<GroupChanges>,
     ) -> Result<ChangesToMoment, BackupError> {
@@ -299,7 +299,7 @@ fn indexes(groups: &[GroupRows], followed: &[GroupChanges]) -> BTreeMap<u64, u64
 }
 
 /// Returns whether the history of a namespace was turned on or off between two lists.
-fn has_history_changed(before: &[NamespaceDetails], after: &[NamespaceDetails]) -> bool {
+fn has_history_changed(before: &[NamespaceView], after: &[NamespaceView]) -> bool {
     let was_recorded: BTreeMap<u64, bool> =
         before.iter().map(|namespace| (namespace.id, is_recorded(namespace))).collect_btree();
     after.iter().any(|namespace| was_recorded.get(&namespace.id) == Some(&!is_recorded(namespace)))

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use tetrarch_runtime::CollectBTree;
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use super::create::{BackupReader, PartialBackup};
 use super::error::BackupError;
@@ -53,15 +53,12 @@ impl Copies {
 }
 
 /// Returns the namespaces of one list that another one lacks.
-fn only_in<'a>(
-    list: &'a [NamespaceDetails],
-    other: &[NamespaceDetails],
-) -> Vec<&'a NamespaceDetails> {
+fn only_in<'a>(list: &'a [NamespaceView], other: &[NamespaceView]) -> Vec<&'a NamespaceView> {
     list.iter().filter(|namespace| other.iter().all(|known| known.id != namespace.id)).collect()
 }
 
 /// Returns the ids of the eventual namespaces whose exports may lack the writes of a node.
-pub(super) fn with_gaps(namespaces: &[NamespaceDetails], gaps: &[Gap]) -> BTreeSet<u64> {
+pub(super) fn with_gaps(namespaces: &[NamespaceView], gaps: &[Gap]) -> BTreeSet<u64> {
     let of_nodes = gaps.iter().filter(|gap| gap.node.is_some());
     let names: BTreeSet<&String> =
         of_nodes.filter_map(|gap| gap.namespace.as_ref()).collect_btree();
@@ -72,8 +69,8 @@ pub(super) fn with_gaps(namespaces: &[NamespaceDetails], gaps: &[Gap]) -> BTreeS
 /// The namespaces without a home that a restore point must copy.
 pub(super) struct Uncopied<'a> {
     /// All namespaces of the point.
-    listed: &'a [NamespaceDetails],
-    eventual: Vec<&'a NamespaceDetails>,
+    listed: &'a [NamespaceView],
+    eventual: Vec<&'a NamespaceView>,
     /// The ids of the linearizable ones.
     without_history: BTreeSet<u64>,
 }
@@ -81,8 +78,8 @@ pub(super) struct Uncopied<'a> {
 impl<'a> Uncopied<'a> {
     /// Compares the namespaces of a point with those of the one before. The eventual ones in `again` count as new.
     pub(super) fn new(
-        listed: &'a [NamespaceDetails],
-        before: &[NamespaceDetails],
+        listed: &'a [NamespaceView],
+        before: &[NamespaceView],
         again: &BTreeSet<u64>,
     ) -> Self {
         let mut new = only_in(listed, before);
@@ -126,7 +123,7 @@ impl BackupReader<'_> {
 
 impl Manifest {
     /// Sets aside the exports of the namespaces that the next point lacks: another one may get the same name.
-    pub(super) fn set_aside_exports(&mut self, next: &[NamespaceDetails]) {
+    pub(super) fn set_aside_exports(&mut self, next: &[NamespaceView]) {
         let mut deleted = only_in(&self.namespaces, next);
         deleted.retain(|namespace| namespace.mode == "eventual");
         let names: Vec<String> = deleted.iter().map(|namespace| namespace.name.clone()).collect();

@@ -24,8 +24,8 @@ use tetrarch_model::etcd::KeyValue;
 use tetrarch_model::floor::SHORT_REVISION_MAX;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{
-    NamespaceCreate, Outcome, RestoreAdvance, RestoreFinish, RestoreKeys, RestoreProgress,
-    RestoreRequest, RestoreRun, RestoreSource, RestoreTarget,
+    NamespaceCreate, Outcome, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys,
+    RestoreProgress, RestoreRun, RestoreSource, RestoreTarget,
 };
 
 use crate::limits::ETCD_PAGE_KEYS;
@@ -127,7 +127,7 @@ struct EtcdCopy<'a> {
     source: &'a EtcdClient,
     client: &'a Client,
     name: &'a str,
-    begin: RestoreRequest,
+    begin: RestoreBegin,
     run: RestoreRun,
     progress: &'a dyn Fn(u64, &str),
     copied: EtcdCopied,
@@ -153,16 +153,15 @@ pub async fn copy_etcd(
         steps: 1,
         ..RestoreSource::default()
     };
-    let namespaces = vec![RestoreTarget { namespace: namespace.clone(), source: origin }];
-    let etcd_revisions_above = [(name.clone(), source_revision)].into();
-    let begin =
-        RestoreRequest { namespaces, revisions_above: source_revision, etcd_revisions_above };
+    let target = RestoreTarget::new(namespace.clone(), origin);
+    let mut begin = RestoreBegin::new(vec![target], source_revision);
+    begin.etcd_revisions_above.insert(name.clone(), source_revision);
     // Polled first, so that it notices a signal while the run begins.
     let mut stop = pin!(stop);
     if futures_util::poll!(&mut stop).is_ready() {
         return Err(EtcdCopyError::Stopped);
     }
-    let run = client.request_restore(&begin).await.map_err(|error| match error.outcome() {
+    let run = client.begin_restore(&begin).await.map_err(|error| match error.outcome() {
         Outcome::NotApplied => EtcdCopyError::Cluster(error),
         Outcome::Applied | Outcome::Unknown => EtcdCopyError::NotDeleted(error.to_string()),
     })?;
@@ -291,7 +290,7 @@ impl EtcdCopy<'_> {
                 return Err(error.into());
             }
             // A new run makes the groups refuse the failed try, which may still arrive.
-            self.run = self.client.request_restore(&self.begin).await?;
+            self.run = self.client.begin_restore(&self.begin).await?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_placement::Layout;
 use tetrarch_placement::limits::CUT_HOME_AGE_MAX_MS;
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use super::error::BackupError;
 use super::error::homes::{HomeError, homes_text};
@@ -140,10 +140,7 @@ impl Manifest {
     }
 
     /// Returns the home that a restore gives to one of its namespaces.
-    pub(crate) fn new_home(
-        &self,
-        namespace: &NamespaceDetails,
-    ) -> Result<Option<NewHome>, HomeError> {
+    pub(crate) fn new_home(&self, namespace: &NamespaceView) -> Result<Option<NewHome>, HomeError> {
         let saved = self.home_of(namespace.id);
         let name = namespace.name.clone();
         let zone = match &self.placement {
@@ -164,12 +161,12 @@ impl Manifest {
 }
 
 /// Returns whether a namespace has a home.
-pub(crate) fn is_home(namespace: &NamespaceDetails) -> bool {
+pub(crate) fn is_home(namespace: &NamespaceView) -> bool {
     Layout::named(&namespace.layout).is_some_and(Layout::is_home)
 }
 
 /// Returns the layout in which a namespace is restored.
-pub(crate) fn new_layout<'a>(namespace: &'a NamespaceDetails, home: Option<&NewHome>) -> &'a str {
+pub(crate) fn new_layout<'a>(namespace: &'a NamespaceView, home: Option<&NewHome>) -> &'a str {
     match Layout::named(&namespace.layout) {
         Some(layout) if home.is_some() => layout.with_home().unwrap_or(Layout::Home).name(),
         Some(layout) => layout.without_home().name(),

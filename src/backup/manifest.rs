@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use tetrarch_runtime::CollectBTree;
-use tetrarch_wire::{Lineage, NamespaceDetails};
+use tetrarch_wire::{Lineage, NamespaceView};
 
 use super::access::SavedAccess;
 use super::copies::Copies;
@@ -41,7 +41,7 @@ pub struct Manifest {
     /// The id of the cluster.
     pub cluster: Option<String>,
     /// The namespaces, with their settings.
-    pub namespaces: Vec<NamespaceDetails>,
+    pub namespaces: Vec<NamespaceView>,
     /// The rows of linearizable namespaces, by group.
     pub groups: Vec<GroupRows>,
     /// The exports of eventual namespaces.
@@ -127,7 +127,7 @@ pub(super) struct Point {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows_ms: Option<u64>,
     /// The namespaces at that time, with their settings.
-    pub namespaces: Vec<NamespaceDetails>,
+    pub namespaces: Vec<NamespaceView>,
     /// The changes of the groups that have any.
     pub changes: Vec<GroupChanges>,
     /// The leases that no chunk has.
@@ -312,13 +312,16 @@ impl Manifest {
 pub type Selection = BTreeMap<String, String>;
 
 /// Returns the namespaces without their usage, which changes with every write.
-pub(super) fn settings(namespaces: &[NamespaceDetails]) -> Vec<NamespaceDetails> {
-    let settings =
-        |one: &NamespaceDetails| NamespaceDetails { keys: None, bytes: None, ..one.clone() };
-    namespaces.iter().map(settings).collect()
+pub(super) fn settings(namespaces: &[NamespaceView]) -> Vec<NamespaceView> {
+    let mut settings = namespaces.to_vec();
+    for namespace in &mut settings {
+        namespace.keys = None;
+        namespace.bytes = None;
+    }
+    settings
 }
 
 /// Returns whether the nodes record the changes of a namespace.
-pub(crate) fn is_recorded(namespace: &NamespaceDetails) -> bool {
+pub(crate) fn is_recorded(namespace: &NamespaceView) -> bool {
     namespace.mode == "eventual" || namespace.history != "0s"
 }

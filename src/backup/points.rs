@@ -32,7 +32,7 @@ use super::repository::{Repository, damaged};
 use continuity::needs_full_backup_if;
 use parts::Parts;
 use tetrarch_runtime::{Env, causes};
-use tetrarch_wire::{Lineage, NamespaceDetails};
+use tetrarch_wire::{Lineage, NamespaceView};
 
 /// What an archive has stored last.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Archive {
     idle: Vec<u64>,
     /// The index up to which it has each group.
     indexes: BTreeMap<u64, u64>,
-    namespaces: Vec<NamespaceDetails>,
+    namespaces: Vec<NamespaceView>,
     homes: Vec<SavedHome>,
     access: Option<SavedAccess>,
     /// Whether its changes include those of leases, as they do from release 0.6.0 on.
@@ -150,8 +150,13 @@ impl Archive {
         source: Source<'_>,
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
-        let cluster =
-            source.client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
+        let cluster = source
+            .client
+            .status_document()
+            .await
+            .map_err(failed("cannot read the cluster's state"))?
+            .status
+            .view;
         let now_ms = env.clock.wall_ms();
         // A restore leaves out a backup of the future, with all its points.
         let mut last = last
@@ -364,7 +369,7 @@ impl Archive {
         &mut self,
         reader: &mut BackupReader<'_>,
         homes: Vec<GroupRows>,
-        namespaces: &[NamespaceDetails],
+        namespaces: &[NamespaceView],
         began_ms: u64,
     ) -> Result<Option<Copies>, BackupError> {
         // A copy without one node must not replace a copy that has its writes.

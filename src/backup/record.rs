@@ -10,7 +10,7 @@ use super::location::Location;
 use super::repository::Repository;
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
 use tetrarch_runtime::{Env, boxed, public_location};
-use tetrarch_wire::BackupReport;
+use tetrarch_wire::BackupMade;
 
 /// Why the cluster does not know of a good backup.
 #[derive(Debug, thiserror::Error)]
@@ -89,12 +89,11 @@ async fn report(
         }
         Location::Bucket(_) => location.clone(),
     };
-    let made = BackupReport {
-        forked,
-        cluster: cluster.to_owned(),
-        place: public_location(&location.to_string()),
-        every_s: every.map(|every| every.as_secs().max(1)),
-    };
+    let mut made = BackupMade::default();
+    cluster.clone_into(&mut made.cluster);
+    made.place = public_location(&location.to_string());
+    made.every_s = every.map(|every| every.as_secs().max(1));
+    made.forked = forked;
     let client = client.clone().expecting(ExpectedCluster::new(&made.cluster));
-    client.report_backup(&made).await.map(drop).map_err(NotRecorded::Failed)
+    client.record_backup(&made).await.map(drop).map_err(NotRecorded::Failed)
 }

@@ -37,7 +37,7 @@ use tetrarch_client::Client;
 use tetrarch_model::rows;
 use tetrarch_runtime::{CollectBTree, Env, boxed};
 use tetrarch_storage::checkpoint::RowTotals;
-use tetrarch_wire::{RestoreFinish, RestoreRequestDetails};
+use tetrarch_wire::{RestoreBegin, RestoreFinish};
 use writer::{Stop, Writer};
 
 /// What was read or written.
@@ -214,18 +214,16 @@ async fn begin(
         .iter()
         .flatten()
         .filter_map(|it| Some((it.progress.name.clone(), it.namespace.revision_floor?)));
-    let begin = RestoreRequestDetails {
-        etcd_revisions_above: own.collect_btree(),
-        namespaces: targets.iter().flatten().map(Target::request).collect(),
-        revisions_above: revisions.max().unwrap_or(0),
-    };
+    let namespaces = targets.iter().flatten().map(Target::request).collect();
+    let mut begin = RestoreBegin::new(namespaces, revisions.max().unwrap_or(0));
+    begin.etcd_revisions_above = own.collect_btree();
     let what = if targets.iter().flatten().any(|target| target.home.is_some()) {
         "cannot begin the restore (if the cluster cannot take its homes, choose another zone with --home, or give \
          --no-home)"
     } else {
         "cannot begin the restore"
     };
-    let begun = client.request_restore_with_homes(&begin).await.map_err(failed(what))?;
+    let begun = client.begin_restore(&begin).await.map_err(failed(what))?;
     let mut known: BTreeMap<_, _> =
         begun.namespaces.into_iter().map(|one| (one.name.clone(), one)).collect_btree();
     for target in targets.iter_mut().flatten() {

@@ -359,7 +359,12 @@ impl Schedule {
             return Ok(false);
         }
         let (client, _) = host.own_client().await?;
-        let view = client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
+        let view = client
+            .status_document()
+            .await
+            .map_err(failed("cannot read the cluster's state"))?
+            .status
+            .view;
         let is_back = newest.missing_homes.iter().any(|home| has_majority(&view, home.group));
         status.last_check.lock().repeated_at = is_back.then(|| env.clock.now());
         Ok(is_back)

@@ -22,7 +22,7 @@ use super::position::Position;
 use super::repository::Repository;
 use tetrarch_placement::limits::CUT_HOME_AGE_MAX_MS;
 use tetrarch_runtime::{CollectBTree, boxed, causes};
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 /// Namespaces that a restore takes from one backup.
 #[derive(Clone, Debug)]
@@ -145,13 +145,7 @@ impl Choice {
     }
 
     /// Adds a namespace that comes from a manifest.
-    fn add(
-        &mut self,
-        namespace: &NamespaceDetails,
-        target: &str,
-        manifest: usize,
-        backup: &Stored,
-    ) {
+    fn add(&mut self, namespace: &NamespaceView, target: &str, manifest: usize, backup: &Stored) {
         let moment_ms = if manifest == 0 {
             self.moment_ms
         } else {
@@ -191,7 +185,7 @@ impl Choice {
 
 /// A namespace of an unfinished restore, with the source with which it began.
 struct Begun<'a> {
-    namespace: NamespaceDetails,
+    namespace: NamespaceView,
     backup: &'a Stored,
     moment_ms: Option<u64>,
 }
@@ -412,7 +406,7 @@ fn check_selection(
 }
 
 /// Returns whether points have the changes of a namespace.
-fn is_in_points(namespace: &NamespaceDetails) -> bool {
+fn is_in_points(namespace: &NamespaceView) -> bool {
     namespace.mode != "eventual" && is_recorded(namespace)
 }
 

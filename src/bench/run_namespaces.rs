@@ -84,8 +84,10 @@ async fn wait_for_zones(context: &RunContext<'_>) {
 
 /// Returns the number of nodes whose zone the cluster is known to have.
 async fn count_known_zones(context: &RunContext<'_>) -> usize {
-    let status = first_client(context).cluster_status().await;
-    let Some(placement) = status.ok().and_then(|status| status.placement) else { return 0 };
+    let document = first_client(context).status_document().await;
+    let Some(placement) = document.ok().and_then(|document| document.status.placement) else {
+        return 0;
+    };
     placement.nodes.iter().filter(|node| !node.zone.is_empty()).count()
 }
 

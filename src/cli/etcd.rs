@@ -21,7 +21,7 @@ use tetrarch_backup::{
 use tetrarch_client::Client;
 use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
-use tetrarch_wire::{NamespaceCreate, NamespaceDetails};
+use tetrarch_wire::{NamespaceCreate, NamespaceView};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EtcdCommand {
@@ -85,7 +85,8 @@ pub(super) async fn run(
     let read = |error| CommandError::read(&error);
     let has_tls = client.endpoints().iter().all(|url| url.starts_with("https:"));
     let protection = ClusterProtection { has_tls, auth: client.auth().await.map_err(read)? };
-    let found = client.namespaces().await.map_err(read)?.into_iter().find(|it| it.name == name);
+    let all = client.namespace_documents().await.map_err(read)?;
+    let found = all.into_iter().map(|document| document.view).find(|view| view.name == name);
     let target = target.remote();
     if let Some(found) = &found {
         check_layout(name, &found.layout, target.is_none())?;
@@ -100,7 +101,7 @@ pub(super) async fn run(
         env,
     };
     if let Some(target) = target {
-        let namespace = migration.client.namespace_with_details(name).await.map_err(read)?;
+        let namespace = migration.client.namespace_document(name).await.map_err(read)?.view;
         return Box::pin(migration.export(&target, &namespace)).await;
     }
     let source = source.remote().ok_or_else(|| CommandError::usage("give --from or --to"))?;
@@ -192,7 +193,7 @@ impl Migration<'_> {
     async fn export(
         mut self,
         remote: &Remote,
-        namespace: &NamespaceDetails,
+        namespace: &NamespaceView,
     ) -> Result<(), CommandError> {
         let failed = |error: EtcdExportError| match error {
             EtcdExportError::Partial(_) => {

@@ -7,7 +7,7 @@ use super::key::{KeyArgs, NamespaceArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{Patch, WriteOptions, from_text};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{ConflictDetails, Duplicate, ReceiptView};
+use tetrarch_wire::{Conflict, Duplicate, ReceiptView};
 
 #[derive(Debug, Args)]
 struct ChangeArgs {
@@ -197,9 +197,8 @@ async fn conflicts(namespace: &NamespaceArgs, prefix: &str, env: &Env) -> Result
     let client = namespace.connection.client(env)?;
     let mut cursor: Option<String> = None;
     loop {
-        let page = client
-            .conflicts_with_details(&namespace.ns, prefix.as_bytes(), None, cursor.as_deref())
-            .await;
+        let page =
+            client.conflicts(&namespace.ns, prefix.as_bytes(), None, cursor.as_deref()).await;
         let page = page.map_err(|error| CommandError::read(&error))?;
         page.conflicts.iter().for_each(|lost| show_lost(lost, namespace.json));
         cursor = page.next;
@@ -240,7 +239,7 @@ fn show_duplicate(duplicate: &Duplicate, as_json: bool) {
     print::line(format!("{key}  written as {receipts}  {}", duplicate.written));
 }
 
-fn show_lost(lost: &ConflictDetails, as_json: bool) {
+fn show_lost(lost: &Conflict, as_json: bool) {
     if as_json {
         return print::json(&json!(lost));
     }

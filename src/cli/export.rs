@@ -21,7 +21,7 @@ use super::records::{Format, OCTETS, Record, bytes_of, record_json};
 use super::tsv::{self, table};
 use super::{CommandError, ConnectionArgs, print, quote};
 use crate::limits;
-use tetrarch_client::{Client, Exported, ExportedWithTtl, MapPage, Row, ScanRequest};
+use tetrarch_client::{Client, Exported, MapPage, Row, ScanRequest};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{NamespaceView, Sibling};
 
@@ -70,7 +70,7 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
     }
     let client = args.connection.client(env)?;
     // An error is ignored here: the first read meets it again, and reports it.
-    let namespace = client.namespace(&args.ns).await.ok();
+    let namespace = client.namespace_document(&args.ns).await.ok().map(|found| found.view);
     let source =
         Source { clock: DeadlineClock::new(client.clone(), env), client, namespace, args: &args };
     let mut output = ExportOutput::default();
@@ -159,18 +159,17 @@ impl ExportOutput {
         self.write(record, args);
     }
 
-    fn add(&mut self, key: ExportedWithTtl, args: &ExportArgs) -> Result<(), CommandError> {
-        let ExportedWithTtl { exported, ttl_ms, .. } = key;
+    fn add(&mut self, exported: Exported, args: &ExportArgs) -> Result<(), CommandError> {
         self.newer += u64::from(matches!(exported, Exported::Newer(..)));
         let (count, key, what) = match exported {
-            Exported::Value(row, expires_at_ms) | Exported::Newer(row, expires_at_ms) => {
+            Exported::Value(row, expiry) | Exported::Newer(row, expiry) => {
                 single(&row.key, row.siblings.as_ref())?;
                 let record = Record {
                     key: row.key,
                     value: row.value.unwrap_or_default(),
                     content_type: row.content_type.filter(|text| text != OCTETS),
-                    expires_at_ms,
-                    ttl_ms,
+                    expires_at_ms: expiry.deadline_ms,
+                    ttl_ms: expiry.ttl_ms,
                     ..Record::default()
                 };
                 self.write(record, args);
@@ -217,7 +216,7 @@ struct Source<'a> {
 /// A key that was read by its name.
 enum NamedKey {
     Map(Row, Value),
-    Other(ExportedWithTtl),
+    Other(Exported),
 }
 
 impl Source<'_> {
@@ -254,10 +253,10 @@ impl Source<'_> {
         if let Some(page) = self.map_page(&request, None).await? {
             return Ok(match page.maps.into_iter().find(|(row, _)| row.key == key) {
                 Some((row, field_types)) => NamedKey::Map(row, field_types),
-                None => NamedKey::Other(Exported::Missing(key).into()),
+                None => NamedKey::Other(Exported::Missing(key)),
             });
         }
-        let exported = self.client.export_key_with_ttl(&self.args.ns, key).await;
+        let exported = self.client.export_key(&self.args.ns, key).await;
         exported.map(NamedKey::Other).map_err(|error| CommandError::read(&error))
     }
 
@@ -266,16 +265,13 @@ impl Source<'_> {
     }
 
     /// Writes a key, unless it has a deadline that no reliable clock confirms.
-    async fn add(
-        &self,
-        key: ExportedWithTtl,
-        output: &mut ExportOutput,
-    ) -> Result<(), CommandError> {
-        let has_deadline =
-            matches!(key.exported, Exported::Value(_, Some(_)) | Exported::Newer(_, Some(_)));
+    async fn add(&self, key: Exported, output: &mut ExportOutput) -> Result<(), CommandError> {
         // Only the deadline of a lease is computed from the clock. A value of an eventual namespace stores its own.
-        let has_lease = matches!(&key.exported, Exported::Value(row, _) | Exported::Newer(row, _) if row.lease.is_some());
-        if has_deadline && has_lease && !self.args.drop_expiry {
+        if let Exported::Value(row, expiry) | Exported::Newer(row, expiry) = &key
+            && expiry.deadline_ms.is_some()
+            && row.lease.is_some()
+            && !self.args.drop_expiry
+        {
             self.clock.now_ms().await.map_err(CommandError::failed)?;
         }
         output.add(key, self.args)
@@ -297,7 +293,7 @@ impl Source<'_> {
                 return Ok(());
             }
         }
-        let keys = self.client.export_with_ttls(&self.args.ns, request, self.concurrency()).boxed();
+        let keys = self.client.export(&self.args.ns, request, self.concurrency()).boxed();
         let mut keys = keys.map_err(|error| CommandError::read(&error));
         while let Some(exported) = keys.try_next().await? {
             self.add(exported, output).await?;

@@ -37,17 +37,17 @@ pub(super) async fn list(args: HistoryArgs, env: &Env) -> Result<(), CommandErro
     let client = namespace.connection.client(env)?;
     let (mut cursor, mut shown, mut width) = (None::<String>, 0, 10);
     let earliest = loop {
-        let page = client.history_page_details(&namespace.ns, &key, cursor.as_deref()).await;
+        let page = client.history_page(&namespace.ns, &key, cursor.as_deref()).await;
         let page = page.map_err(|error| CommandError::read(&error))?;
         for version in &page.versions {
             if shown == 0 && !namespace.json {
-                width = width.max(version.version.id.to_string().len());
+                width = width.max(version.id.to_string().len());
                 print::line(columns(width, "VERSION", "TIME", "CHANGE", "VALUE"));
             }
             if namespace.json {
                 print::json(&json!(version));
             } else {
-                print::line(line(width, &version.version, version.expires_at_ms));
+                print::line(line(width, version));
             }
             shown += 1;
             if args.limit == Some(shown) {
@@ -73,7 +73,7 @@ fn columns(width: usize, id: &str, time: &str, change: &str, value: &str) -> Str
     format!("{id:<width$}  {time:<24}  {change:<7}  {value}").trim_end().to_owned()
 }
 
-fn line(width: usize, version: &KeyVersion, expires_at_ms: Option<u64>) -> String {
+fn line(width: usize, version: &KeyVersion) -> String {
     let row = version.row.as_ref();
     let value = row.and_then(|row| from_text(row.value.as_deref(), row.value64.as_deref()));
     let mut text = value.as_deref().map(quote::value).unwrap_or_default();
@@ -81,7 +81,8 @@ fn line(width: usize, version: &KeyVersion, expires_at_ms: Option<u64>) -> Strin
         text.replace_range(end.., &format!("… ({} bytes)", value.unwrap_or_default().len()));
     }
     text.extend(
-        expires_at_ms
+        version
+            .expires_at_ms
             .map(|ms| format!("  (until {})", tetrarch_backup::time_text(ms - ms % 1_000))),
     );
     let change = if version.initial { "initial" } else { version.kind.as_str() };
@@ -126,10 +127,8 @@ mod tests {
 
     #[test]
     fn a_long_value_is_shortened() {
-        let row = Some(Envelope { value: Some("ä".repeat(100)), ..Envelope::default() });
-        assert!(
-            line(10, &KeyVersion { row, ..KeyVersion::default() }, None)
-                .ends_with("ä… (200 bytes)")
-        );
+        let mut version = KeyVersion::default();
+        version.row = Some(Envelope { value: Some("ä".repeat(100)), ..Envelope::default() });
+        assert!(line(10, &version).ends_with("ä… (200 bytes)"));
     }
 }

@@ -9,7 +9,7 @@ use super::connection::print_warning;
 use super::print;
 use tetrarch_client::Client;
 use tetrarch_model::zone::is_in_zone;
-use tetrarch_wire::{HomeDetails, HomeMove, HomeSettings, NamespaceDetailsDocument, NodePlacement};
+use tetrarch_wire::{HomeDetails, HomeMove, HomeSettings, NamespaceDocument, NodePlacement};
 
 /// The home of a new namespace.
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ pub(super) fn read_zones_text(home: &HomeDetails) -> String {
 }
 
 /// Says how to follow a move that was asked for.
-pub(super) fn note_move(namespace: &NamespaceDetailsDocument, asked: &HomeSettings) {
+pub(super) fn note_move(namespace: &NamespaceDocument, asked: &HomeSettings) {
     let Some(home) = namespace.home.as_ref().filter(|home| home.moving.is_some()) else { return };
     if asked.home.is_some() {
         let name = &namespace.view.name;
@@ -80,7 +80,8 @@ pub(super) fn note_move(namespace: &NamespaceDetailsDocument, asked: &HomeSettin
 pub(super) async fn warn_of_zones_without_reader(client: &Client, asked: &HomeSettings) {
     let Some(zones) = asked.read_zones.as_ref().filter(|zones| !zones.is_empty()) else { return };
     // The change is made, so a failure here is not one of the command.
-    let Ok(status) = client.cluster_status().await else { return };
+    let Ok(document) = client.status_document().await else { return };
+    let status = document.status;
     let Some(mut placement) = status.placement else { return };
     for removed in status.view.nodes.iter().filter(|node| node.state == "removed") {
         placement.nodes.retain(|node| node.id != removed.id);

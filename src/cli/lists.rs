@@ -27,10 +27,7 @@ fn failure(error: &ClientError) -> CommandError {
 pub(super) async fn leases(cluster: ClusterArgs, env: &Env) -> Result<(), CommandError> {
     let (client, mut cursor, mut is_first) = (cluster.connection.client(env)?, None, true);
     loop {
-        let page = client
-            .leases_page_with_details(cursor.as_deref())
-            .await
-            .map_err(|error| failure(&error))?;
+        let page = client.leases_page(cursor.as_deref()).await.map_err(|error| failure(&error))?;
         for found in page.leases {
             if cluster.json {
                 print::json(&json!(found));

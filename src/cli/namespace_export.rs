@@ -172,7 +172,7 @@ pub(super) async fn begin_export(
     if has_requests {
         client.export_copy_with_requests(ns, since).await
     } else {
-        client.export_extended_copy(ns, since).await
+        client.export_copy(ns, since).await
     }
 }
 

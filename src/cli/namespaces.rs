@@ -13,8 +13,8 @@ use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_units::{parse_duration, parse_size};
 use tetrarch_wire::{
-    HomeSettings, NamespaceChange, NamespaceCreate, NamespaceDetailsDocument, NamespaceLimits,
-    Topology, UnfinishedRestore,
+    HomeSettings, NamespaceChange, NamespaceCreate, NamespaceDocument, NamespaceLimits, Topology,
+    UnfinishedRestore,
 };
 
 /// The values of `--layout`. Those of a home follow from `--home`.
@@ -227,7 +227,7 @@ async fn set(
     if let Some(history) = &change.history {
         confirm_shorter_history(&client, name, history).await?;
     }
-    let namespace = client.change_namespace_and_home(name, change, home).await;
+    let namespace = client.change_namespace(name, change, home).await;
     let namespace = namespace.map_err(|error| CommandError::write(&error))?;
     show_one(&namespace, cluster.json);
     homes::note_move(&namespace, home);
@@ -245,7 +245,8 @@ async fn confirm_shorter_history(
         return Ok(());
     }
     let Ok(new) = parse_duration(history) else { return Ok(()) };
-    let present = client.namespace(name).await.map_err(|error| CommandError::read(&error))?.history;
+    let document = client.namespace_document(name).await;
+    let present = document.map_err(|error| CommandError::read(&error))?.view.history;
     if parse_duration(&present).is_ok_and(|present| present <= new) {
         return Ok(());
     }
@@ -307,7 +308,7 @@ async fn abort_restore(cluster: &ClusterArgs, name: &str, env: &Env) -> Result<(
 }
 
 /// Prints a namespace, and below it its home.
-fn show_one(namespace: &NamespaceDetailsDocument, as_json: bool) {
+fn show_one(namespace: &NamespaceDocument, as_json: bool) {
     if as_json {
         return print::json(&json!(namespace));
     }
@@ -320,7 +321,7 @@ fn show_one(namespace: &NamespaceDetailsDocument, as_json: bool) {
     }
 }
 
-fn show_all(namespaces: &[NamespaceDetailsDocument], as_json: bool) {
+fn show_all(namespaces: &[NamespaceDocument], as_json: bool) {
     if as_json {
         return namespaces.iter().for_each(|namespace| print::json(&json!(namespace)));
     }
@@ -328,7 +329,7 @@ fn show_all(namespaces: &[NamespaceDetailsDocument], as_json: bool) {
     print::lines(table(namespaces, has_homes));
 }
 
-fn table(namespaces: &[NamespaceDetailsDocument], shows_homes: bool) -> comfy_table::Table {
+fn table(namespaces: &[NamespaceDocument], shows_homes: bool) -> comfy_table::Table {
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     let mut header = vec![
@@ -338,7 +339,7 @@ fn table(namespaces: &[NamespaceDetailsDocument], shows_homes: bool) -> comfy_ta
         header.extend(["read-zones", "home"]);
     }
     table.set_header(header);
-    for NamespaceDetailsDocument { view: namespace, home, .. } in namespaces {
+    for NamespaceDocument { view: namespace, home, .. } in namespaces {
         let quota = namespace.quota.map_or_else(|| "-".to_owned(), |quota| quota.to_string());
         let mut row = vec![
             namespace.name.clone(),

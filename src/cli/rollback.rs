@@ -13,7 +13,7 @@ use super::key::{KeyOrPrefixArgs, NamespaceArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{At, Client, ClientError, RollbackRequest, from_text};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{Outcome, RollbackChangeDetails, RollbackStepDetails};
+use tetrarch_wire::{Outcome, RollbackChange, RollbackStep};
 
 /// The shortest time between two notes about the progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
@@ -67,10 +67,10 @@ struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, step: RollbackStepDetails) {
-        for RollbackChangeDetails { change, refused, .. } in &step.changes {
+    fn add(&mut self, step: RollbackStep) {
+        for change in &step.changes {
             *match (change.status.as_str(), change.action.as_str()) {
-                _ if *refused => &mut self.refused,
+                _ if change.refused => &mut self.refused,
                 ("conflict", _) => &mut self.conflicts,
                 ("expired", _) => &mut self.expired,
                 (_, "create") => &mut self.created,
@@ -146,21 +146,20 @@ impl Summary {
     }
 }
 
-fn print_change(details: &RollbackChangeDetails, is_json: bool) {
+fn print_change(change: &RollbackChange, is_json: bool) {
     if is_json {
-        print::json(&json!(details));
+        print::json(&json!(change));
         return;
     }
-    let change = &details.change;
     let sign = match (change.status.as_str(), change.action.as_str()) {
-        _ if details.refused => "refused",
+        _ if change.refused => "refused",
         ("planned", "create") => "+",
         ("planned", "delete") => "-",
         ("planned", _) => "~",
         (status, _) => status,
     };
     let key = from_text(change.key.as_deref(), change.key64.as_deref()).unwrap_or_default();
-    let detail = details.detail.as_ref().map(|text| format!(" ({text})")).unwrap_or_default();
+    let detail = change.detail.as_ref().map(|text| format!(" ({text})")).unwrap_or_default();
     print::line(format!("{sign} {}{detail}", quote::key(&key)));
 }
 
@@ -175,7 +174,7 @@ pub(super) async fn run(args: RollbackArgs, env: &Env) -> Result<(), CommandErro
     let request = request.keep_expired(args.keep_expired).ignore_clocks(args.ignore_clocks);
     let client = namespace.connection.client(env)?;
     let mut plan = Summary { dry_run: true, ..Summary::default() };
-    let mut steps = client.rollback_details(&namespace.ns, request.clone().dry_run()).boxed();
+    let mut steps = client.rollback(&namespace.ns, request.clone().dry_run()).boxed();
     while let Some(step) = steps.next().await {
         let step = step.map_err(|error| {
             let mut failure = CommandError::read(&error);
@@ -256,10 +255,10 @@ async fn write(
         ));
     }
     let (mut done, mut noted) = (Summary::default(), env.clock.now());
-    let mut steps = client.rollback_details(&namespace.ns, request.resume(&plan.start)).boxed();
+    let mut steps = client.rollback(&namespace.ns, request.resume(&plan.start)).boxed();
     while let Some(step) = steps.next().await {
         let step = step.map_err(|error| interrupted(&error, &done, plan))?;
-        for change in step.changes.iter().filter(|it| it.change.status != "done") {
+        for change in step.changes.iter().filter(|change| change.status != "done") {
             print_change(change, namespace.json);
         }
         done.add(step);

@@ -60,7 +60,8 @@ struct Report {
 pub(super) async fn run(args: TopArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.namespace.connection;
     let client = connection.client(env)?;
-    let view = client.cluster().await.map_err(|error| CommandError::read(&error))?;
+    let document = client.status_document().await.map_err(|error| CommandError::read(&error))?;
+    let view = document.status.view;
     let endpoints = client.endpoints().iter().map(|url| connection.client_at(env, url));
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
     let client = client.expecting(ExpectedCluster::new(view.cluster.unwrap_or_default()));

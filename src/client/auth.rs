@@ -3,7 +3,7 @@
 use hyper::Method;
 use serde::Serialize;
 
-use super::call::Call;
+use super::call::{Call, Repeat};
 use super::encoding::segment;
 use super::{Client, ClientError};
 use tetrarch_wire::{
@@ -58,7 +58,9 @@ impl Client {
             Call::administrative(Method::POST, format!("{AUTH_PATH}/{path}"), &self.inner.env)
                 .json(request);
         // Only the response to the first try has a token that the server generates.
-        call.optional_key.take_if(|_| request.token.is_none());
+        if request.token.is_none() {
+            call.repeat = Repeat::IfSure;
+        }
         self.clone().protecting_tokens().call(call).await?.json()
     }
 

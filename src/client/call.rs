@@ -48,8 +48,6 @@ pub(super) enum Repeat {
     Free,
     /// Always: the server recognises the idempotency key.
     Keyed(String),
-    /// Not while a node may still begin it: a late execution would undo the caller's next writes.
-    IfEnded,
     /// Only when the request certainly had no effect.
     IfSure,
 }
@@ -59,7 +57,6 @@ impl Repeat {
     pub(super) fn allows_after(&self, error: &ClientError) -> bool {
         let is_harmless = match self {
             Self::Free | Self::Keyed(_) => true,
-            Self::IfEnded => matches!(error, ClientError::Refused { .. }),
             Self::IfSure => false,
         };
         error.is_transient() && (is_harmless || error.outcome() == Outcome::NotApplied)
@@ -114,10 +111,10 @@ pub(super) struct Call<'a> {
     /// Whether an endpoint must answer a probe before it gets the request.
     /// The request then does not wait at a node that hangs, where its outcome would stay unknown.
     pub(super) needs_probe: bool,
-    /// An idempotency key that release 0.3.0 ignores. `repeat` holds until the cluster says that it has no
-    /// such node.
-    pub(super) optional_key: Option<String>,
-    /// Whether a try under `optional_key` has had no response, so that a node may still execute it.
+    /// Whether the call changes members, settings or access, or deletes a prefix. A node may refuse its retry before it
+    /// looks for the idempotency key.
+    pub(super) is_administrative: bool,
+    /// Whether a try of such a call has had no response, so that a node may still execute it.
     pub(super) has_open_try: bool,
     /// Whether the refusal of a try says nothing about the earlier ones.
     pub(super) is_each_try_separate: bool,
@@ -138,15 +135,10 @@ impl<'a> Call<'a> {
         Self::new(Method::GET, path, Repeat::Free)
     }
 
-    /// Returns a change of members, settings or access.
+    /// Returns a change of members, settings or access, or the deletion of a prefix.
     pub(super) fn administrative(method: Method, path: String, env: &Env) -> Self {
-        Self::new(method, path, Repeat::IfSure).with_optional_key(env)
-    }
-
-    /// Makes the call one that is retried under an idempotency key, where the cluster recognises it. Elsewhere
-    /// a late first try could undo the caller's next write, so it goes only to a node that answers.
-    pub(super) fn with_optional_key(self, env: &Env) -> Self {
-        Self { needs_body: true, needs_probe: true, optional_key: Some(random_key(env)), ..self }
+        let call = Self::new(method, path, Repeat::Keyed(random_key(env)));
+        Self { needs_body: true, needs_probe: true, is_administrative: true, ..call }
     }
 
     pub(super) fn new(method: Method, path: String, repeat: Repeat) -> Self {
@@ -165,7 +157,7 @@ impl<'a> Call<'a> {
             session: false,
             has_patch: false,
             needs_probe: false,
-            optional_key: None,
+            is_administrative: false,
             has_open_try: false,
             is_each_try_separate: false,
             tried_at: None,

@@ -5,7 +5,7 @@
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
 //! # async fn tour(client: tetrarch::client::Client) -> Result<(), tetrarch::client::ClientError> {
-//! let view = client.cluster().await?;
+//! let view = client.status_document().await?.status.view;
 //! let route = client.route("default", b"users/ada").await?;
 //! assert!(view.groups.iter().any(|group| group.id == route.group));
 //! for (name, limit) in client.limits().await?.limits {
@@ -22,74 +22,40 @@ use super::limits::CLIENT_CUT_TIMEOUT_MIN;
 use super::{Client, ClientError};
 use tetrarch_wire::{
     CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, CancelRemovalRequest, ChangeReply, ClusterName,
-    ClusterOverview, ClusterStatus, ClusterView, CutView, DRAIN_PATH, DrainRequest, FINALIZE_PATH,
-    FinalizeRequest, GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder,
-    LimitsView, MOVE_PATH, MoveRequest, NAME_PATH, NODES_PATH, NewNode, OVERVIEW_PATH,
-    OverviewDocument, REMOVE_PATH, REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder,
-    RemoveRequest, ReplaceOrder, ReplaceRequest, ReshardOrder, ReshardingView, RouteView,
-    SETTINGS_PATH, SettingsChange, SettingsView, TIME_PATH, TimeView, UNDRAIN_PATH, VERIFY_PATH,
-    VerifyPage, VerifyRequest,
+    ClusterView, CutView, DRAIN_PATH, DrainRequest, FINALIZE_PATH, FinalizeRequest, GROUPS_PATH,
+    GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder, LimitsView, MOVE_PATH,
+    MoveRequest, NAME_PATH, NODES_PATH, OVERVIEW_PATH, OverviewDocument, REMOVE_PATH, REPLACE_PATH,
+    RESHARDING_PATH, ROUTE_PATH, RemoveRequest, ReplaceRequest, ReshardOrder, ReshardingView,
+    RouteView, SETTINGS_PATH, SettingsChange, SettingsView, StatusDocument, TIME_PATH, TimeView,
+    UNDRAIN_PATH, VERIFY_PATH, VerifyPage, VerifyRequest,
 };
 
 impl Client {
-    /// The cluster as one node sees it.
-    ///
-    /// # Errors
-    ///
-    /// When no endpoint answered.
-    pub async fn cluster(&self) -> Result<ClusterView, ClientError> {
-        self.call(Call::read(CLUSTER_PATH.to_owned())).await?.json()
-    }
-
     /// The cluster as one node sees it, with every change of its nodes and groups that was acknowledged before.
     ///
     /// # Errors
     ///
-    /// When no endpoint answered, or the system group has no quorum. Releases up to 0.5.0 refuse with `invalid`.
+    /// When no endpoint answered, or the system group has no quorum.
     pub async fn cluster_linearizable(&self) -> Result<ClusterView, ClientError> {
         self.call(Call::read(format!("{CLUSTER_PATH}?linearizable=1"))).await?.json()
     }
 
-    /// The cluster as one node sees it, with what moves between its nodes.
+    /// The cluster as one node sees it: its nodes and groups, what moves between them, and what it can lose.
     ///
     /// # Errors
     ///
     /// When no endpoint answered.
-    pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
+    pub async fn status_document(&self) -> Result<StatusDocument, ClientError> {
         self.call(Call::read(CLUSTER_PATH.to_owned())).await?.json()
     }
 
-    /// The same with all that the node adds, such as the processes of the nodes.
+    /// The cluster as one node sees it, with its problems, its load, and what it can lose at this moment.
     ///
     /// # Errors
     ///
     /// When no endpoint answered.
-    pub async fn status_document(&self) -> Result<tetrarch_wire::StatusDocument, ClientError> {
-        self.call(Call::read(CLUSTER_PATH.to_owned())).await?.json()
-    }
-
-    /// The cluster as one node sees it, with its problems and its load; `None` if the node runs an older
-    /// release, which has no such path.
-    ///
-    /// # Errors
-    ///
-    /// When no endpoint answered.
-    pub async fn cluster_overview(&self) -> Result<Option<ClusterOverview>, ClientError> {
-        Ok(self.overview_document().await?.map(|document| document.overview))
-    }
-
-    /// The overview with what the cluster can lose at this moment; `None` as for
-    /// [`Client::cluster_overview`].
-    ///
-    /// # Errors
-    ///
-    /// When no endpoint answered.
-    pub async fn overview_document(&self) -> Result<Option<OverviewDocument>, ClientError> {
-        match self.call(Call::read(OVERVIEW_PATH.to_owned())).await {
-            Ok(reply) => reply.json().map(Some),
-            Err(ClientError::Refused { problem, .. }) if problem.code == "not_found" => Ok(None),
-            Err(error) => Err(error),
-        }
+    pub async fn overview_document(&self) -> Result<OverviewDocument, ClientError> {
+        self.call(Call::read(OVERVIEW_PATH.to_owned())).await?.json()
     }
 
     /// The group, slot and leader of a key.
@@ -112,17 +78,13 @@ impl Client {
         self.call(Call::read(LIMITS_PATH.to_owned())).await?.json()
     }
 
-    /// The time on which the clocks of the cluster agree; `None` if the node has a release up to 0.5.0.
+    /// The time on which the clocks of the cluster agree.
     ///
     /// # Errors
     ///
     /// When no endpoint answered.
-    pub async fn cluster_time(&self) -> Result<Option<TimeView>, ClientError> {
-        match self.call(Call::read(TIME_PATH.to_owned())).await {
-            Ok(answer) => answer.json().map(Some),
-            Err(error) if error.code() == Some("not_found") => Ok(None),
-            Err(error) => Err(error),
-        }
+    pub async fn cluster_time(&self) -> Result<TimeView, ClientError> {
+        self.call(Call::read(TIME_PATH.to_owned())).await?.json()
     }
 
     /// Whether the node at `endpoint` is ready; one try without a retry.
@@ -155,21 +117,12 @@ impl Client {
         self.call(call).await?.check_no_content()
     }
 
-    /// Registers a node with the cluster.
+    /// Registers a node with the cluster, with its zone and role.
     ///
     /// # Errors
     ///
     /// As [`Client::put`].
-    pub async fn join(&self, request: &JoinRequest) -> Result<ChangeReply, ClientError> {
-        self.change_irreversibly(NODES_PATH, request).await
-    }
-
-    /// Registers a node with the cluster, with its zone and role. Release 0.2.0 ignores these two.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::put`].
-    pub async fn add_node(&self, request: &NewNode) -> Result<ChangeReply, ClientError> {
+    pub async fn add_node(&self, request: &JoinRequest) -> Result<ChangeReply, ClientError> {
         self.change_irreversibly(NODES_PATH, request).await
     }
 
@@ -180,15 +133,6 @@ impl Client {
     /// When no endpoint answered, or writes could not be held back for a moment.
     pub async fn cut(&self) -> Result<CutView, ClientError> {
         self.call(self.cut_call("")).await?.json()
-    }
-
-    /// Does what [`Self::cut`] does, but only at an endpoint that knows the cluster time.
-    ///
-    /// # Errors
-    ///
-    /// Also when no endpoint knows it, or one has a release up to 0.5.0.
-    pub async fn cut_at_known_time(&self) -> Result<CutView, ClientError> {
-        self.call(self.cut_call("?known_time=1")).await?.json()
     }
 
     pub(super) fn cut_call(&self, query: &str) -> Call<'static> {
@@ -224,28 +168,6 @@ impl Client {
     /// As [`Client::put`].
     pub async fn remove_node(&self, request: &RemoveRequest) -> Result<ChangeReply, ClientError> {
         self.change(REMOVE_PATH, request).await
-    }
-
-    /// Removes a node, or replaces it by `successor`, also if it does not answer. The writes of
-    /// eventual namespaces that no other node has are then lost. If all nodes of a group from before
-    /// a split or merge are dead and removed like this, all history up to that split or merge is
-    /// deleted.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::put`].
-    pub async fn drop_node(
-        &self,
-        node: u64,
-        successor: Option<u64>,
-    ) -> Result<ChangeReply, ClientError> {
-        let drop_writes = true;
-        match successor {
-            Some(new) => {
-                self.change(REPLACE_PATH, &ReplaceOrder { old: node, new, drop_writes }).await
-            }
-            None => self.change(REMOVE_PATH, &RemoveOrder { node, drop_writes }).await,
-        }
     }
 
     /// Keeps a node that is being removed or replaced.
@@ -324,7 +246,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// When no endpoint answered, or the node runs release 0.2.0.
+    /// When no endpoint answered.
     pub async fn resharding(&self) -> Result<ReshardingView, ClientError> {
         self.call(Call::read(RESHARDING_PATH.to_owned())).await?.json()
     }
@@ -339,16 +261,14 @@ impl Client {
         self.call(call.json(&ReshardOrder { groups })).await?.json()
     }
 
-    /// Returns the name of the cluster, if it has one. A node of release 0.2.0 knows none.
+    /// Returns the name of the cluster, if it has one.
     ///
     /// # Errors
     ///
     /// When no endpoint answered.
     pub async fn cluster_name(&self) -> Result<Option<String>, ClientError> {
-        match self.call(Call::read(NAME_PATH.to_owned())).await {
-            Err(error) if error.code() == Some("not_found") => Ok(None),
-            reply => Ok(reply?.json::<ClusterName>()?.name),
-        }
+        let answer = self.call(Call::read(NAME_PATH.to_owned())).await?;
+        Ok(answer.json::<ClusterName>()?.name)
     }
 
     /// Names the cluster, or removes its name.

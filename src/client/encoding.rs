@@ -70,7 +70,7 @@ pub(super) fn duration_text(duration: Duration) -> String {
 /// lines.
 pub(super) fn is_safe_in_path(name: &[u8]) -> bool {
     let encoded = name.iter().map(|byte| if byte.is_ascii_alphanumeric() { 1 } else { 3 });
-    let mut parts = name.strip_suffix(b"/").unwrap_or(name).split(|byte| *byte == b'/');
+    let mut parts = name.trim_suffix(b"/").split(|byte| *byte == b'/');
     parts.all(|part| !matches!(part, b"" | b"." | b".."))
         && !name.iter().any(|byte| byte.is_ascii_control() || *byte == b'\\')
         && encoded.sum::<usize>() <= CLIENT_PATH_NAME_BYTES_MAX

@@ -294,12 +294,6 @@ impl ClientError {
         matches!(self, Self::Refused { problem, .. } if problem.code == KEY_NOT_FOUND)
     }
 
-    /// The old name of [`Self::is_precondition_failed`].
-    #[deprecated(note = "renamed to `is_precondition_failed`")]
-    pub fn is_unmet(&self) -> bool {
-        self.is_precondition_failed()
-    }
-
     /// Whether a condition (`if_match`, `if_none_match`) did not hold.
     pub fn is_precondition_failed(&self) -> bool {
         matches!(self, Self::Refused { problem, .. } if problem.status == 412)

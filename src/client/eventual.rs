@@ -37,8 +37,7 @@ use super::transact::without_effect;
 use super::{Client, ClientError, ReadMode, WriteOptions};
 use tetrarch_runtime::limits::LEASE_TTL_MIN;
 use tetrarch_wire::{
-    ConflictDetailsPage, ConflictPage, Convergence, DuplicatePage, LossTotals, PassView,
-    ReceiptView, Restored,
+    ConflictPage, Convergence, DuplicatePage, LossTotals, PassView, ReceiptView, Restored,
 };
 
 impl Client {
@@ -105,21 +104,6 @@ impl Client {
         limit: Option<u64>,
         cursor: Option<&str>,
     ) -> Result<ConflictPage, ClientError> {
-        self.call(page(path(ns, "conflicts"), prefix, limit, cursor)).await?.json()
-    }
-
-    /// Returns what [`Client::conflicts`] returns, and which writes were removals.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::conflicts`].
-    pub async fn conflicts_with_details(
-        &self,
-        ns: &str,
-        prefix: &[u8],
-        limit: Option<u64>,
-        cursor: Option<&str>,
-    ) -> Result<ConflictDetailsPage, ClientError> {
         self.call(page(path(ns, "conflicts"), prefix, limit, cursor)).await?.json()
     }
 

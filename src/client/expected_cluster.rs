@@ -17,7 +17,7 @@ use super::retry::classify;
 use super::{Answer, Client, ClientError, ClientOptions, ConnectionOptions, RetryPolicy};
 use crate::limits;
 use tetrarch_types::NodeId;
-use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_CLUSTER};
+use tetrarch_wire::KV_CLUSTER;
 
 /// The only cluster that a client may use. Create it with [`ExpectedCluster::new`] and set its fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,18 +25,15 @@ use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_CLUSTER};
 pub struct ExpectedCluster {
     /// Its id.
     pub id: String,
-    /// Whether all its nodes name it in their responses, as they do from release 0.3.0 on. A response
-    /// without an id is then one of another cluster.
-    pub is_named_in_responses: bool,
     /// Whether the endpoints are addresses that nodes advertise. Such an address gets no request unless it
     /// shows the id; an endpoint that the user has chosen gets none if it shows another one.
     pub is_advertised: bool,
 }
 
 impl ExpectedCluster {
-    /// Returns the expectation of the cluster with this id, of any release, at endpoints of the user.
+    /// Returns the expectation of the cluster with this id, at endpoints of the user.
     pub fn new(id: impl Into<String>) -> Self {
-        Self { id: id.into(), is_named_in_responses: false, is_advertised: false }
+        Self { id: id.into(), is_advertised: false }
     }
 
     /// Returns the expectation for endpoints that are addresses which nodes advertise.
@@ -52,7 +49,7 @@ impl ExpectedCluster {
         let endpoint = answer.endpoint.clone();
         match answer.header(KV_CLUSTER) {
             Some(found) if found != self.id => Err(self.other(&answer.endpoint, &found)),
-            None if self.is_named_in_responses && is_about_data => {
+            None if is_about_data => {
                 let reason = format!("its response does not name the cluster {}", self.id);
                 Err(ClientError::NoAnswer { endpoint, reason })
             }
@@ -143,12 +140,7 @@ impl Client {
         url: &str,
         timeout: Duration,
     ) -> Result<Option<String>, ClientError> {
-        if let Some(cluster) = self.probe(url, "/livez", timeout).await?.header(KV_CLUSTER) {
-            return Ok(Some(cluster));
-        }
-        // Release 0.1.0 does not send the header, and needs no token.
-        let view = self.probe(url, CLUSTER_PATH, timeout).await?.json::<ClusterView>();
-        Ok(view.ok().and_then(|view| view.cluster))
+        Ok(self.probe(url, "/livez", timeout).await?.header(KV_CLUSTER))
     }
 
     /// Sends one GET request without the token, and returns the response whatever its status.

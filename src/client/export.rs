@@ -11,11 +11,7 @@
 //! /// Copies into `to` the writes that only `from` has.
 //! # async fn tour(from: Client, to: Client) -> Result<(), ClientError> {
 //! let since = to.vector("carts").await?.vector;
-//! let copy = if from.has_extended_exports().await? && to.has_extended_exports().await? {
-//!     from.export_extended_copy("carts", Some(&since)).await?
-//! } else {
-//!     from.export_copy("carts", Some(&since)).await?
-//! };
+//! let copy = from.export_copy("carts", Some(&since)).await?;
 //! let came = to.import_copy("carts", copy.into_stream()).await?;
 //! println!("{} writes were new", came.applied);
 //! # Ok(()) }
@@ -92,7 +88,7 @@ pub fn lacks(has: &str, other: &str) -> Option<bool> {
 
 impl Client {
     /// Returns a client whose vectors, exports, rows and changes are those of this node; the node that gets
-    /// the request relays them. That needs release 0.3.0, and the permission `admin` for the cluster.
+    /// the request relays them. That needs the permission `admin` for the cluster.
     #[must_use]
     pub fn relayed_to(self, node: u64) -> Self {
         Self { relayed_to: Some(node), ..self }
@@ -117,40 +113,13 @@ impl Client {
         self.call(Call::read(query.path())).await?.json()
     }
 
-    /// Returns whether the cluster exports and imports extended files, which have the lengths of TTLs and the records of
-    /// counter resets. It does once its upgrade from release 0.5.0 is finalized.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::vector`].
-    pub async fn has_extended_exports(&self) -> Result<bool, ClientError> {
-        let time = self.cluster_time().await?;
-        Ok(time.is_some_and(|time| time.has_extended_exports()))
-    }
-
-    /// Exports a node's writes, without those that the vector `since` covers, in the format that every release
-    /// imports. For a receiver that [takes extended files](Client::has_extended_exports), use
-    /// [`Client::export_extended_copy`].
+    /// Exports a node's writes, without those that the vector `since` covers.
     ///
     /// # Errors
     ///
     /// As [`Client::vector`].
     pub async fn export_copy(&self, ns: &str, since: Option<&str>) -> Result<Copy, ClientError> {
-        self.export_file(ns, since, &[]).await
-    }
-
-    /// Does what [`Client::export_copy`] does, with the lengths of TTLs and the records of resets. Releases up to
-    /// 0.5.0 can neither write nor import such a file.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::vector`].
-    pub async fn export_extended_copy(
-        &self,
-        ns: &str,
-        since: Option<&str>,
-    ) -> Result<Copy, ClientError> {
-        self.export_file(ns, since, &["extended"]).await
+        self.export_file(ns, since, false).await
     }
 
     /// Returns whether the cluster exports and imports idempotency records. It does once its upgrade from release 0.6.0 is
@@ -160,10 +129,10 @@ impl Client {
     ///
     /// As [`Client::vector`].
     pub async fn exports_requests(&self) -> Result<bool, ClientError> {
-        Ok(self.cluster_time().await?.is_some_and(|time| time.exports_requests()))
+        Ok(self.cluster_time().await?.exports_requests())
     }
 
-    /// Does what [`Client::export_extended_copy`] does, with the idempotency records of the writes. With them the receiver
+    /// Does what [`Client::export_copy`] does, with the idempotency records of the writes. With them the receiver
     /// takes back a request that both clusters have executed. Both must [support them](Client::exports_requests).
     ///
     /// # Errors
@@ -174,27 +143,29 @@ impl Client {
         ns: &str,
         since: Option<&str>,
     ) -> Result<Copy, ClientError> {
-        self.export_file(ns, since, &["extended", "requests"]).await
+        self.export_file(ns, since, true).await
     }
 
     async fn export_file(
         &self,
         ns: &str,
         since: Option<&str>,
-        flags: &[&str],
+        has_requests: bool,
     ) -> Result<Copy, ClientError> {
         let mut query = self.relayed(format!("/v1/ns/{}/export", segment(ns)));
         if let Some(since) = since {
             query.add("since", since);
         }
-        for flag in flags {
-            query.add(flag, "1");
+        // Without it, a node of 0.6.0 leaves out the lengths of TTLs and the records of counter resets.
+        query.add("extended", "1");
+        if has_requests {
+            query.add("requests", "1");
         }
         let call = Call::new(Method::POST, query.path(), Repeat::Free).stream();
         Copy::of(self.call(call).await?, COPY_TYPE)
     }
 
-    /// The rows of a group, for a backup. A node without a replica relays them, from release 0.3.0 on.
+    /// The rows of a group, for a backup. A node without a replica relays them.
     ///
     /// # Errors
     ///

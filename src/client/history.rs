@@ -58,20 +58,6 @@ impl Client {
         key: &[u8],
         cursor: Option<&str>,
     ) -> Result<KeyHistory, ClientError> {
-        self.history_page_details(ns, key, cursor).await.map(KeyHistory::from)
-    }
-
-    /// Does the same, and adds to each version with a TTL when that ends.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::history_page`].
-    pub async fn history_page_details(
-        &self,
-        ns: &str,
-        key: &[u8],
-        cursor: Option<&str>,
-    ) -> Result<tetrarch_wire::KeyHistoryDetails, ClientError> {
         let mut query = Query::after(format!("{}/history", space_path(ns)));
         query.add_bytes("key", key);
         cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));

@@ -9,6 +9,7 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,19 +58,6 @@ pub(super) struct Http2 {
     endpoints: Mutex<HashMap<String, Arc<watch::Sender<Support>>>>,
 }
 
-/// A check under way. Its end wakes the calls that wait for the result, also when the call that
-/// makes the check is given up.
-struct Check<'a> {
-    support: &'a watch::Sender<Support>,
-    result: Support,
-}
-
-impl Drop for Check<'_> {
-    fn drop(&mut self) {
-        self.support.send_replace(self.result);
-    }
-}
-
 impl Http2 {
     pub(super) fn new(connections: &ConnectionOptions) -> Self {
         Self { http: HttpClient::new(connections, HttpVersion::Http2), endpoints: Mutex::default() }
@@ -102,11 +90,14 @@ impl Http2 {
             true
         });
         if must_check {
-            let mut check = Check { support: &support, result: Support::Unknown };
+            // The end of the check wakes the calls that wait for it, also when this call is given up.
+            let mut found = DropGuard::new(Support::Unknown, |found| {
+                support.send_replace(found);
+            });
             // Any response will do: it came over HTTP/2.
             let request = Request::new(Method::HEAD, format!("{endpoint}/readyz"));
             let response = self.http.send(request.timeout(within)).await;
-            check.result = match response {
+            *found = match response {
                 Ok(_) => Support::Present,
                 Err(error) if error.is_connect() && !error.is_other_protocol() => {
                     return Err(error);

@@ -1,7 +1,7 @@
 //! Reads keys together with their deadlines, as an export needs them.
 //!
 //! A *deadline* is the time at which a key expires, by its TTL or its lease. The *view* is the fixed state that a scan
-//! reads. The nodes send the deadlines with the scan, but those of an older release leave some out. The client then
+//! reads. The nodes send the deadlines with the scan, but some can be unknown there. The client then
 //! asks for the key's lease. If that lease has ended since the view, the key may have been written again, so the client
 //! reads it anew.
 //!
@@ -10,41 +10,25 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt};
 
 use super::limits::{EXPORT_LEASE_PAUSE, EXPORT_TRIES_MAX};
 use super::scan::ItemExpiry;
 use super::{Client, ClientError, GetResponse, Item, ReadMode, Row, ScanRequest};
 use tetrarch_wire::TimeSourceView;
 
-/// A key of an export. A deadline is in milliseconds since 1970.
+/// A key of an export.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Exported {
-    /// The value, and its deadline if it has one.
-    Value(Row, Option<u64>),
-    /// The present value and its deadline. It replaces the value that the scan found, whose lease has ended since.
-    Newer(Row, Option<u64>),
+    /// The value, and when it expires.
+    Value(Row, ItemExpiry),
+    /// The present value and when it expires. It replaces the value that the scan found, whose lease has ended since.
+    Newer(Row, ItemExpiry),
     /// The key does not exist, or no longer.
     Missing(Bytes),
     /// The key gets new leases so fast that none could be read.
     Unread(Bytes),
-}
-
-/// A key of an export, with the length of its TTL.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ExportedWithTtl {
-    /// The key and its deadline.
-    pub exported: Exported,
-    /// The time that a renewal gives, in milliseconds, if the key expires and that is known.
-    pub ttl_ms: Option<u64>,
-}
-
-impl From<Exported> for ExportedWithTtl {
-    fn from(exported: Exported) -> Self {
-        Self { exported, ttl_ms: None }
-    }
 }
 
 impl Client {
@@ -55,16 +39,6 @@ impl Client {
         request: ScanRequest,
         concurrency: usize,
     ) -> impl Stream<Item = Result<Exported, ClientError>> + Send + 'static + use<> {
-        self.export_with_ttls(ns, request, concurrency).map_ok(|key| key.exported)
-    }
-
-    /// Does what [`Client::export`] does, and adds the length of each TTL.
-    pub fn export_with_ttls(
-        &self,
-        ns: &str,
-        request: ScanRequest,
-        concurrency: usize,
-    ) -> impl Stream<Item = Result<ExportedWithTtl, ClientError>> + Send + 'static + use<> {
         let (client, name) = (self.clone(), ns.to_owned());
         let items = self.stream_items(ns, ScanRequest { delimiter: None, ..request }, true);
         let complete = move |item: Result<(Item, ItemExpiry), ClientError>| {
@@ -86,16 +60,15 @@ impl Client {
         ns: &str,
         row: Row,
         expiry: ItemExpiry,
-    ) -> Result<ExportedWithTtl, ClientError> {
+    ) -> Result<Exported, ClientError> {
         let key = row.key.clone();
         if let Some(value) = self.with_expiry(row, expiry).await? {
             return Ok(value);
         }
-        let mut newer = self.export_key_with_ttl(ns, key).await?;
-        if let Exported::Value(row, deadline_ms) = newer.exported {
-            newer.exported = Exported::Newer(row, deadline_ms);
-        }
-        Ok(newer)
+        Ok(match self.export_key(ns, key).await? {
+            Exported::Value(row, expiry) => Exported::Newer(row, expiry),
+            absent => absent,
+        })
     }
 
     /// Reads keys of a linearizable namespace in one transaction, and returns them in the given order. Returns `None`
@@ -108,12 +81,14 @@ impl Client {
         &self,
         ns: &str,
         keys: &[Bytes],
-    ) -> Result<Option<Vec<ExportedWithTtl>>, ClientError> {
+    ) -> Result<Option<Vec<Exported>>, ClientError> {
         let names: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
         let rows = self.read_together(None, ns, &names).await?;
         let complete = async |key: &Bytes| match rows.get(key).cloned().flatten() {
-            None => Ok(Some(Exported::Missing(key.clone()).into())),
-            Some(row) if row.lease.is_none() => Ok(Some(Exported::Value(row, None).into())),
+            None => Ok(Some(Exported::Missing(key.clone()))),
+            Some(row) if row.lease.is_none() => {
+                Ok(Some(Exported::Value(row, ItemExpiry::default())))
+            }
             Some(row) => self.with_present_expiry(ns, row).await,
         };
         Ok(try_join_all(keys.iter().map(complete)).await?.into_iter().collect())
@@ -124,12 +99,10 @@ impl Client {
         &self,
         ns: &str,
         row: Row,
-    ) -> Result<Option<ExportedWithTtl>, ClientError> {
-        let ExportedWithTtl { exported, ttl_ms } =
-            self.export_key_with_ttl(ns, row.key.clone()).await?;
-        Ok(match exported {
-            Exported::Value(now, deadline_ms) if now.lease == row.lease => {
-                Some(ExportedWithTtl { exported: Exported::Value(row, deadline_ms), ttl_ms })
+    ) -> Result<Option<Exported>, ClientError> {
+        Ok(match self.export_key(ns, row.key.clone()).await? {
+            Exported::Value(now, expiry) if now.lease == row.lease => {
+                Some(Exported::Value(row, expiry))
             }
             _ => None,
         })
@@ -141,29 +114,16 @@ impl Client {
     ///
     /// As [`Client::get`].
     pub async fn export_key(&self, ns: &str, key: Bytes) -> Result<Exported, ClientError> {
-        Ok(self.export_key_with_ttl(ns, key).await?.exported)
-    }
-
-    /// Does what [`Client::export_key`] does, and adds the length of the TTL.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::get`].
-    pub async fn export_key_with_ttl(
-        &self,
-        ns: &str,
-        key: Bytes,
-    ) -> Result<ExportedWithTtl, ClientError> {
         // A try is repeated only if the key's lease turns out to have ended.
         let mut previous_lease = None;
         for _ in 0..EXPORT_TRIES_MAX {
             let Some((response, left)) = self.get_with_ttl(ns, &key, ReadMode::Usual).await? else {
-                return Ok(Exported::Missing(key).into());
+                return Ok(Exported::Missing(key));
             };
             let GetResponse { value, content_type, lease, siblings, .. } = response;
             // The key still has the lease that has ended. If that was in another group, the key goes a moment later.
             if lease.is_some() && lease == previous_lease {
-                return Ok(Exported::Missing(key).into());
+                return Ok(Exported::Missing(key));
             }
             previous_lease.clone_from(&lease);
             let mut expiry = ItemExpiry::default();
@@ -183,7 +143,7 @@ impl Client {
                 return Ok(value);
             }
         }
-        Ok(Exported::Unread(key).into())
+        Ok(Exported::Unread(key))
     }
 
     /// Returns the TTL of a lease, unless that has ended or the user may not read it.
@@ -201,11 +161,10 @@ impl Client {
         &self,
         row: Row,
         known: ItemExpiry,
-    ) -> Result<Option<ExportedWithTtl>, ClientError> {
+    ) -> Result<Option<Exported>, ClientError> {
         // Only a key with a lease and without a known deadline needs a request.
         let (None, Some(id)) = (known.deadline_ms, &row.lease) else {
-            let exported = Exported::Value(row, known.deadline_ms);
-            return Ok(Some(ExportedWithTtl { exported, ttl_ms: known.ttl_ms }));
+            return Ok(Some(Exported::Value(row, known)));
         };
         let mut tries = 1;
         loop {
@@ -216,23 +175,23 @@ impl Client {
             // The remaining time is briefly unknown after a change of the leader; the TTL is its upper limit.
             let last_resort_ms = (tries == EXPORT_TRIES_MAX).then_some(lease.ttl_ms);
             if let Some(ms) = lease.expires_in_ms.or(last_resort_ms) {
-                let exported = Exported::Value(row, Some(self.deadline_in(ms).await?));
-                return Ok(Some(ExportedWithTtl { exported, ttl_ms: Some(lease.ttl_ms) }));
+                let deadline_ms = Some(self.deadline_in(ms).await?);
+                let expiry = ItemExpiry { deadline_ms, ttl_ms: Some(lease.ttl_ms) };
+                return Ok(Some(Exported::Value(row, expiry)));
             }
             tries += 1;
             tokio::time::sleep(EXPORT_LEASE_PAUSE).await;
         }
     }
 
-    /// Returns the cluster's time plus `ms`. An older release does not tell its time, so this machine's is used then.
+    /// Returns the cluster's time plus `ms`.
     async fn deadline_in(&self, ms: u64) -> Result<u64, ClientError> {
         let time = self.cluster_time().await?;
-        if time.is_some_and(|time| time.source == TimeSourceView::Unknown) {
+        if time.source == TimeSourceView::Unknown {
             let reason =
                 "the clocks of no majority of the nodes agree, so it gives no deadline".to_owned();
             return Err(ClientError::NoAnswer { endpoint: self.endpoints().join(", "), reason });
         }
-        let now_ms = time.map_or_else(|| self.inner.env.clock.wall_ms(), |time| time.now_ms);
-        Ok(now_ms.saturating_add(ms))
+        Ok(time.now_ms.saturating_add(ms))
     }
 }

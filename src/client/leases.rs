@@ -104,7 +104,7 @@ impl Client {
         self.grant_lease(ttl, Some((ns, &self.any_key()))).await
     }
 
-    /// Returns a key for `near`, which older nodes require. It has one byte, which every namespace allows, and is
+    /// Returns a key for `near`. It has one byte, which every namespace allows, and is
     /// random, so that the leases of a spread namespace are not all in one group.
     fn any_key(&self) -> String {
         let [byte, ..] = self.inner.env.rng.next().to_le_bytes();

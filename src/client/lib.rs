@@ -5,7 +5,7 @@
 //! effect, at other endpoints too, until the timeout. By default a write carries a random
 //! `Idempotency-Key`, by which the server recognises a retry. The client may therefore retry a
 //! write even after its response was lost, and the outcome is `unknown` only when the timeout has
-//! passed. Changes of members, settings and access take no such key, and can be `unknown` earlier.
+//! passed. Changes of members, settings and access can be `unknown` earlier, if a node refuses the retry.
 //!
 //! Promises: a call ends within its timeout. The client skips an unreachable endpoint for a moment
 //! and sends an endpoint nothing before its `Retry-After` is over. Requests go straight to the
@@ -69,7 +69,6 @@ mod batch;
 mod call;
 mod ceilings;
 mod cluster;
-mod compat;
 #[doc(hidden)]
 pub mod connections;
 mod encoding;
@@ -120,7 +119,6 @@ mod ttl;
 pub(crate) mod txn;
 mod watch;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
@@ -140,7 +138,7 @@ use http_client::HttpClient;
 pub use http_client::{ConnectionOptions, Transport};
 use http2::Http2;
 pub use http2::HttpVersion;
-pub use key_export::{Exported, ExportedWithTtl};
+pub use key_export::Exported;
 pub use keys::{Fetched, GetResponse, ReadMode, WriteOptions, WriteResponse};
 pub use leaders::Leaders;
 pub use leases::{LeaseKeeper, LeaseState};
@@ -150,7 +148,7 @@ pub use patch::Patch;
 pub use retry::Answer;
 pub use rollback::*;
 pub use row::{Item, Row};
-pub use scan::{MapPage, Page, ScanRequest};
+pub use scan::{ItemExpiry, MapPage, Page, ScanRequest};
 pub use second_write::PossibleDuplicate;
 use session::Session;
 pub use trace::TraceRequest;
@@ -168,22 +166,6 @@ pub use tetrarch_wire as wire;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/rust-client.md")]
 struct Guide;
-
-/// The old name of [`ClientOptions`].
-#[deprecated(note = "renamed to `ClientOptions`")]
-pub type Options = ClientOptions;
-
-/// The old name of [`LogPosition`].
-#[deprecated(note = "renamed to `LogPosition`")]
-pub type Place = LogPosition;
-
-/// The old name of [`GetResponse`].
-#[deprecated(note = "renamed to `GetResponse`")]
-pub type Got = GetResponse;
-
-/// The old name of [`WriteResponse`].
-#[deprecated(note = "renamed to `WriteResponse`")]
-pub type Wrote = WriteResponse;
 
 /// The settings of a client.
 #[derive(Clone, Debug)]
@@ -295,21 +277,7 @@ impl Client {
     ///
     /// When an endpoint is neither `HOST:PORT` nor an `http://` or `https://` URL, or there is none.
     pub fn new(options: ClientOptions, env: &Env) -> Result<Self, ClientError> {
-        Self::bound_to(None, options, env)
-    }
-
-    /// Creates a client whose connections use this local address; `None` leaves the choice to the
-    /// system.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Client::new`].
-    pub fn bound_to(
-        source: Option<IpAddr>,
-        options: ClientOptions,
-        env: &Env,
-    ) -> Result<Self, ClientError> {
-        Self::with_connections(ConnectionOptions { source, ..Default::default() }, options, env)
+        Self::with_connections(ConnectionOptions::default(), options, env)
     }
 
     /// Creates a client with options for its connections, such as the files for TLS.

@@ -97,9 +97,6 @@ pub const CLIENT_MEMBERS_FIRST: Duration = Duration::from_secs(1);
 /// Interval at which the client reads the members again.
 pub const CLIENT_MEMBERS_EVERY: Duration = Duration::from_secs(5);
 
-/// The same for a node of release 0.2.0 or earlier, which asks all other nodes to answer.
-pub const CLIENT_MEMBERS_EVERY_OLDER: Duration = Duration::from_secs(30);
-
 /// Pause before the client reads the members or checks one again after a failure.
 pub const CLIENT_MEMBER_RETRY: Duration = Duration::from_secs(2);
 

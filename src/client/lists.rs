@@ -4,7 +4,7 @@ use super::call::Call;
 use super::encoding::{Query, space_path};
 use super::leases::lease_path;
 use super::{Client, ClientError};
-use tetrarch_wire::{LEASES_PATH, LeaseDetailsPage, LeaseKeys, LeaseList, LockList};
+use tetrarch_wire::{LEASES_PATH, LeaseKeys, LeaseList, LockList};
 
 impl Client {
     /// Returns a page of the leases: the first, or that of a cursor. A user who does not administer the cluster gets
@@ -14,19 +14,9 @@ impl Client {
     ///
     /// When no endpoint answered.
     pub async fn leases_page(&self, cursor: Option<&str>) -> Result<LeaseList, ClientError> {
-        self.call(leases_call(cursor)).await?.json()
-    }
-
-    /// Returns what [`Client::leases_page`] returns, and the ids in etcd's API.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::leases_page`].
-    pub async fn leases_page_with_details(
-        &self,
-        cursor: Option<&str>,
-    ) -> Result<LeaseDetailsPage, ClientError> {
-        self.call(leases_call(cursor)).await?.json()
+        let mut query = Query::after(LEASES_PATH.to_owned());
+        cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
+        self.call(Call::read(query.path())).await?.json()
     }
 
     /// Returns a page of the keys and locks of a lease: the first, or that of a cursor.
@@ -60,10 +50,4 @@ impl Client {
         cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
         self.call(Call::read(query.path())).await?.json()
     }
-}
-
-fn leases_call(cursor: Option<&str>) -> Call<'static> {
-    let mut query = Query::after(LEASES_PATH.to_owned());
-    cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
-    Call::read(query.path())
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 use hyper::Method;
 
 use super::call::{Call, Idempotency};
-use super::encoding::{Query, duration_text, encode, space_path};
+use super::encoding::{Query, duration_text, encode, is_safe_in_path, space_path, to_base64};
 use super::failure_log::FailureLog;
 use super::{Client, ClientError, LeaseKeeper, LeaseState, Transaction, Txn};
 use crate::limits;
@@ -79,7 +79,7 @@ impl HeldLock {
     ) -> Result<Option<String>, ClientError> {
         let mut call = Call::read(lock_path(&self.ns, &self.held.name)?);
         call.timeout = Some(time.min(client.inner.options.timeout));
-        let how = match client.call_lock(&self.ns, &self.held.name, call).await {
+        let how = match client.call(call).await {
             Ok(answer) => match answer.json::<LockView>()?.holder {
                 Some(holder) if is_same(&holder, &self.held) => return Ok(None),
                 Some(_) => "another client holds it",
@@ -212,7 +212,7 @@ impl Client {
         let mut call = Call::new(Method::POST, lock_path(ns, name)?, repeat).json(body);
         call.timeout = Some(timeout + wait);
         call.try_timeout = Some((timeout / 3).max(limits::CLIENT_TRY_MIN) + wait);
-        let answer = self.call_lock(ns, name, call).await?;
+        let answer = self.call(call).await?;
         let held: LockHeld = answer.json()?;
         // A node that did not know the result of an earlier try may have left the queue
         // since. The same lease then gets the lock anew.
@@ -231,7 +231,7 @@ impl Client {
     ///
     /// As [`Client::get`].
     pub async fn lock_state(&self, ns: &str, name: &str) -> Result<LockView, ClientError> {
-        self.call_lock(ns, name, Call::read(lock_path(ns, name)?)).await?.json()
+        self.call(Call::read(lock_path(ns, name)?)).await?.json()
     }
 
     /// Releases a lock by its token.
@@ -254,7 +254,7 @@ impl Client {
         query.add(by, value);
         let repeat = Idempotency::Generated.repeat(&self.inner.env);
         let call = Call::new(Method::DELETE, query.path(), repeat);
-        self.call_lock(ns, name, call).await?.check_json::<LockReleased>()
+        self.call(call).await?.check_json::<LockReleased>()
     }
 }
 
@@ -335,11 +335,13 @@ impl LockGuard {
     }
 }
 
-/// The path of a lock, for [`Client::call_lock`]. Older nodes take a name only there, so names that no
-/// path can carry are refused.
+/// Returns the path of a lock. Proxies change paths such as `a//b` and `a/../b`, so such a name goes into the query.
 fn lock_path(ns: &str, name: &str) -> Result<String, ClientError> {
     if matches!(name, "" | "." | "..") {
         return Err(ClientError::Key);
+    }
+    if !is_safe_in_path(name.as_bytes()) {
+        return Ok(format!("{}/lock?name64={}", space_path(ns), to_base64(name.as_bytes())));
     }
     Ok(format!("{}/locks/{}", space_path(ns), encode(name.as_bytes())))
 }

@@ -12,21 +12,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use super::call::{Call, Repeat};
+use super::call::Call;
 use super::endpoint;
 use super::retry::classify;
 use super::retry_state::RetryState;
 use super::token::Authorization;
 use super::{Answer, Client, ClientError, ExpectedCluster, HttpVersion, Inner, RetryPolicy};
 use crate::limits;
-use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
+use tetrarch_wire::{CLUSTER_PATH, MEMBERS_PATH, MembersView};
 
 /// What the clones of a client share with the task that follows the members.
 #[derive(Debug, Default)]
 pub(super) struct MemberFollower {
     pub(super) is_running: AtomicBool,
-    /// Whether a node has sent `KV-Safe-Retries`.
-    has_safe_retries: AtomicBool,
     /// The credentials of the last call that succeeded; `None` once a node has refused them.
     credentials: Mutex<Option<Credentials>>,
 }
@@ -110,7 +108,7 @@ impl Client {
             join_all(self.endpoints().iter().map(|endpoint| self.probe_endpoint(endpoint))).await;
         }
         let address = selector.working_endpoint(clock.now());
-        let (answer, is_older) = self.ask_members(&address).await;
+        let answer = self.ask(&address, MEMBERS_PATH).await;
         let Some(answer) = answer.filter(|answer| answer.status < 500) else {
             if !self.endpoints().contains(&address) {
                 // The address needs a new check: another program may answer there next.
@@ -122,20 +120,10 @@ impl Client {
         if answer.status == 401 {
             *self.inner.members.credentials.lock() = None;
         }
-        match members_in(&answer, is_older) {
-            Ok(view) => selector.update_members(&view),
-            Err(_) => return limits::CLIENT_MEMBERS_EVERY_OLDER,
+        if let Ok(view) = answer.json() {
+            selector.update_members(&view);
         }
-        if is_older { limits::CLIENT_MEMBERS_EVERY_OLDER } else { limits::CLIENT_MEMBERS_EVERY }
-    }
-
-    /// Returns a node's answer about the members, and whether it has the older form.
-    async fn ask_members(&self, address: &str) -> (Option<Answer>, bool) {
-        match self.ask(address, MEMBERS_PATH).await {
-            // Releases up to 0.2.0 have only the view of the cluster, for which a node asks all others.
-            Some(answer) if answer.status == 404 => (self.ask(address, CLUSTER_PATH).await, true),
-            answer => (answer, false),
-        }
+        limits::CLIENT_MEMBERS_EVERY
     }
 
     /// Handles an endpoint that leaves a patch to the node of its first try. If the members show that it is that
@@ -150,10 +138,9 @@ impl Client {
             return;
         }
         let share = state.deadline.since(self.inner.env.clock.now()) / 2;
-        if let Ok((Some(answer), is_older)) =
-            tokio::time::timeout(share, self.ask_members(url)).await
+        if let Ok(Some(answer)) = tokio::time::timeout(share, self.ask(url, MEMBERS_PATH)).await
             && answer.status == 200
-            && let Ok(members) = members_in(&answer, is_older)
+            && let Ok(members) = answer.json::<MembersView>()
         {
             let is_one = is_one_node(endpoint::address(url), &members.addresses);
             call.is_tried_at_one_node = Some(is_one);
@@ -163,10 +150,9 @@ impl Client {
         }
     }
 
-    /// Returns whether a call may be sent again, by what the last probe has shown of the cluster.
-    pub(super) fn repeat_of<'a>(&self, call: &'a Call<'_>) -> &'a Repeat {
-        let has_safe_retries = || self.inner.members.has_safe_retries.load(Ordering::Relaxed);
-        if call.optional_key.is_some() && has_safe_retries() { &Repeat::Free } else { &call.repeat }
+    /// Returns whether the client has one endpoint, and does not follow the members yet.
+    pub(super) fn has_one_address(&self) -> bool {
+        self.endpoints().len() == 1 && !self.inner.members.is_running.load(Ordering::Relaxed)
     }
 
     /// Checks that a node answers at an address, if the client may know another one. The probe has a path
@@ -176,7 +162,7 @@ impl Client {
         address: &str,
         timeout: Duration,
     ) -> Result<(), ClientError> {
-        if self.endpoints().len() == 1 && !self.inner.members.is_running.load(Ordering::Relaxed) {
+        if self.has_one_address() {
             return Ok(());
         }
         let (http, call) = (&self.inner.http, Call::read(MEMBERS_PATH.to_owned()));
@@ -189,11 +175,7 @@ impl Client {
                 || matches!(ClientError::of(answer, false), ClientError::Refused { .. })
         };
         match answer {
-            Ok(answer) if is_of_a_node(&answer) => {
-                let has_safe_retries = answer.header(KV_SAFE_RETRIES).is_some();
-                self.inner.members.has_safe_retries.store(has_safe_retries, Ordering::Relaxed);
-                Ok(())
-            }
+            Ok(answer) if is_of_a_node(&answer) => Ok(()),
             Err(error @ ClientError::Unreachable { .. }) => Err(error),
             Ok(_) | Err(_) => Err(ClientError::not_answering(address)),
         }
@@ -240,14 +222,4 @@ fn is_one_node(address: &str, members: &[String]) -> bool {
     let numeric = address.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
     members.len() == 1
         || members.iter().any(|member| member == address || Some(member) == numeric.as_ref())
-}
-
-fn members_in(answer: &Answer, is_older: bool) -> Result<MembersView, ClientError> {
-    if is_older { answer.json().map(members_of) } else { answer.json() }
-}
-
-fn members_of(view: ClusterView) -> MembersView {
-    let members = view.nodes.into_iter().filter(|node| node.state != "removed");
-    let addresses = members.map(|node| node.address).collect();
-    MembersView { cluster: view.cluster, epoch: view.epoch, addresses }
 }

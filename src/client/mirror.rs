@@ -159,7 +159,7 @@ impl Source {
             loaded => return loaded,
         }
         // Only a namespace without transactions can do without units.
-        if self.client.namespace(&self.ns).await?.mode == "eventual" {
+        if self.client.namespace_document(&self.ns).await?.view.mode == "eventual" {
             match self.load_with(false).await {
                 Err(error) if error.code() == Some(MODE_UNSUPPORTED) => {}
                 loaded => return loaded,

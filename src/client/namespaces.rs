@@ -10,7 +10,7 @@
 //!
 //! # async fn tour(client: Client) -> Result<(), tetrarch::client::ClientError> {
 //! let wanted = NamespaceCreate { name: "carts".into(), ..NamespaceCreate::default() };
-//! let space = client.create_namespace(&wanted).await?;
+//! let space = client.create_namespace(&wanted).await?.view;
 //! println!("{} holds {} keys", space.name, space.keys.unwrap_or_default());
 //! client.delete_namespace("carts").await?;
 //! # Ok(()) }
@@ -23,71 +23,26 @@ use super::encoding::segment;
 use super::{Client, ClientError};
 use tetrarch_wire::{
     HomeSettings, NAMESPACES_PATH, NamespaceChange, NamespaceChangeOrder, NamespaceCreate,
-    NamespaceCreateOrder, NamespaceDeleted, NamespaceDetails, NamespaceDetailsDocument,
-    NamespaceDetailsList, NamespaceDocumentList, NamespaceView, NamespacesView,
+    NamespaceCreateOrder, NamespaceDeleted, NamespaceDocument, NamespacesView,
 };
 
 impl Client {
-    /// All namespaces, by name.
+    /// Returns all namespaces by name, with their homes, but without the bytes of their history and overhead.
     ///
     /// # Errors
     ///
     /// When no endpoint answered.
-    pub async fn namespaces(&self) -> Result<Vec<NamespaceView>, ClientError> {
+    pub async fn namespace_documents(&self) -> Result<Vec<NamespaceDocument>, ClientError> {
         let answer = self.call(Call::read(NAMESPACES_PATH.to_owned())).await?;
         Ok(answer.json::<NamespacesView>()?.namespaces)
-    }
-
-    /// Returns what [`Client::namespaces`] returns, and the revision floors.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::namespaces`].
-    pub async fn namespaces_with_details(&self) -> Result<Vec<NamespaceDetails>, ClientError> {
-        let answer = self.call(Call::read(NAMESPACES_PATH.to_owned())).await?;
-        Ok(answer.json::<NamespaceDetailsList>()?.namespaces)
-    }
-
-    /// Returns what [`Client::namespaces_with_details`] returns, and the homes.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::namespaces`].
-    pub async fn namespace_documents(&self) -> Result<Vec<NamespaceDetailsDocument>, ClientError> {
-        let answer = self.call(Call::read(NAMESPACES_PATH.to_owned())).await?;
-        Ok(answer.json::<NamespaceDocumentList>()?.namespaces)
-    }
-
-    /// One namespace.
-    ///
-    /// # Errors
-    ///
-    /// 404 `namespace_not_found` when there is none.
-    pub async fn namespace(&self, name: &str) -> Result<NamespaceView, ClientError> {
-        self.call(Call::read(path(name))).await?.json()
-    }
-
-    /// Returns what [`Client::namespace`] returns, and the revision floor.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::namespace`].
-    pub async fn namespace_with_details(
-        &self,
-        name: &str,
-    ) -> Result<NamespaceDetails, ClientError> {
-        self.call(Call::read(path(name))).await?.json()
     }
 
     /// Returns the whole description of a namespace, with its home.
     ///
     /// # Errors
     ///
-    /// As [`Client::namespace`].
-    pub async fn namespace_document(
-        &self,
-        name: &str,
-    ) -> Result<NamespaceDetailsDocument, ClientError> {
+    /// 404 `namespace_not_found` when there is none.
+    pub async fn namespace_document(&self, name: &str) -> Result<NamespaceDocument, ClientError> {
         self.call(Call::read(path(name))).await?.json()
     }
 
@@ -99,7 +54,7 @@ impl Client {
     pub async fn create_namespace(
         &self,
         wanted: &NamespaceCreate,
-    ) -> Result<NamespaceView, ClientError> {
+    ) -> Result<NamespaceDocument, ClientError> {
         let call = self.space_call(Method::POST, NAMESPACES_PATH.to_owned());
         self.call(call.json(wanted)).await?.json()
     }
@@ -114,7 +69,7 @@ impl Client {
         &self,
         wanted: &NamespaceCreate,
         home: &HomeSettings,
-    ) -> Result<NamespaceDetailsDocument, ClientError> {
+    ) -> Result<NamespaceDocument, ClientError> {
         let order = NamespaceCreateOrder::new(wanted.clone(), home.clone());
         let call = self.space_call(Method::POST, NAMESPACES_PATH.to_owned());
         self.call(call.json(&order)).await?.json()
@@ -130,38 +85,23 @@ impl Client {
         &self,
         name: &str,
         home: &HomeSettings,
-    ) -> Result<NamespaceDetailsDocument, ClientError> {
-        self.change_namespace_and_home(name, &NamespaceChange::default(), home).await
+    ) -> Result<NamespaceDocument, ClientError> {
+        self.change_namespace(name, &NamespaceChange::default(), home).await
     }
 
-    /// Does what [`Client::change_namespace`] and [`Client::set_home`] do, in one change.
+    /// Changes the settings of a namespace and of its home in one step. Fields that are `None` stay as they are.
     ///
     /// # Errors
     ///
-    /// As [`Client::set_home`].
-    pub async fn change_namespace_and_home(
-        &self,
-        name: &str,
-        change: &NamespaceChange,
-        home: &HomeSettings,
-    ) -> Result<NamespaceDetailsDocument, ClientError> {
-        let order = NamespaceChangeOrder::new(change.clone(), home.clone());
-        let mut call = self.space_call(Method::PATCH, path(name)).json(&order);
-        call.needs_body = true;
-        self.call(call).await?.json()
-    }
-
-    /// Changes a namespace's settings.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::put`].
+    /// As [`Client::put`]; for a change of the home as [`Client::set_home`].
     pub async fn change_namespace(
         &self,
         name: &str,
         change: &NamespaceChange,
-    ) -> Result<NamespaceView, ClientError> {
-        let mut call = self.space_call(Method::PATCH, path(name)).json(change);
+        home: &HomeSettings,
+    ) -> Result<NamespaceDocument, ClientError> {
+        let order = NamespaceChangeOrder::new(change.clone(), home.clone());
+        let mut call = self.space_call(Method::PATCH, path(name)).json(&order);
         call.needs_body = true;
         self.call(call).await?.json()
     }

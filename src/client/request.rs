@@ -27,7 +27,7 @@ impl Client {
         if let Some(cluster) = &self.expected {
             request = request.header(KV_CLUSTER, &cluster.id);
         }
-        if let (Repeat::Keyed(key), _) | (_, Some(key)) = (&call.repeat, &call.optional_key) {
+        if let Repeat::Keyed(key) = &call.repeat {
             request = request.header(IDEMPOTENCY_KEY, key);
         }
         if is_tried_elsewhere(call, endpoint) {

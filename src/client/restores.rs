@@ -10,63 +10,26 @@ use crate::limits::{CLIENT_RESTORE_KEYS_BYTES, CLIENT_RESTORE_KEYS_MAX, CLIENT_R
 use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_wire::{
     NAMESPACES_PATH, Outcome, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish,
-    RestoreKeys, RestoreRequest, RestoreRequestDetails, RestoreRun, RestoresView,
+    RestoreKeys, RestoreRun, RestoresView,
 };
 
 impl Client {
-    /// The namespaces whose restore is not finished. A node of release 0.2.0 has none, and does not
-    /// support them.
+    /// The namespaces whose restore is not finished.
     ///
     /// # Errors
     ///
     /// When no endpoint answered.
     pub async fn restores(&self) -> Result<RestoresView, ClientError> {
-        match self.call(Call::read(RESTORES_PATH.to_owned())).await {
-            Err(error) if error.code() == Some("not_found") => Ok(RestoresView::default()),
-            answer => answer?.json(),
-        }
+        self.call(Call::read(RESTORES_PATH.to_owned())).await?.json()
     }
 
     /// Closes namespaces for other clients, and begins a run that fills them or continues to.
     ///
     /// # Errors
     ///
-    /// 409 when one has keys, or an unfinished restore from another source.
+    /// 409 when one has keys, or an unfinished restore from another source; also when the zone of a home has too
+    /// few nodes, or its name exists.
     pub async fn begin_restore(&self, begin: &RestoreBegin) -> Result<RestoreRun, ClientError> {
-        let RestoreBegin { namespaces, revisions_above } = begin.clone();
-        self.request_restore(&RestoreRequest {
-            namespaces,
-            revisions_above,
-            ..RestoreRequest::default()
-        })
-        .await
-    }
-
-    /// Does what [`Self::begin_restore`] does, with a revision for each namespace.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Self::begin_restore`].
-    pub async fn request_restore(&self, begin: &RestoreRequest) -> Result<RestoreRun, ClientError> {
-        self.post_restore(begin).await
-    }
-
-    /// Does what [`Self::request_restore`] does, also for namespaces with a home.
-    ///
-    /// # Errors
-    ///
-    /// Also when the zone of a home has too few nodes, or its name exists.
-    pub async fn request_restore_with_homes(
-        &self,
-        begin: &RestoreRequestDetails,
-    ) -> Result<RestoreRun, ClientError> {
-        self.post_restore(begin).await
-    }
-
-    async fn post_restore(
-        &self,
-        begin: &(impl serde::Serialize + Sync),
-    ) -> Result<RestoreRun, ClientError> {
         // A second execution takes over from the first.
         let call = self.restore_call(Method::POST, RESTORES_PATH.to_owned(), Repeat::Free);
         self.call(Call { needs_probe: true, ..call.json(begin) }).await?.json()
@@ -111,32 +74,13 @@ impl Client {
         Ok(())
     }
 
-    /// Gives existing leases of such a namespace their TTLs with the time that they have left. It is tried once.
-    ///
-    /// # Errors
-    ///
-    /// 404 when another run has taken over; 400 or 409 until the upgrade to release 0.6.0 is finalized.
-    pub async fn resume_leases(
-        &self,
-        run: u64,
-        namespace: &str,
-        leases: &[tetrarch_wire::RestoredLeaseDetails],
-    ) -> Result<(), ClientError> {
-        let mut body = tetrarch_wire::RestoreKeysDetails::default();
-        namespace.clone_into(&mut body.namespace);
-        body.leases = leases.to_vec();
-        let repeat = Idempotency::Off.repeat(&self.inner.env);
-        let call = self.restore_call(Method::POST, format!("{RESTORES_PATH}/{run}/keys"), repeat);
-        self.call(call.json(&body)).await?.check_no_content()
-    }
-
     /// Writes a block of sorted keys. `alias` is the name of the namespace after the `prefix` of the run. A block
     /// that may have been written is not sent again, since a late attempt could undo a later write. An empty one
     /// tests whether the cluster takes blocks.
     ///
     /// # Errors
     ///
-    /// 404 when another run has taken over, or the node has an older release; 409 until the upgrade is finalized.
+    /// 404 when another run has taken over.
     pub async fn restore_block(&self, alias: &str, block: Bytes) -> Result<(), ClientError> {
         let path = format!("{NAMESPACES_PATH}/{}/restore/blocks", segment(alias));
         let repeat = if block.is_empty() { Repeat::Free } else { Repeat::IfSure };
@@ -179,7 +123,6 @@ impl Client {
 
 /// Divides keys into requests, each with the leases of its keys. The other leases follow.
 fn portions(all: &RestoreKeys, bytes_max: usize) -> Vec<RestoreKeys> {
-    let empty = || RestoreKeys { namespace: all.namespace.clone(), ..RestoreKeys::default() };
     let leases: BTreeMap<i64, _> = all.leases.iter().map(|lease| (lease.id, *lease)).collect();
     let (mut portions, mut bytes) = (Vec::<RestoreKeys>::new(), 0);
     for key in &all.keys {
@@ -188,7 +131,7 @@ fn portions(all: &RestoreKeys, bytes_max: usize) -> Vec<RestoreKeys> {
             bytes + size > bytes_max || last.keys.len() >= CLIENT_RESTORE_KEYS_MAX
         };
         if portions.last().is_none_or(is_full) {
-            portions.push(empty());
+            portions.push(RestoreKeys::new(&all.namespace, Vec::new(), Vec::new()));
             bytes = 0;
         }
         bytes += size;
@@ -202,7 +145,7 @@ fn portions(all: &RestoreKeys, bytes_max: usize) -> Vec<RestoreKeys> {
     portions.extend(
         others
             .chunks(CLIENT_RESTORE_KEYS_MAX)
-            .map(|some| RestoreKeys { leases: some.to_vec(), ..empty() }),
+            .map(|some| RestoreKeys::new(&all.namespace, some.to_vec(), Vec::new())),
     );
     portions
 }

@@ -145,8 +145,9 @@ impl Client {
             if is_final || (!state.unsure && self.ends_for_overload(&call, &error)) {
                 return Err(state.end(error));
             }
-            call.has_open_try |=
-                call.optional_key.is_some() && !Repeat::IfEnded.allows_after(&error);
+            let has_ended = matches!(error, ClientError::Refused { .. })
+                || error.outcome() == Outcome::NotApplied;
+            call.has_open_try |= call.is_administrative && !has_ended;
             if error.is_slow_body() {
                 // A part of the remaining time would not suffice either.
                 call.try_timeout = Some(remaining);
@@ -190,7 +191,7 @@ impl Client {
     fn is_final(&self, call: &Call<'_>, endpoint: &str, error: &ClientError) -> bool {
         // An eventual namespace cannot take back a second deletion of a prefix.
         let is_undetermined = call.has_open_try && is_left_to_first(call, endpoint, error);
-        is_undetermined || !self.repeat_of(call).allows_after(error)
+        is_undetermined || !call.repeat.allows_after(error)
     }
 
     /// Records and returns the answer with which a call succeeds, and reports a possible duplicate.
@@ -263,9 +264,8 @@ impl Client {
         let names_group = answer.header(KV_GROUP).is_some();
         let is_unstored = answer.header(KV_REPLAYED).is_none()
             && error.code().is_some_and(|code| may_be_unstored(code, &call.path, names_group));
-        state.is_from_check = call.is_each_try_separate
-            || is_unstored
-            || (call.optional_key.is_some() && !names_group);
+        state.is_from_check =
+            call.is_each_try_separate || is_unstored || (call.is_administrative && !names_group);
         error
     }
 
@@ -329,7 +329,8 @@ impl Client {
         if call.needs_probe {
             Box::pin(self.check_node_answers(endpoint, share)).await?;
         }
-        let needs_answer = matches!(self.repeat_of(call), Repeat::IfEnded | Repeat::IfSure);
+        let needs_answer =
+            call.repeat == Repeat::IfSure || (call.is_administrative && self.has_one_address());
         let timeout = if needs_answer { remaining } else { share };
         let http = self.http_for(endpoint, call, timeout).await?;
         let timeout = timeout.saturating_sub(self.inner.env.clock.now().since(began));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_stream::try_stream;
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::Stream;
 use hyper::Method;
 
 use super::call::{Call, Repeat};
@@ -15,7 +15,7 @@ use super::encoding::{Query, space_path};
 use super::{At, Client, ClientError};
 use tetrarch_wire::{KV_CONFIRM, RollbackBody};
 
-pub use tetrarch_wire::{RollbackChange, RollbackChangeDetails, RollbackStep, RollbackStepDetails};
+pub use tetrarch_wire::{RollbackChange, RollbackStep};
 
 /// The shortest timeout of a step with its retries: a plan may read a long history.
 const ROLLBACK_TIMEOUT_MIN: Duration = Duration::from_secs(60);
@@ -80,15 +80,6 @@ impl Client {
         ns: &str,
         request: RollbackRequest,
     ) -> impl Stream<Item = Result<RollbackStep, ClientError>> + Send + 'static + use<> {
-        self.rollback_details(ns, request).map_ok(RollbackStep::from)
-    }
-
-    /// Does the same, and tells why a key is left out and what the writes need of the quota.
-    pub fn rollback_details(
-        &self,
-        ns: &str,
-        request: RollbackRequest,
-    ) -> impl Stream<Item = Result<RollbackStepDetails, ClientError>> + Send + 'static + use<> {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
             let mut request = request;
@@ -112,7 +103,7 @@ impl Client {
         &self,
         ns: &str,
         request: &RollbackRequest,
-    ) -> Result<RollbackStepDetails, ClientError> {
+    ) -> Result<RollbackStep, ClientError> {
         let mut query = Query::after(format!("{}/rollback", space_path(ns)));
         query.add_bytes(request.parameter, &request.keys);
         let mut call = Call::new(Method::POST, query.path(), Repeat::Free)

@@ -92,12 +92,14 @@ struct Line {
     fields: Fields,
 }
 
-/// What a scan tells of the expiry of a value, in milliseconds.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ItemExpiry {
-    pub(super) deadline_ms: Option<u64>,
-    /// The time that a renewal gives.
-    pub(super) ttl_ms: Option<u64>,
+/// When a value expires, by its TTL or its lease. The fields are `None` if it does not, or if they are unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ItemExpiry {
+    /// The time in milliseconds since 1970.
+    pub deadline_ms: Option<u64>,
+    /// The time that a renewal gives, in milliseconds.
+    pub ttl_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -224,7 +226,7 @@ impl Client {
     }
 
     /// Does the same, and adds to each value with a TTL when it expires, in milliseconds since 1970. In a linearizable
-    /// namespace that can be unknown, and always is until the upgrade from release 0.4.0 is finalized.
+    /// namespace that can be unknown.
     pub fn scan_stream_with_deadlines(
         &self,
         ns: &str,
@@ -242,13 +244,9 @@ impl Client {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
             let path = request.path(&client, &ns, request.fields(), request.limit, None);
-            let call = |more: &str| Call::read(format!("{path}{more}")).header("accept", NDJSON).stream();
-            let answer = match client.call(call(if deadlines { "&deadlines=1" } else { "" })).await {
-                // Releases up to 0.4.0 do not know the parameter.
-                Err(error) if deadlines && error.code() == Some("invalid") => client.call(call("")).await,
-                answer => answer,
-            };
-            let mut lines = Lines::of(answer?)?;
+            let path = if deadlines { format!("{path}&deadlines=1") } else { path };
+            let call = Call::read(path).header("accept", NDJSON).stream();
+            let mut lines = Lines::of(client.call(call).await?)?;
             let mut seen = 0_u64;
             let count = loop {
                 let line = lines.next().await?;
@@ -311,10 +309,11 @@ impl Client {
     ) -> Result<u64, ClientError> {
         let mut query = Query::after(format!("{}/keys", space_path(ns)));
         query.add_bytes("prefix", prefix);
-        let mut call = Call::new(Method::DELETE, query.path(), Repeat::IfEnded)
-            .header(KV_CONFIRM, "prefix")
-            .with_optional_key(&self.inner.env);
-        call.optional_key = idempotency_key.or(call.optional_key);
+        let mut call = Call::administrative(Method::DELETE, query.path(), &self.inner.env)
+            .header(KV_CONFIRM, "prefix");
+        if let Some(key) = idempotency_key {
+            call.repeat = Repeat::Keyed(key);
+        }
         Ok(self.call(call).await?.json::<Deleted>()?.deleted)
     }
 }

@@ -27,7 +27,6 @@ mod origin;
 mod overload;
 mod patches;
 mod proxies;
-mod released_names;
 mod retries;
 mod routes;
 mod streams;
@@ -80,20 +79,12 @@ struct Script {
     view_requests: Arc<Mutex<u64>>,
     /// The number of requests with a token.
     with_token: Arc<Mutex<u64>>,
-    /// Whether the server lacks the list of members, as release 0.2.0 does.
-    is_older: Arc<Mutex<bool>>,
-    /// Whether the list of members has `KV-Safe-Retries`.
-    has_safe_retries: Arc<Mutex<bool>>,
 }
 
 fn members_of(script: &Script) -> Response {
-    if *script.is_older.lock() {
-        return axum::http::StatusCode::NOT_FOUND.into_response();
-    }
     let ClusterView { cluster, epoch, nodes, .. } = script.view.lock().clone().unwrap_or_default();
     let addresses = nodes.into_iter().map(|node| node.address).collect();
-    let header = script.has_safe_retries.lock().then_some([(wire::KV_SAFE_RETRIES, "?1")]);
-    (header, axum::Json(wire::MembersView { cluster, epoch, addresses })).into_response()
+    axum::Json(wire::MembersView { cluster, epoch, addresses }).into_response()
 }
 
 fn problem_text(status: u16, code: &str, outcome: &str) -> String {

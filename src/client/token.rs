@@ -81,7 +81,6 @@ impl Client {
                 connections.tls = ClientTls::load(&ClientFiles::default()).ok();
             }
             let secure = Inner::new(connections, options, endpoints, &inner.env);
-            let secure = secure.expect("the same settings have created connections before");
             if let Some(session) = inner.session.get() {
                 secure.session.take(&session);
             }

@@ -40,11 +40,10 @@ impl Client {
         (TraceHead, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
         ClientError,
     > {
-        self.open_trace(ns, request, None).await.map(|(head, _, lines)| (head, lines))
+        self.open_trace(ns, request, None).await
     }
 
     /// Starts a recording with one record for each key of a request, also of transactions, batches and etcd's API.
-    /// Also returns whether the node supports that; otherwise the lines are those of [`Self::trace`].
     ///
     /// # Errors
     ///
@@ -54,7 +53,7 @@ impl Client {
         ns: &str,
         request: &TraceRequest,
     ) -> Result<
-        (TraceHead, bool, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
+        (TraceHead, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
         ClientError,
     > {
         self.open_trace(ns, request, Some(TRACE_PER_KEY)).await
@@ -66,7 +65,7 @@ impl Client {
         request: &TraceRequest,
         preference: Option<&str>,
     ) -> Result<
-        (TraceHead, bool, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
+        (TraceHead, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
         ClientError,
     > {
         let mut query = Query::after(format!("{}/trace", space_path(ns)));
@@ -81,7 +80,6 @@ impl Client {
         }
         let call = Call::read(query.path()).header("accept", NDJSON).stream();
         let answer = self.call(call.header_if("prefer", preference)).await?;
-        let is_applied = answer.header("preference-applied").as_deref() == preference;
         let mut lines = Lines::of(answer)?;
         let first = lines.next().await?.unwrap_or_default();
         let Ok(TraceLine::Head(head)) = serde_json::from_slice(&first) else {
@@ -115,6 +113,6 @@ impl Client {
                 }
             }
         };
-        Ok((head, is_applied, rest))
+        Ok((head, rest))
     }
 }

@@ -27,11 +27,6 @@ pub enum Expiry {
     In(Duration),
 }
 
-/// Whether a refusal is that of a node which changes a TTL only with a patch, and so does not know `ttl=none` either.
-fn is_from_older_node(problem: &wire::Problem) -> bool {
-    problem.status == 415 || (problem.code == "invalid" && problem.detail.ends_with("not \"none\""))
-}
-
 impl Client {
     /// Returns when a key expires; `None` if there is no such key.
     ///
@@ -95,11 +90,6 @@ impl Client {
         match self.call(call.header_if("if-match", if_match)).await {
             Ok(answer) => Ok(Some(write_response(&answer))),
             Err(error) if error.is_missing_key() => Ok(None),
-            Err(ClientError::Refused { mut problem, place }) if is_from_older_node(&problem) => {
-                problem.detail =
-                    "the node is too old to change a TTL without a value: upgrade it".to_owned();
-                Err(ClientError::Refused { problem, place })
-            }
             Err(error) => Err(error),
         }
     }

@@ -26,14 +26,14 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::call::{Call, Idempotency, Repeat, Target};
 use super::encoding::{from_text, space_path};
 use super::{Answer, Client, ClientError};
-use tetrarch_wire::{Amount, Op, TxnBody, TxnCondition, TxnReply, TxnRequest};
+use tetrarch_wire::{Amount, Condition, Op, TxnReply, TxnRequest};
 
 /// A transaction under construction.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Txn {
-    request: TxnBody,
+    request: TxnRequest,
     /// The request that was read from JSON, and its text.
-    written: Option<(TxnBody, bytes::Bytes)>,
+    written: Option<(TxnRequest, bytes::Bytes)>,
     idempotency: Idempotency,
     is_single_group: bool,
 }
@@ -46,12 +46,8 @@ impl Txn {
     ///
     /// When the text is not a transaction.
     pub fn from_json(text: &str) -> Result<Self, serde_json::Error> {
-        let request: TxnBody = serde_json::from_str(text)?;
-        Ok(Self { written: Some((request.clone(), text.to_owned().into())), ..Self::of(request) })
-    }
-
-    fn of(request: TxnBody) -> Self {
-        Self { request, written: None, idempotency: Idempotency::default(), is_single_group: false }
+        let request: TxnRequest = serde_json::from_str(text)?;
+        Ok(Self { written: Some((request.clone(), text.to_owned().into())), ..Self::from(request) })
     }
 
     /// Creates an empty transaction.
@@ -62,24 +58,24 @@ impl Txn {
 
     /// Adds a condition; all conditions must hold.
     #[must_use]
-    pub fn when(mut self, condition: tetrarch_wire::Condition) -> Self {
-        self.request.conditions.push(condition.with_value(|value| value.map(Amount::Text)).into());
+    pub fn when(mut self, condition: Condition) -> Self {
+        self.request.conditions.push(condition);
         self
     }
 
     /// Adds the condition that a key's value is a number that compares so with `number`.
     #[must_use]
-    pub fn when_number(mut self, key: &[u8], compare: ops::CompareOp, number: i64) -> Self {
-        let value = Some(Amount::Number(number.into()));
-        self.request.conditions.push(ops::value(key, compare, b"").with_value(|_| value).into());
-        self
+    pub fn when_number(self, key: &[u8], compare: ops::CompareOp, number: i64) -> Self {
+        let mut condition = ops::value(key, compare, b"");
+        condition.value = Some(Amount::Number(number.into()));
+        self.when(condition)
     }
 
     /// Adds the condition that a lock of the transaction's namespace is held with this lease and fencing token. If it
     /// is, the transaction takes effect before the next holder gets the lock.
     #[must_use]
     pub fn when_lock_held(mut self, name: &str, lease: &str, token: u64) -> Self {
-        let condition = TxnCondition::lock_held(name, lease, token);
+        let condition = Condition::lock_held(name, lease, token);
         if let Some((read, text)) = &mut self.written {
             *text = with_condition(text, &condition)
                 .expect("the text was read as a transaction")
@@ -119,7 +115,7 @@ impl Txn {
 }
 
 /// Adds a condition to the text of a transaction, whose numbers keep their digits.
-fn with_condition(text: &[u8], condition: &TxnCondition) -> serde_json::Result<Vec<u8>> {
+fn with_condition(text: &[u8], condition: &Condition) -> serde_json::Result<Vec<u8>> {
     #[derive(Default, Serialize, Deserialize)]
     #[serde(default)]
     struct Written {
@@ -136,9 +132,7 @@ fn with_condition(text: &[u8], condition: &TxnCondition) -> serde_json::Result<V
 
 impl From<TxnRequest> for Txn {
     fn from(request: TxnRequest) -> Self {
-        let TxnRequest { conditions, then, otherwise } = request;
-        let branches = Self::of(TxnBody { conditions: Vec::new(), then, otherwise });
-        conditions.into_iter().fold(branches, Self::when)
+        Self { request, written: None, idempotency: Idempotency::default(), is_single_group: false }
     }
 }
 
@@ -171,10 +165,6 @@ pub mod ops {
         /// Greater or equal.
         Ge,
     }
-
-    /// The old name of [`CompareOp`].
-    #[deprecated(note = "renamed to `CompareOp`")]
-    pub type Than = CompareOp;
 
     impl CompareOp {
         fn name(self) -> Option<String> {
@@ -245,34 +235,52 @@ pub mod ops {
 
     /// Requires that the key exists, or does not.
     pub fn exists(key: &[u8], exists: bool) -> Condition {
-        Condition { exists: Some(exists), ..of(key) }
+        let mut condition = of(key);
+        condition.exists = Some(exists);
+        condition
     }
 
     /// Requires that the key has this entity tag.
     pub fn etag(key: &[u8], etag: &str) -> Condition {
-        Condition { etag: Some(etag.to_owned()), ..of(key) }
+        let mut condition = of(key);
+        condition.etag = Some(etag.to_owned());
+        condition
     }
 
     /// Compares the key's value with these bytes, by which `90` is greater than `500`; false for a
     /// missing key. [`Txn::when_number`](super::Txn::when_number) compares numbers.
     pub fn value(key: &[u8], compare: CompareOp, value: &[u8]) -> Condition {
         let (value, value64) = value_to_text(value);
-        Condition { value, value64, op: compare.name(), ..of(key) }
+        let mut condition = comparing(key, compare);
+        condition.value = value.map(Amount::Text);
+        condition.value64 = value64;
+        condition
     }
 
     /// Compares the key's revision; that of a missing key is 0.
     pub fn revision(key: &[u8], compare: CompareOp, revision: u64) -> Condition {
-        Condition { revision: Some(revision), op: compare.name(), ..of(key) }
+        let mut condition = comparing(key, compare);
+        condition.revision = Some(revision);
+        condition
     }
 
     /// Compares the key's write count; that of a missing key is 0.
     pub fn version(key: &[u8], compare: CompareOp, version: u64) -> Condition {
-        Condition { version: Some(version), op: compare.name(), ..of(key) }
+        let mut condition = comparing(key, compare);
+        condition.version = Some(version);
+        condition
+    }
+
+    fn comparing(key: &[u8], compare: CompareOp) -> Condition {
+        let mut condition = of(key);
+        condition.op = compare.name();
+        condition
     }
 
     fn of(key: &[u8]) -> Condition {
-        let (key, key64) = to_text(key);
-        Condition { key, key64, ..Condition::default() }
+        let mut condition = Condition::default();
+        (condition.key, condition.key64) = to_text(key);
+        condition
     }
 }
 
@@ -292,8 +300,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`]; 422 `cross_group` for keys of several groups with [`Txn::single_group`], or
-    /// before an upgrade is finalized. An unmet condition is not an error.
+    /// As [`Client::put`]; 422 `cross_group` for keys of several groups with [`Txn::single_group`].
+    /// An unmet condition is not an error.
     pub async fn txn(&self, ns: &str, txn: &Txn) -> Result<TxnReply, ClientError> {
         self.send_txn(ns, txn, txn.idempotency.repeat(&self.inner.env)).await?.json()
     }

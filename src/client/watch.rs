@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_watch_uses_parameters_of_every_release() {
+    fn key_watch_asks_for_the_range_of_one_key() {
         let path = WatchRequest::of_key("k").path("default", &Position::default());
         assert_eq!(path, "/v1/ns/default/watch?start=k&end=k%00&since=now");
     }

@@ -17,8 +17,9 @@ pub const LINEAGE_PATH: &str = "/v1/cluster/lineage";
 
 /// One index of each group. Those of the shared groups are from one point in time, and those of homes from just before.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = CutView))]
-pub struct CutDetails {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct CutView {
     /// The time by the wall clock of the node that answered, in milliseconds since 1970.
     pub wall_ms: u64,
     /// The groups, in the order of their ids.
@@ -68,9 +69,10 @@ impl Lineage {
 /// The report of a backup that is complete and durable. It has no time: the node's clock counts.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = BackupMade))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub struct BackupReport {
+#[non_exhaustive]
+pub struct BackupMade {
     /// The id of the cluster whose data the backup has. Another cluster refuses the report.
     pub cluster: String,
     /// Where the backup is kept. The cluster stores at most 256 bytes, without credentials and query.
@@ -81,21 +83,6 @@ pub struct BackupReport {
     /// Only for a backup with a lineage: whether the location has several histories of this cluster.
     #[serde(default)]
     pub forked: Option<bool>,
-}
-
-/// A [`BackupReport`] without `forked`, as releases up to 0.4.0 define it.
-#[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct BackupMade {
-    /// The id of the cluster whose data the backup has. Another cluster refuses the report.
-    pub cluster: String,
-    /// Where the backup is kept. The cluster stores at most 256 bytes, without credentials and query.
-    pub place: String,
-    /// The seconds after which the next backup is expected: 1 to 31,622,400, which are 366 days.
-    #[serde(default)]
-    pub every_s: Option<u64>,
 }
 
 /// The response to the report of a backup.

@@ -1,4 +1,4 @@
-//! Bodies about the cluster: its state, the location of a key, joining and replacing nodes.
+//! Bodies about the cluster: its state, the location of a key, the reply to a change.
 //!
 //! Why it exists: operators and routing clients read `/v1/cluster` and related paths.
 
@@ -124,16 +124,6 @@ pub struct GroupDigest {
     pub digest: String,
 }
 
-/// One index of each group, all from the same point in time.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct CutView {
-    /// The time by the wall clock of the node that answered, in milliseconds since 1970.
-    pub wall_ms: u64,
-    /// The groups, in the order of their ids.
-    pub groups: Vec<GroupIndex>,
-}
-
 /// An index of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -172,30 +162,6 @@ pub struct RouteReplica {
     pub node: u64,
     /// Its base URL, if the catalog has its address.
     pub url: Option<String>,
-}
-
-/// A request to add a node to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct JoinRequest {
-    /// The node's id; it must never have been used before.
-    pub id: u64,
-    /// The address at which other nodes reach it, `host:port`.
-    #[cfg_attr(feature = "openapi", schema(max_length = 260))]
-    pub address: String,
-    /// The id of its data directory, 16 hex digits.
-    #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9a-fA-F]{16}$"))]
-    pub incarnation: String,
-}
-
-/// A request to replace a node: another node takes over its replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct ReplaceRequest {
-    /// The node to replace.
-    pub old: u64,
-    /// The node that takes over; it must have joined before.
-    pub new: u64,
 }
 
 /// The response to a change of the catalog.

@@ -1,8 +1,4 @@
 //! Bodies of the requests with which a node leaves the cluster, or stays.
-//!
-//! Why it exists: [`RemoveRequest`](crate::RemoveRequest) and [`ReplaceRequest`](crate::ReplaceRequest)
-//! keep their fields, since programs construct them. The types here have all fields of the same
-//! bodies.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +7,9 @@ pub const CANCEL_REMOVAL_PATH: &str = "/v1/cluster/cancel-removal";
 
 /// A request to remove a node from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RemoveRequest))]
-pub struct RemoveOrder {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RemoveRequest {
     /// The node.
     pub node: u64,
     /// Whether the node is removed also if it does not answer, which loses the writes of eventual
@@ -23,10 +20,18 @@ pub struct RemoveOrder {
     pub drop_writes: bool,
 }
 
+impl RemoveRequest {
+    /// Returns the request with these parts.
+    pub const fn new(node: u64, drop_writes: bool) -> Self {
+        Self { node, drop_writes }
+    }
+}
+
 /// A request to replace a node: another node takes over its replicas and its links.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ReplaceRequest))]
-pub struct ReplaceOrder {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ReplaceRequest {
     /// The node to replace.
     pub old: u64,
     /// The node that takes over; it must have joined before.
@@ -36,6 +41,13 @@ pub struct ReplaceOrder {
     /// dead and removed like this, all history up to that split or merge is deleted on every node.
     #[serde(default)]
     pub drop_writes: bool,
+}
+
+impl ReplaceRequest {
+    /// Returns the request with these parts.
+    pub const fn new(old: u64, new: u64, drop_writes: bool) -> Self {
+        Self { old, new, drop_writes }
+    }
 }
 
 /// A request to keep a node that is being removed or replaced.

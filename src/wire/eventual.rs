@@ -90,8 +90,9 @@ pub struct ReceiptView {
 /// A write that was lost for good, and the write that it was lost to.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Conflict))]
-pub struct ConflictDetails {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Conflict {
     /// The write that was lost.
     pub receipt: String,
     /// The key, if it is UTF-8.
@@ -118,10 +119,11 @@ pub struct ConflictDetails {
 
 /// A page of lost writes, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ConflictPage))]
-pub struct ConflictDetailsPage {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ConflictPage {
     /// The writes.
-    pub conflicts: Vec<ConflictDetails>,
+    pub conflicts: Vec<Conflict>,
     /// The cursor of the next page; missing if there are no more losses yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,

@@ -1,8 +1,7 @@
 //! Bodies about homes: namespaces with a Raft group of their own, whose voters are all in one zone.
 //!
-//! Why it exists: [`NamespaceCreate`] and [`NamespaceChange`] cannot get new fields, since that would break the
-//! programs that construct them. So each `...Order` type here is the whole request body: those fields, and the settings
-//! of the home.
+//! Why it exists: applications give the settings of a home apart from [`NamespaceCreate`] and [`NamespaceChange`], but a
+//! request has them in one object. Each `...Order` type here is that whole body.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 /// A request to add a node to the cluster, with its zone and role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = JoinRequest))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
-pub struct NewNode {
+pub struct JoinRequest {
     /// The node's id; it must never have been used before.
     pub id: u64,
     /// The address at which other nodes reach it, `host:port`.
@@ -26,7 +26,7 @@ pub struct NewNode {
     pub requires_proof: bool,
 }
 
-impl NewNode {
+impl JoinRequest {
     /// Returns the request for a node that votes and has no zone.
     pub fn new(id: u64, address: String, incarnation: String) -> Self {
         Self { id, address, incarnation, ..Self::default() }

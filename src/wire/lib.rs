@@ -35,7 +35,6 @@ mod overview;
 mod placement;
 mod readiness;
 mod regions;
-mod released;
 mod resharding;
 mod restores;
 mod rollback;
@@ -56,65 +55,54 @@ pub use auth::{
     TokenRequest, UserChange,
 };
 pub use backups::{
-    BackupMade, BackupRecorded, BackupReport, CutDetails, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage,
-    MissingHome,
+    BackupMade, BackupRecorded, CutView, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage, MissingHome,
 };
 pub use batch::{BatchEnd, BatchLine, BatchResult};
 pub use ceilings::{CEILINGS_PATH, CeilingChange, CeilingList, CeilingView};
 pub use cluster::{
-    ChangeReply, ClusterView, CutView, DigestView, GroupDigest, GroupIndex, GroupView, JoinRequest,
-    KnownNode, LabOrder, NodeView, ReplaceRequest, ReplicaView, RouteReplica, RouteView,
+    ChangeReply, ClusterView, DigestView, GroupDigest, GroupIndex, GroupView, KnownNode, LabOrder,
+    NodeView, ReplicaView, RouteReplica, RouteView,
 };
 pub use cluster_name::{ClusterName, NAME_PATH};
-pub use departures::{CANCEL_REMOVAL_PATH, CancelRemovalRequest, RemoveOrder, ReplaceOrder};
+pub use departures::{CANCEL_REMOVAL_PATH, CancelRemovalRequest, RemoveRequest, ReplaceRequest};
 pub use drain::{DRAIN_PATH, DrainRequest, DrainView, GroupLeft, UNDRAIN_PATH};
 pub use eventual::{
-    ConflictBookmark, ConflictDetails, ConflictDetailsPage, Convergence, ConvergenceLag,
-    ConvergenceMember, Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL,
-    KV_RECEIPT, KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling,
-    VectorView,
+    Conflict, ConflictBookmark, ConflictPage, Convergence, ConvergenceLag, ConvergenceMember,
+    Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT,
+    KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling, VectorView,
 };
-pub use history::{KeyHistory, KeyHistoryDetails, KeyVersion, KeyVersionDetails};
+pub use history::{KeyHistory, KeyVersion};
 pub use homes::{HomeDetails, HomeMove, HomeSettings, NamespaceChangeOrder, NamespaceCreateOrder};
-pub use join::NewNode;
+pub use join::JoinRequest;
 pub use keys::{Changed, Envelope};
 pub use leases::{
     LeaseEnded, LeaseGrant, LeaseNear, LeaseView, LockAcquire, LockHeld, LockHolder, LockReleased,
     LockView,
 };
 pub use limits::{LimitView, LimitsView};
-pub use lists::{LeaseDetails, LeaseDetailsPage, LeaseKey, LeaseKeys, LockList};
+pub use lists::{LeaseKey, LeaseKeys, LeaseList, ListedLease, LockList};
 pub use members::{KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
-    LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDetails,
-    NamespaceDetailsDocument, NamespaceDetailsList, NamespaceDocumentList, NamespaceLimits,
-    SiteLink, Topology,
+    LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDocument,
+    NamespaceLimits, NamespaceView, NamespacesView, SiteLink, Topology,
 };
-pub use ops::{
-    Amount, Condition, ConditionOf, FieldOp, FieldOps, KvOp, Op, OpResult, TxnReply, TxnRequest,
-    TxnRequestOf,
-};
+pub use ops::{Amount, FieldOp, FieldOps, KvOp, Op, OpResult, TxnReply};
 pub use overview::{
     BackupView, ClusterOverview, EventualSummary, LatencyView, NamespaceLoad, NamespaceSummary,
     NodeLoad, ProblemView,
 };
 pub use placement::{
     ChangeView, ClusterStatus, FinalizeRequest, GroupExplanation, MoveRequest, NodePlacement,
-    PlacementView, RemoveRequest, ReplicaReason, SettingsChange, SettingsView, UpgradeView,
+    PlacementView, ReplicaReason, SettingsChange, SettingsView, UpgradeView,
 };
 pub use readiness::{Readiness, Serves};
 pub use regions::{HomeStatus, RegionView};
-pub use released::{
-    Conflict, ConflictPage, LeaseList, ListedLease, NamespaceDocument, NamespaceView,
-    NamespacesView,
-};
 pub use resharding::{RESHARDING_PATH, ReshardOrder, ReshardingView};
 pub use restores::{
-    RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreKeysDetails,
-    RestoreProgress, RestoreRequest, RestoreRequestDetails, RestoreRun, RestoreSource,
-    RestoreTarget, RestoreTargetDetails, RestoredKey, RestoredLease, RestoredLeaseDetails,
-    RestoresView, UnfinishedRestore,
+    RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreProgress,
+    RestoreRun, RestoreSource, RestoreTarget, RestoredKey, RestoredLease, RestoresView,
+    UnfinishedRestore,
 };
 pub use rollback::*;
 pub use scans::{
@@ -130,7 +118,7 @@ pub use trace::{
     TRACE_PER_KEY, TRACE_RANGE, TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed,
     TraceRecord,
 };
-pub use txn::{TxnBody, TxnCondition};
+pub use txn::{Condition, TxnRequest};
 pub use verify::{
     GroupComparison, ReplicaDifference, UncomparedReplica, VERIFY_PATH, VerifyPage, VerifyRequest,
 };

@@ -6,8 +6,9 @@ use super::leases::{LeaseView, LockView};
 
 /// A lease in their list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ListedLease))]
-pub struct LeaseDetails {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ListedLease {
     /// Its id and its times.
     #[serde(flatten)]
     pub lease: LeaseView,
@@ -26,10 +27,11 @@ pub struct LeaseDetails {
 
 /// The response to `GET /v1/leases`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = LeaseList))]
-pub struct LeaseDetailsPage {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct LeaseList {
     /// Leases, in the order of their ids. There may be none although more follow.
-    pub leases: Vec<LeaseDetails>,
+    pub leases: Vec<ListedLease>,
     /// The cursor of the next page; `null` after the last one.
     pub next: Option<String>,
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub const MEMBERS_PATH: &str = "/v1/cluster/members";
 
 /// Header of the response with the members: every node recognises the `Idempotency-Key` of a change of the
-/// cluster, and of the deletion of a prefix. Release 0.3.0 ignores that key.
+/// cluster, and of the deletion of a prefix. Clients of 0.6.0 retry those only if they have seen it.
 pub const KV_SAFE_RETRIES: &str = "kv-safe-retries";
 
 /// The members of the cluster, as one node knows them.

@@ -176,11 +176,11 @@ impl utoipa::ToSchema for Topology {
     }
 }
 
-/// The topology in a response or a backup. Clients up to release 0.3.0 cannot read `"zones"` there.
+/// The topology in a response or a backup.
 #[skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub(super) struct TopologyFields {
+struct TopologyFields {
     /// Eventual namespaces: how the nodes are linked.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -191,7 +191,7 @@ pub(super) struct TopologyFields {
     by_zones: Option<bool>,
 }
 
-pub(super) fn write_topology<'a, S: Serializer>(
+fn write_topology<'a, S: Serializer>(
     topology: impl Into<Option<&'a Topology>>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
@@ -201,9 +201,7 @@ pub(super) fn write_topology<'a, S: Serializer>(
     TopologyFields { topology, by_zones: by_zones.then_some(true) }.serialize(serializer)
 }
 
-pub(super) fn read_topology<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<Topology>, D::Error> {
+fn read_topology<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Topology>, D::Error> {
     let TopologyFields { topology, by_zones } = TopologyFields::deserialize(deserializer)?;
     Ok(if by_zones == Some(true) { Some(Topology::ZONES) } else { topology })
 }
@@ -248,8 +246,9 @@ pub enum LinkMode {
 
 /// A namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NamespaceView))]
-pub struct NamespaceDetails {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NamespaceView {
     /// Its name.
     pub name: String,
     /// Its id, which is never used again.
@@ -288,10 +287,13 @@ pub struct NamespaceDetails {
 
 /// The response to `GET /v1/namespaces`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NamespacesView))]
-pub struct NamespaceDetailsList {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NamespacesView {
     /// All namespaces, by name.
-    pub namespaces: Vec<NamespaceDetails>,
+    // They have their homes, but not the bytes of their history and overhead.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<NamespaceView>))]
+    pub namespaces: Vec<NamespaceDocument>,
 }
 
 /// The response to `DELETE /v1/namespaces/{ns}`.
@@ -304,12 +306,12 @@ pub struct NamespaceDeleted {
 
 /// A namespace with its home, and the part of its history that counts for its quota.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NamespaceDocument))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
-pub struct NamespaceDetailsDocument {
+pub struct NamespaceDocument {
     /// Its settings and its size.
     #[serde(flatten)]
-    pub view: NamespaceDetails,
+    pub view: NamespaceView,
     /// The bytes of old values in the history that count for the quota too; left out if none do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -328,16 +330,9 @@ pub struct NamespaceDetailsDocument {
     pub home: Option<HomeDetails>,
 }
 
-impl NamespaceDetailsDocument {
+impl NamespaceDocument {
     /// Returns the document with these parts.
-    pub const fn new(view: NamespaceDetails, history_bytes: Option<u64>) -> Self {
+    pub const fn new(view: NamespaceView, history_bytes: Option<u64>) -> Self {
         Self { view, history_bytes, overhead_bytes: None, quota_reached: None, home: None }
     }
-}
-
-/// The response to `GET /v1/namespaces`, with the homes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NamespaceDocumentList {
-    /// All namespaces, by name, without the bytes of their history and overhead.
-    pub namespaces: Vec<NamespaceDetailsDocument>,
 }

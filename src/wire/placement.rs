@@ -97,14 +97,6 @@ pub struct ChangeView {
     pub step: String,
 }
 
-/// A request to remove a node from the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct RemoveRequest {
-    /// The node.
-    pub node: u64,
-}
-
 /// A request to move one replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

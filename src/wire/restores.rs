@@ -30,20 +30,11 @@ pub struct RestoreSource {
 }
 
 /// A namespace to restore.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct RestoreTarget {
-    /// Its name, and the settings that it has in the end; no topology.
-    pub namespace: NamespaceCreate,
-    /// Where its data comes from.
-    pub source: RestoreSource,
-}
-
-/// A namespace to restore.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoreTarget))]
-pub struct RestoreTargetDetails {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RestoreTarget {
     /// Its name, and the settings that it has in the end; no topology.
     pub namespace: NamespaceCreate,
     /// Where its data comes from.
@@ -58,44 +49,34 @@ pub struct RestoreTargetDetails {
     pub read_zones: Option<Vec<String>>,
 }
 
+impl RestoreTarget {
+    /// Returns the target for a namespace without a home.
+    pub const fn new(namespace: NamespaceCreate, source: RestoreSource) -> Self {
+        Self { namespace, source, home: None, read_zones: None }
+    }
+}
+
 /// The body of `POST /v1/restores`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoreBegin))]
-pub struct RestoreRequestDetails {
-    /// The namespaces.
-    pub namespaces: Vec<RestoreTargetDetails>,
-    /// The highest revision of the backups: those of the namespaces will be above it.
-    #[serde(default)]
-    pub revisions_above: u64,
-    /// Replaces `revisions_above` for namespaces with the layout `etcd`, by name. Their revisions then stay within 14
-    /// digits if they can.
-    #[serde(default)]
-    pub etcd_revisions_above: BTreeMap<String, u64>,
-}
-
-/// A [`RestoreRequestDetails`] without homes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct RestoreRequest {
-    /// The namespaces.
-    pub namespaces: Vec<RestoreTarget>,
-    /// The highest revision of the backups: those of the namespaces will be above it.
-    #[serde(default)]
-    pub revisions_above: u64,
-    /// Replaces `revisions_above` for namespaces with the layout `etcd`, by name. Their revisions then stay within 14
-    /// digits if they can.
-    #[serde(default)]
-    pub etcd_revisions_above: BTreeMap<String, u64>,
-}
-
-/// A [`RestoreRequest`] with one revision for all namespaces.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RestoreBegin {
     /// The namespaces.
     pub namespaces: Vec<RestoreTarget>,
     /// The highest revision of the backups: those of the namespaces will be above it.
     #[serde(default)]
     pub revisions_above: u64,
+    /// Replaces `revisions_above` for namespaces with the layout `etcd`, by name. Their revisions then stay within 14
+    /// digits if they can.
+    #[serde(default)]
+    pub etcd_revisions_above: BTreeMap<String, u64>,
+}
+
+impl RestoreBegin {
+    /// Returns the body with one revision for all namespaces.
+    pub const fn new(namespaces: Vec<RestoreTarget>, revisions_above: u64) -> Self {
+        Self { namespaces, revisions_above, etcd_revisions_above: BTreeMap::new() }
+    }
 }
 
 /// How far the restore of a namespace is.
@@ -165,8 +146,7 @@ pub struct UnfinishedRestore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RestoresView {
-    /// Whether the cluster can close namespaces for a restore: an
-    /// unfinalized upgrade can prevent this.
+    /// Whether the cluster can close namespaces for a restore: always true.
     pub supported: bool,
     /// The unfinished restores, by name.
     pub unfinished: Vec<UnfinishedRestore>,
@@ -174,7 +154,9 @@ pub struct RestoresView {
 
 /// Keys and leases that a run writes into a namespace with the layout `etcd` or `kubernetes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct RestoreKeys {
     /// The name of the namespace.
     pub namespace: String,
@@ -186,41 +168,19 @@ pub struct RestoreKeys {
     pub keys: Vec<RestoredKey>,
 }
 
+impl RestoreKeys {
+    /// Returns the body with these parts.
+    pub fn new(namespace: &str, leases: Vec<RestoredLease>, keys: Vec<RestoredKey>) -> Self {
+        Self { namespace: namespace.to_owned(), leases, keys }
+    }
+}
+
 /// A lease of etcd's API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct RestoredLease {
-    /// Its id, which is not 0.
-    pub id: i64,
-    /// Its time to live, in milliseconds.
-    pub ttl_ms: u64,
-    /// Whether it is only changed if it exists, and not created. The time to live 0 then ends it.
-    #[serde(default)]
-    pub existing: bool,
-}
-
-/// Keys and leases that a run writes into a namespace with the layout `etcd` or `kubernetes`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoreKeys))]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct RestoreKeysDetails {
-    /// The name of the namespace.
-    pub namespace: String,
-    /// The leases, which are created or renewed first. They include those of all keys here.
-    #[serde(default)]
-    pub leases: Vec<RestoredLeaseDetails>,
-    /// The keys, each once.
-    #[serde(default)]
-    pub keys: Vec<RestoredKey>,
-}
-
-/// A lease of etcd's API.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoredLease))]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct RestoredLeaseDetails {
     /// Its id, which is not 0.
     pub id: i64,
     /// Its time to live, in milliseconds.
@@ -234,7 +194,17 @@ pub struct RestoredLeaseDetails {
     pub left_ms: Option<u64>,
 }
 
-impl RestoredLeaseDetails {
+impl RestoredLease {
+    /// Returns a lease that is created, or renewed if it exists.
+    pub const fn new(id: i64, ttl_ms: u64) -> Self {
+        Self { id, ttl_ms, existing: false, left_ms: None }
+    }
+
+    /// Returns a lease that is renewed if it exists, and not created.
+    pub const fn renewed(id: i64, ttl_ms: u64) -> Self {
+        Self { id, ttl_ms, existing: true, left_ms: None }
+    }
+
     /// Returns an existing lease that has a part of its time to live left.
     pub const fn resumed(id: i64, ttl_ms: u64, left_ms: u64) -> Self {
         Self { id, ttl_ms, existing: true, left_ms: Some(left_ms) }

@@ -30,6 +30,7 @@ pub struct RollbackBody {
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct RollbackStep {
     /// The time to which the keys go back (RFC 3339); missing for a version.
     pub at: Option<String>,
@@ -45,12 +46,19 @@ pub struct RollbackStep {
     pub next: Option<String>,
     /// The changes of this step. There may be none although more steps follow.
     pub changes: Vec<RollbackChange>,
+    /// The bytes that the writes of this step add to the namespace and its history.
+    #[serde(default)]
+    pub bytes: u64,
+    /// The bytes that the quota left before this step; missing without a quota, or while the usage is unknown.
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub quota_left: Option<u64>,
 }
 
 /// A key that differs from its earlier state.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct RollbackChange {
     /// The key, if it is UTF-8.
     pub key: Option<String>,
@@ -62,54 +70,10 @@ pub struct RollbackChange {
     /// `expired` if its TTL or lease has run out. `overwritten`: restored, although another client has just created
     /// and deleted it.
     pub status: String,
-}
-
-/// A [`RollbackStep`] with the reasons of its changes, and what it needs of the quota.
-#[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RollbackStepDetails {
-    /// As [`RollbackStep::at`].
-    pub at: Option<String>,
-    /// As [`RollbackStep::undoes_from`].
-    pub undoes_from: Option<String>,
-    /// As [`RollbackStep::undo_at`].
-    pub undo_at: String,
-    /// As [`RollbackStep::atomic`].
-    pub atomic: Option<bool>,
-    /// As [`RollbackStep::start`].
-    pub start: String,
-    /// As [`RollbackStep::next`].
-    pub next: Option<String>,
-    /// The changes of this step.
-    pub changes: Vec<RollbackChangeDetails>,
-    /// The bytes that its writes add to the namespace and its history.
-    #[serde(default)]
-    pub bytes: u64,
-    /// The bytes that the quota left before this step; missing without a quota, or while the usage is unknown.
-    pub quota_left: Option<u64>,
-}
-
-/// A [`RollbackChange`] with the reason why it is not written.
-#[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RollbackChangeDetails {
-    /// The change.
-    #[serde(flatten)]
-    pub change: RollbackChange,
     /// Whether the `conflict` is with a limit or the quota, and not with another client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refused: bool,
     /// Why the key is left out, where the status does not say it.
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub detail: Option<String>,
-}
-
-impl From<RollbackStepDetails> for RollbackStep {
-    fn from(step: RollbackStepDetails) -> Self {
-        let RollbackStepDetails { at, undoes_from, undo_at, atomic, start, next, changes, .. } =
-            step;
-        let changes = changes.into_iter().map(|it| it.change).collect();
-        Self { at, undoes_from, undo_at, atomic, start, next, changes }
-    }
 }

@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 /// Path of the cluster time.
 pub const TIME_PATH: &str = "/v1/time";
 
-/// The first format of the catalog with the lease log.
-const LEASE_LOG_FORMAT: u64 = 6;
-
 /// The first format of the catalog whose eventual namespaces exchange idempotency records.
 const SYNCED_REQUESTS_FORMAT: u64 = 7;
 
@@ -37,7 +34,7 @@ pub struct TimeView {
     pub now_ms: u64,
     /// What confirms it.
     pub source: TimeSourceView,
-    /// The format of the cluster's catalog. From 6 on, a write accepts a TTL with its time left.
+    /// The format of the cluster's catalog.
     pub format: u64,
 }
 
@@ -45,21 +42,6 @@ impl TimeView {
     /// Returns the view with these parts.
     pub const fn new(now_ms: u64, source: TimeSourceView, format: u64) -> Self {
         Self { now_ms, source, format }
-    }
-
-    /// Returns whether the cluster records the changes of leases, and accepts a TTL with its time left.
-    pub const fn has_lease_log(&self) -> bool {
-        self.format >= LEASE_LOG_FORMAT
-    }
-
-    /// Returns whether every node honours `KV-Batch-Deadline`.
-    pub const fn has_batch_deadlines(&self) -> bool {
-        self.has_lease_log()
-    }
-
-    /// Returns whether exports of eventual namespaces can have the lengths of TTLs and the records of counter resets.
-    pub const fn has_extended_exports(&self) -> bool {
-        self.has_lease_log()
     }
 
     /// Returns whether exports of eventual namespaces can have idempotency records.

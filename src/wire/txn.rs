@@ -1,20 +1,18 @@
 //! The body of a transaction, with all kinds of conditions.
-//!
-//! Why it exists: applications may name every field of [`ConditionOf`], so that type cannot get new ones.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use super::{Amount, ConditionOf, Op};
+use super::{Amount, Op};
 
 /// One condition of a transaction: a key (`key` or `key64`) and exactly one of `exists`, `etag`,
 /// `value`, `value64`, `revision`, `version` and `created`; or only `lock`, `lease` and `token`.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Condition))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
-pub struct TxnCondition {
+pub struct Condition {
     /// The key.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
@@ -70,7 +68,7 @@ pub struct TxnCondition {
     pub token: Option<u64>,
 }
 
-impl TxnCondition {
+impl Condition {
     /// Creates the condition that a lock is held with this lease and fencing token.
     pub fn lock_held(name: &str, lease: &str, token: u64) -> Self {
         Self {
@@ -82,47 +80,16 @@ impl TxnCondition {
     }
 }
 
-impl From<ConditionOf<Amount>> for TxnCondition {
-    fn from(of_key: ConditionOf<Amount>) -> Self {
-        let ConditionOf {
-            key,
-            key64,
-            exists,
-            etag,
-            value,
-            value64,
-            revision,
-            version,
-            created,
-            op,
-        } = of_key;
-        Self {
-            key,
-            key64,
-            exists,
-            etag,
-            value,
-            value64,
-            revision,
-            version,
-            created,
-            op,
-            lock: None,
-            lease: None,
-            token: None,
-        }
-    }
-}
-
 /// The body of `POST /v1/ns/{ns}/txn`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = TxnRequest))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub struct TxnBody {
+#[non_exhaustive]
+pub struct TxnRequest {
     /// The conditions: `then` is executed if all hold, `else` otherwise.
     #[serde(default, rename = "if", skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(max_items = 128))]
-    pub conditions: Vec<TxnCondition>,
+    pub conditions: Vec<Condition>,
     /// The operations to execute if all conditions hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(max_items = 128))]

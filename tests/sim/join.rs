@@ -13,7 +13,7 @@ use std::time::Duration;
 use tetrarch::consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch::model::{ClusterId, Incarnation, NodeId};
 use tetrarch::storage::Disk;
-use tetrarch::wire::{ChangeReply, KnownNode, NODES_PATH, NewNode};
+use tetrarch::wire::{ChangeReply, JoinRequest, KnownNode, NODES_PATH};
 
 use super::node_run::{NodeRun, address, chain};
 use super::request::{RequestOutcome, post, send};
@@ -35,7 +35,7 @@ pub async fn join(world: &World, node_run: &NodeRun, disk: &Arc<dyn Disk>) -> Re
         return Ok(());
     }
     let id = node_run.id;
-    let mut request = NewNode::new(id, address(id), identity.incarnation.to_string());
+    let mut request = JoinRequest::new(id, address(id), identity.incarnation.to_string());
     (request.zone, request.reader) = (world.plan.zone(id), world.plan.is_reader(id));
     let body = serde_json::to_string(&request).expect("a request is JSON");
     loop {

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tetrarch_client::ClientError;
 use tetrarch_eventual::export::{ExportCheck, ExportContents};
 use tetrarch_model::eventual::Vector;
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use super::download::Download;
 use super::nodes::Route;
@@ -60,7 +60,7 @@ impl BackupReader<'_> {
     /// Stores the exports of an eventual namespace; none if it was deleted meanwhile.
     pub(crate) async fn eventual(
         &mut self,
-        namespace: &NamespaceDetails,
+        namespace: &NamespaceView,
     ) -> Result<Vec<EventualExport>, BackupError> {
         let name = &namespace.name;
         let mut merge = Merge { budget: RetryBudget::for_read(self.env), ..Merge::default() };
@@ -152,7 +152,7 @@ impl BackupReader<'_> {
     async fn export_from(
         &mut self,
         mut vectors: BTreeMap<u64, Vector>,
-        namespace: &NamespaceDetails,
+        namespace: &NamespaceView,
         merge: &mut Merge,
     ) -> Result<(), BackupError> {
         while let Some((gain, Reverse(node))) =
@@ -177,12 +177,12 @@ impl BackupReader<'_> {
     async fn add_export(
         &mut self,
         route: &Route,
-        namespace: &NamespaceDetails,
+        namespace: &NamespaceView,
         merge: &mut Merge,
     ) -> Result<Result<(), ClientError>, BackupError> {
         let name = &namespace.name;
         let since = (!merge.has.0.is_empty()).then(|| merge.has.to_string());
-        let export = route.client.export_extended_copy(name, since.as_deref()).await;
+        let export = route.client.export_copy(name, since.as_deref()).await;
         let mut download = match export {
             Ok(export) => Download::new(export.into_stream()),
             Err(error) => return Ok(Err(error)),

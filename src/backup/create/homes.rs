@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_model::Slot;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, causes};
-use tetrarch_wire::{ClusterView, GroupView, NamespaceDetails};
+use tetrarch_wire::{ClusterView, GroupView, NamespaceView};
 
 use super::reader::BackupReader;
 use crate::error::BackupError;
@@ -22,7 +22,7 @@ use crate::retry::{RetryBudget, retry_read};
 /// The namespaces of the cluster at one time, and the homes of those that have one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listing {
-    pub(crate) namespaces: Vec<NamespaceDetails>,
+    pub(crate) namespaces: Vec<NamespaceView>,
     pub(crate) homes: Vec<SavedHome>,
 }
 

@@ -3,19 +3,19 @@
 //! Promises: a backup has no namespace of which it has read only a part. A name that exists at its
 //! beginning and at its end is in the backup, or the backup fails, or the user is told.
 
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use crate::error::BackupError;
 use crate::manifest::is_recorded;
 
 /// Returns the namespaces of a moment whose keys the backup has. `first` are those at its beginning.
 pub(super) fn of_moment(
-    first: &[NamespaceDetails],
-    moment: &[NamespaceDetails],
-) -> Result<Vec<NamespaceDetails>, BackupError> {
+    first: &[NamespaceView],
+    moment: &[NamespaceView],
+) -> Result<Vec<NamespaceView>, BackupError> {
     // A switch or a restore may have filled a new namespace without history after some groups were read.
     let is_whole =
-        |one: &NamespaceDetails| is_recorded(one) || first.iter().any(|old| old.id == one.id);
+        |one: &NamespaceView| is_recorded(one) || first.iter().any(|old| old.id == one.id);
     let (whole, partial): (Vec<_>, Vec<_>) = moment.iter().cloned().partition(is_whole);
     check_modes(first, &partial)?;
     Ok(whole)
@@ -23,12 +23,11 @@ pub(super) fn of_moment(
 
 /// Fails if a namespace has another mode in the later list.
 pub(super) fn check_modes(
-    earlier: &[NamespaceDetails],
-    later: &[NamespaceDetails],
+    earlier: &[NamespaceView],
+    later: &[NamespaceView],
 ) -> Result<(), BackupError> {
-    let is_switched = |old: &&NamespaceDetails| {
-        later.iter().any(|new| new.name == old.name && new.mode != old.mode)
-    };
+    let is_switched =
+        |old: &&NamespaceView| later.iter().any(|new| new.name == old.name && new.mode != old.mode);
     earlier
         .iter()
         .find(is_switched)
@@ -37,11 +36,11 @@ pub(super) fn check_modes(
 
 /// Returns the names that exist at the beginning and at the end of a backup, and are not in it.
 pub(super) fn left_out<'a>(
-    first: &'a [NamespaceDetails],
-    last: &[NamespaceDetails],
-    stored: &[NamespaceDetails],
+    first: &'a [NamespaceView],
+    last: &[NamespaceView],
+    stored: &[NamespaceView],
 ) -> Vec<&'a str> {
-    let has = |all: &[NamespaceDetails], name: &str| all.iter().any(|one| one.name == name);
+    let has = |all: &[NamespaceView], name: &str| all.iter().any(|one| one.name == name);
     let names = first.iter().map(|old| old.name.as_str());
     names.filter(|name| has(last, name) && !has(stored, name)).collect()
 }
@@ -50,9 +49,13 @@ pub(super) fn left_out<'a>(
 mod tests {
     use super::*;
 
-    fn view(name: &str, id: u64, mode: &str, history: &str) -> NamespaceDetails {
-        let (name, mode, history) = (name.to_owned(), mode.to_owned(), history.to_owned());
-        NamespaceDetails { name, id, mode, history, ..NamespaceDetails::default() }
+    fn view(name: &str, id: u64, mode: &str, history: &str) -> NamespaceView {
+        let mut view = NamespaceView::default();
+        name.clone_into(&mut view.name);
+        view.id = id;
+        mode.clone_into(&mut view.mode);
+        history.clone_into(&mut view.history);
+        view
     }
 
     #[test]

@@ -56,8 +56,7 @@ impl Nodes {
             return Err(failed(ClientError::Unreachable { endpoint, reason }));
         };
         let known = client.expected_cluster().cloned();
-        let mut expected = known.unwrap_or_else(|| ExpectedCluster::new(id));
-        expected.is_named_in_responses = true;
+        let expected = known.unwrap_or_else(|| ExpectedCluster::new(id));
         let (client, view) = (client.expecting(expected), status.view.clone());
         let mut nodes = Self {
             client,
@@ -76,13 +75,11 @@ impl Nodes {
     pub(crate) async fn mark(&mut self, env: &Env) -> Result<Option<Lineage>, BackupError> {
         let what = "cannot read the cluster's lineage";
         let new = retry_read(what, env, || self.client.mark_lineage()).await?;
-        self.lineage = match (self.lineage.take(), new) {
-            (Some(old), Some(new)) if !new.is_current => Some(Lineage { is_current: false, ..old }),
-            (Some(old), new) if !new.as_ref().is_some_and(|new| new.continues(&old)) => {
-                return Err(BackupError::OtherHistory);
-            }
-            (_, new) => new,
-        };
+        self.lineage = Some(match self.lineage.take() {
+            Some(old) if !new.is_current => Lineage { is_current: false, ..old },
+            Some(old) if !new.continues(&old) => return Err(BackupError::OtherHistory),
+            _ => new,
+        });
         Ok(self.lineage.clone())
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use super::{BackupReader, CutPolicy, is_shared, read_rows};
 use crate::error::BackupError;
@@ -38,7 +38,7 @@ impl BackupReader<'_> {
     pub(crate) async fn partial_backup(
         &mut self,
         namespaces: BTreeSet<u64>,
-        listed: &[NamespaceDetails],
+        listed: &[NamespaceView],
     ) -> Result<Option<PartialBackup>, BackupError> {
         if namespaces.is_empty() {
             return Ok(None);

@@ -11,7 +11,7 @@ use tetrarch_model::rows::{DATA, LEASE, split_data_key, split_lease_key};
 use tetrarch_model::{LeaseId, LeaseRow, Row};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, Env};
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use super::Source;
 use super::homes::HomeGroups;
@@ -84,8 +84,7 @@ impl<'a> BackupReader<'a> {
                 .await?;
         Ok(Self {
             nodes,
-            allows_copies: time
-                .is_some_and(|time| time.format >= Feature::PointCopies.min_format()),
+            allows_copies: time.format >= Feature::PointCopies.min_format(),
             repository,
             uploads: Uploads::default(),
             limiter: RateLimiter::new(source, env),
@@ -101,11 +100,10 @@ impl<'a> BackupReader<'a> {
     }
 
     /// Lists the namespaces.
-    pub(crate) async fn namespaces(&self) -> Result<Vec<NamespaceDetails>, BackupError> {
-        retry_read("cannot list the namespaces", self.env, || {
-            self.client().namespaces_with_details()
-        })
-        .await
+    pub(crate) async fn namespaces(&self) -> Result<Vec<NamespaceView>, BackupError> {
+        let what = "cannot list the namespaces";
+        let documents = retry_read(what, self.env, || self.client().namespace_documents()).await?;
+        Ok(documents.into_iter().map(|document| document.view).collect())
     }
 
     /// Tells the user of something that does not end the backup.
@@ -120,19 +118,15 @@ impl<'a> BackupReader<'a> {
     }
 
     /// Ignores the changes of namespaces without history from now on: not all of them are recorded.
-    pub(crate) fn skip_unrecorded(&mut self, namespaces: &[NamespaceDetails]) {
+    pub(crate) fn skip_unrecorded(&mut self, namespaces: &[NamespaceView]) {
         let without = namespaces.iter().filter(|namespace| !is_recorded(namespace));
         self.unrecorded = without.map(|namespace| namespace.id).collect_btree();
     }
 
     /// Follows only the changes that were all recorded between two lists of the namespaces. The cluster
     /// records those of every spread namespace, also without a history.
-    pub(crate) fn follow_recorded(
-        &mut self,
-        first: &[NamespaceDetails],
-        last: &[NamespaceDetails],
-    ) {
-        let is_followed = |one: &NamespaceDetails| is_recorded(one) || one.layout == "spread";
+    pub(crate) fn follow_recorded(&mut self, first: &[NamespaceView], last: &[NamespaceView]) {
+        let is_followed = |one: &NamespaceView| is_recorded(one) || one.layout == "spread";
         let without = first.iter().chain(last).filter(|namespace| !is_followed(namespace));
         self.unrecorded = without.map(|namespace| namespace.id).collect_btree();
     }

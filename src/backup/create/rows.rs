@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tetrarch_model::rows::{LEASE, split_data_key};
 use tetrarch_runtime::causes;
 use tetrarch_storage::checkpoint::{RowPart, RowReader, RowTotals};
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use super::chunker::Chunker;
 use super::download::Download;
@@ -60,7 +60,7 @@ impl BackupReader<'_> {
 
     /// Returns the number of stored keys of these namespaces. The groups also have rows of others: of those that
     /// are being restored, deleted or switched.
-    pub(super) fn keys_of(&self, namespaces: &[NamespaceDetails]) -> u64 {
+    pub(super) fn keys_of(&self, namespaces: &[NamespaceView]) -> u64 {
         let of_group = |counts: &BTreeMap<u64, u64>| -> u64 {
             namespaces.iter().filter_map(|namespace| counts.get(&namespace.id)).sum()
         };

@@ -27,7 +27,7 @@ use tetrarch_etcd_client::{Code, EtcdClient, Status};
 use tetrarch_model::floor::{FLOOR_MAX, floor_above, short_floor_above};
 use tetrarch_model::limits::ETCD_TXN_OPS_DEFAULT;
 use tetrarch_runtime::{Clock, boxed};
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 /// Why a copy to an etcd has failed.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +120,7 @@ pub struct EtcdExport<'a> {
     /// A client of the cluster.
     pub client: &'a Client,
     /// The namespace.
-    pub namespace: &'a NamespaceDetails,
+    pub namespace: &'a NamespaceView,
     /// A client of the etcd.
     pub target: &'a EtcdClient,
 }
@@ -236,7 +236,7 @@ impl EtcdExport<'_> {
     async fn leases(&self) -> Result<Leases, ClientError> {
         let (mut leases, mut cursor) = (Leases::new(), None);
         loop {
-            let page = self.client.leases_page_with_details(cursor.as_deref()).await?;
+            let page = self.client.leases_page(cursor.as_deref()).await?;
             let own = page
                 .leases
                 .into_iter()

@@ -173,7 +173,7 @@ pub async fn check_etcd_copy(
 
 async fn check_no_keys(client: &Client, name: &str) -> Result<(), EtcdCopyError> {
     let first = ScanRequest { limit: Some(1), keys_only: true, ..ScanRequest::default() };
-    if client.namespaces().await?.iter().all(|it| it.name != name)
+    if client.namespace_documents().await?.iter().all(|found| found.view.name != name)
         || client.scan_page(name, &first, None).await?.items.is_empty()
     {
         return Ok(());

@@ -23,7 +23,7 @@ use Has::{Keys, Missing, Nothing};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-fn namespace(name: &str, id: u64, layout: &str) -> NamespaceDetails {
+fn namespace(name: &str, id: u64, layout: &str) -> NamespaceView {
     let view = json!({
         "name": name, "id": id, "mode": "linearizable", "layout": layout, "history": "5m", "groups": 1,
         "limits": {},
@@ -32,7 +32,7 @@ fn namespace(name: &str, id: u64, layout: &str) -> NamespaceDetails {
 }
 
 /// Returns the namespaces and the homes. The id of a home and of its group is its position plus 2.
-fn listing(all: &[Has]) -> (Vec<NamespaceDetails>, Vec<SavedHome>) {
+fn listing(all: &[Has]) -> (Vec<NamespaceView>, Vec<SavedHome>) {
     let mut namespaces = vec![namespace("default", 1, "spread")];
     let mut homes = Vec::new();
     for ((id, name), has) in (2..).zip(NAMES).zip(all).filter(|(_, has)| **has != Nothing) {

@@ -1,7 +1,7 @@
 //! Decides whether a restore point can follow the last one of an archive, and says why a full backup is needed if not.
 
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::NamespaceView;
 
 use super::{Archive, marked};
 use crate::choice::present_end_ms;
@@ -40,10 +40,7 @@ impl Archive {
     }
 
     /// Checks that the points have either all writes of each namespace or none, as it has a history or not.
-    pub(super) fn check_histories(
-        &self,
-        namespaces: &[NamespaceDetails],
-    ) -> Result<(), BackupError> {
+    pub(super) fn check_histories(&self, namespaces: &[NamespaceView]) -> Result<(), BackupError> {
         for new in namespaces {
             let is_back = |home: &SavedHome| {
                 home.namespace == new.id && self.indexes.contains_key(&home.group)

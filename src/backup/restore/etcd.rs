@@ -14,7 +14,7 @@ use tetrarch_model::floor::SHORT_REVISION_MAX;
 use tetrarch_model::{NamespaceId, Row, rows};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::LEASE_TTL_MIN;
-use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease, RestoredLeaseDetails};
+use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease};
 
 use super::leases::{LeaseTimes, Lifetime};
 use super::steps::Step;
@@ -33,12 +33,12 @@ pub(crate) fn long_revisions_warning(name: &str) -> String {
 
 /// Returns what an operator must know about the revisions of a restored namespace.
 pub(super) async fn revision_warning(target: &Target<'_>, client: &Client) -> Option<String> {
-    if target.namespace.revision_floor? > SHORT_REVISION_MAX {
+    if target.namespace.view.revision_floor? > SHORT_REVISION_MAX {
         return None;
     }
     let name = &target.progress.name;
-    let floor = match client.namespace_with_details(name).await {
-        Ok(namespace) => namespace.revision_floor,
+    let floor = match client.namespace_document(name).await {
+        Ok(namespace) => namespace.view.revision_floor,
         Err(error) => {
             return Some(format!(
                 "cannot check that the revisions of {name} have at most 14 digits, as Lua clients need ({error}): \
@@ -60,8 +60,7 @@ impl Load {
     /// Returns the request that writes the keys. Their leases outlast the restore: one that ended in between would
     /// be created again, and then lack its earlier keys.
     pub(crate) fn keys_request(&self, namespace: &str) -> RestoreKeys {
-        let lease =
-            |id: &i64| RestoredLease { id: *id, ttl_ms: RESTORE_LEASE_TTL_MS, existing: false };
+        let lease = |id: &i64| RestoredLease::new(*id, RESTORE_LEASE_TTL_MS);
         let key =
             |KeyValue { key, value, created, revision, version, lease }: KeyValue| RestoredKey {
                 key64: STANDARD.encode(key),
@@ -71,32 +70,26 @@ impl Load {
                 version,
                 lease,
             };
-        RestoreKeys {
-            namespace: namespace.to_owned(),
-            leases: self.leases.keys().map(lease).collect(),
-            keys: self.keys.iter().cloned().map(key).collect(),
-        }
+        let leases = self.leases.keys().map(lease).collect();
+        RestoreKeys::new(namespace, leases, self.keys.iter().cloned().map(key).collect())
     }
 
     /// Returns the request that gives the leases their full TTLs, once all keys are written.
     pub(crate) fn leases_request(&self, namespace: &str) -> RestoreKeys {
-        let leases = self.leases.iter().map(|(id, lifetime)| RestoredLease {
-            id: *id,
-            ttl_ms: lifetime.ttl_ms,
-            existing: true,
-        });
-        RestoreKeys { namespace: namespace.to_owned(), leases: leases.collect(), keys: Vec::new() }
+        let leases =
+            self.leases.iter().map(|(id, lifetime)| RestoredLease::renewed(*id, lifetime.ttl_ms));
+        RestoreKeys::new(namespace, leases.collect(), Vec::new())
     }
 
     /// Removes and returns the leases that have only a part of their TTL left.
-    pub(super) fn take_resumed(&mut self) -> Vec<RestoredLeaseDetails> {
+    pub(super) fn take_resumed(&mut self) -> Vec<RestoredLease> {
         let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
         let mut resumed = Vec::new();
         self.leases.retain(|id, lifetime| {
             let left_ms = lifetime.left_ms.max(least_ms);
             let is_whole = left_ms >= lifetime.ttl_ms;
             if !is_whole {
-                resumed.push(RestoredLeaseDetails::resumed(*id, lifetime.ttl_ms, left_ms));
+                resumed.push(RestoredLease::resumed(*id, lifetime.ttl_ms, left_ms));
             }
             is_whole
         });

@@ -146,8 +146,8 @@ impl Requests<'_> {
             let resumed = load.take_resumed();
             has_failed_try |= self.load(&load.leases_request(name)).await?;
             for leases in resumed.chunks(RESTORE_RESUMED_LEASES_MAX) {
-                let resume = |run| self.client.resume_leases(run, name, leases);
-                has_failed_try |= self.write_to_etcd(name, resume).await?;
+                let request = RestoreKeys::new(name, leases.to_vec(), Vec::new());
+                has_failed_try |= self.load(&request).await?;
             }
         }
         Ok(has_failed_try)
@@ -155,19 +155,10 @@ impl Requests<'_> {
 
     /// Writes keys or leases of etcd's API; returns whether a try has failed.
     async fn load(&self, keys: &RestoreKeys) -> Result<bool, BackupError> {
-        self.write_to_etcd(&keys.namespace, |run| self.client.restore_keys(run, keys)).await
-    }
-
-    /// Repeats a write of this run into a namespace of etcd's API; returns whether a try has failed.
-    async fn write_to_etcd<F: Future<Output = Result<(), ClientError>>>(
-        &self,
-        namespace: &str,
-        write: impl Fn(u64) -> F,
-    ) -> Result<bool, BackupError> {
         let mut budget = RetryBudget::for_write();
-        while let Err(error) = write(self.run).await {
+        while let Err(error) = self.client.restore_keys(self.run, keys).await {
             if !budget.pause_after(&error).await {
-                return Err(cannot_write(namespace, error));
+                return Err(cannot_write(&keys.namespace, error));
             }
             if !error.is_overload() {
                 self.client.notify_retry(&error);

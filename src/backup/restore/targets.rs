@@ -9,8 +9,8 @@ use tetrarch_model::zone::is_in_zone;
 use tetrarch_placement::Layout;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_wire::{
-    NamespaceCreate, NamespaceDetails, RestoreProgress, RestoreSource, RestoreTargetDetails,
-    RestoresView, UnfinishedRestore,
+    NamespaceCreate, NamespaceView, RestoreProgress, RestoreSource, RestoreTarget, RestoresView,
+    UnfinishedRestore,
 };
 
 use super::steps;
@@ -25,7 +25,7 @@ const DEFAULT_NAMESPACE: &str = "default";
 /// A namespace to restore.
 pub(super) struct Target<'a> {
     /// The namespace in the backup.
-    pub(super) namespace: &'a NamespaceDetails,
+    pub(super) namespace: &'a NamespaceView,
     pub(super) source: RestoreSource,
     /// The home that it gets.
     pub(super) home: Option<NewHome>,
@@ -48,9 +48,10 @@ pub(super) async fn find<'a>(
     if let Some(twice) = all.iter().flatten().find(|target| !names.insert(target.alias.as_str())) {
         return Err(BackupError::SameTarget(twice.alias.clone()));
     }
-    let existing = client.namespaces_with_details().await;
+    let existing = client.namespace_documents().await;
     let existing = existing.map_err(failed("cannot list the namespaces"))?;
-    let existing: BTreeMap<_, _> = existing.iter().map(|one| (&one.name, one)).collect_btree();
+    let existing: BTreeMap<_, _> =
+        existing.iter().map(|one| (&one.view.name, &one.view)).collect_btree();
     let filling = known.unfinished.iter().filter(|one| one.filling);
     let filling: BTreeMap<_, _> = filling.map(|one| (&one.progress.name, one)).collect_btree();
     for target in all.iter_mut().flatten() {
@@ -133,7 +134,7 @@ impl Target<'_> {
     /// Checks that the namespace of this name in the cluster has no keys, and is of the same kind.
     async fn check_existing(
         &self,
-        found: &NamespaceDetails,
+        found: &NamespaceView,
         client: &Client,
     ) -> Result<(), BackupError> {
         let name = &found.name;
@@ -156,7 +157,7 @@ impl Target<'_> {
     }
 
     /// Returns the namespace as the request that begins a run has it.
-    pub(super) fn request(&self) -> RestoreTargetDetails {
+    pub(super) fn request(&self) -> RestoreTarget {
         let saved = self.namespace;
         let namespace = NamespaceCreate {
             name: self.progress.name.clone(),
@@ -169,12 +170,10 @@ impl Target<'_> {
             quota: saved.quota,
             history: (!self.is_eventual()).then(|| saved.history.clone()),
         };
-        RestoreTargetDetails {
-            namespace,
-            source: self.source.clone(),
-            home: self.home.as_ref().map(|home| home.zone.clone()),
-            read_zones: self.home.as_ref().map(|home| home.read_zones.clone()),
-        }
+        let mut target = RestoreTarget::new(namespace, self.source.clone());
+        target.home = self.home.as_ref().map(|home| home.zone.clone());
+        target.read_zones = self.home.as_ref().map(|home| home.read_zones.clone());
+        target
     }
 }
 

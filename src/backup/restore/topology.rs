@@ -4,7 +4,7 @@
 //! Promises: a namespace that ends with another topology than that of its backup is named in a warning.
 
 use tetrarch_client::{Client, ClientError, lacks};
-use tetrarch_wire::{ConvergenceMember, NamespaceChange, Topology};
+use tetrarch_wire::{ConvergenceMember, HomeSettings, NamespaceChange, Topology};
 
 use super::targets::Target;
 use crate::limits::{TOPOLOGY_PAUSE, TOPOLOGY_WAIT_MAX};
@@ -31,14 +31,15 @@ async fn set(
     client: &Client,
 ) -> Result<Option<&'static str>, ClientError> {
     let name = &target.progress.name;
-    if let Some(present) = client.namespace(name).await?.topology.filter(|it| *it != Topology::Mesh)
+    if let Some(present) =
+        client.namespace_document(name).await?.view.topology.filter(|it| *it != Topology::Mesh)
     {
         return Ok(
             (present != *topology).then_some("the namespace that it replaces had another one")
         );
     }
     let names_nodes = ![Topology::Ring, Topology::ZONES].contains(topology);
-    if names_nodes && client.cluster().await?.cluster != target.source.cluster {
+    if names_nodes && client.status_document().await?.status.view.cluster != target.source.cluster {
         return Ok(Some("it names nodes of another cluster"));
     }
     if !tokio::time::timeout(TOPOLOGY_WAIT_MAX, reaches_all_nodes(name, client))
@@ -48,7 +49,7 @@ async fn set(
         return Ok(Some("not all nodes have received the namespace yet"));
     }
     let change = NamespaceChange { topology: Some(topology.clone()), ..NamespaceChange::default() };
-    client.change_namespace(name, &change).await.map(|_| None)
+    client.change_namespace(name, &change, &HomeSettings::default()).await.map(|_| None)
 }
 
 /// Waits until each node has what any has now; returns false if one does not answer.

@@ -29,7 +29,7 @@ async fn location() -> (TempDir, Repository) {
     (root, repository.unwrap())
 }
 
-fn namespace(name: &str, id: u64, mode: &str, history: &str) -> NamespaceDetails {
+fn namespace(name: &str, id: u64, mode: &str, history: &str) -> NamespaceView {
     let view = serde_json::json!({
         "name": name, "id": id, "mode": mode, "layout": "spread", "history": history, "groups": 1,
         "limits": { "key_bytes": 10, "value_bytes": 10 },
@@ -37,7 +37,7 @@ fn namespace(name: &str, id: u64, mode: &str, history: &str) -> NamespaceDetails
     serde_json::from_value(view).unwrap()
 }
 
-fn three() -> Vec<NamespaceDetails> {
+fn three() -> Vec<NamespaceView> {
     vec![
         namespace("carts", 2, "eventual", "0s"),
         namespace("default", 1, "linearizable", "5m"),
@@ -49,7 +49,7 @@ fn id(minute: u64) -> String {
     format!("1970-01-01T00{minute:02}00.000Z-0000")
 }
 
-fn plain(minute: u64, namespaces: Vec<NamespaceDetails>) -> Manifest {
+fn plain(minute: u64, namespaces: Vec<NamespaceView>) -> Manifest {
     let (keys, leases) = (Vec::new(), Vec::new());
     let group = GroupRows {
         group: 1,
@@ -73,7 +73,7 @@ fn one_moment(minute: u64) -> Manifest {
 }
 
 /// Returns a point of the backup of minute 10 that follows the change of another minute.
-fn point(after: u64, minute: u64, namespaces: &[NamespaceDetails]) -> Point {
+fn point(after: u64, minute: u64, namespaces: &[NamespaceView]) -> Point {
     let changes =
         GroupChanges { group: 1, after, last: minute, highest_revision: None, chunks: Vec::new() };
     let point = serde_json::json!({

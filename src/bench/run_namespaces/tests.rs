@@ -13,9 +13,7 @@ use crate::progress::NoProgress;
 use crate::results::Load;
 use tetrarch_client::ClientOptions;
 use tetrarch_runtime::Env;
-use tetrarch_wire::{
-    CLUSTER_PATH, ClusterStatus, NamespaceDetailsDocument, NodePlacement, PlacementView,
-};
+use tetrarch_wire::{CLUSTER_PATH, ClusterStatus, NamespaceDocument, NodePlacement, PlacementView};
 
 const SITES: u64 = 3;
 
@@ -36,7 +34,7 @@ impl MockCluster {
             "POST" => {
                 let wanted: Value = serde_json::from_slice(body).unwrap();
                 self.homes.push(wanted["name"].as_str().unwrap().to_owned());
-                (201, json!(NamespaceDetailsDocument::default()))
+                (201, json!(NamespaceDocument::default()))
             }
             "DELETE" => {
                 self.homes.retain(|name| !path.ends_with(name));

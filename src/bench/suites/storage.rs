@@ -24,7 +24,7 @@ use crate::stats::{median, ratio};
 use crate::test_cluster::TestClusterOptions;
 use tetrarch_local_cluster::{pause_process, resume_process};
 use tetrarch_runtime::{Env, boxed};
-use tetrarch_wire::NamespaceChange;
+use tetrarch_wire::{HomeSettings, NamespaceChange};
 
 const MIB: u64 = 1024 * 1024;
 const CALLERS: u64 = 256;
@@ -391,7 +391,10 @@ impl Bench<'_> {
             (node.cluster().client(), |error| format!("cannot delete the keys: {error}"));
         let change =
             NamespaceChange { history: Some("1s".to_owned()), ..NamespaceChange::default() };
-        client.change_namespace("default", &change).await.map_err(failed)?;
+        client
+            .change_namespace("default", &change, &HomeSettings::default())
+            .await
+            .map_err(failed)?;
         client.delete_prefix("default", b"growth/").await.map_err(failed)?;
         let (began, patience) = (self.env.clock.now(), self.scaled(FREED_WITHIN.as_secs()));
         let goal = empty_bytes + keys * value_bytes / 10;

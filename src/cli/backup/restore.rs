@@ -84,7 +84,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let client = connection.client(env)?;
     let now_ms = env.clock.wall_ms();
     let begun = unfinished(&client).await.map_err(failed)?;
-    let target = client.mark_lineage().await.map_err(|error| CommandError::read(&error))?;
+    let target = Some(client.mark_lineage().await.map_err(|error| CommandError::read(&error))?);
     let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms, target };
     let mut choice = repository.choose(&wanted, &selection, &begun).await.map_err(failed)?;
     choice.raise_etcd_revisions(etcd_revisions_above);

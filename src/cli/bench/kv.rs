@@ -140,13 +140,13 @@ pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
 
 /// Returns the namespace of the keys, and creates it if it is missing.
 async fn namespace(client: &Client) -> Result<NamespaceView, CommandError> {
-    let found = match client.namespace(NAMESPACE).await {
+    let found = match client.namespace_document(NAMESPACE).await {
         Err(error) if error.code() == Some("namespace_not_found") => {
             client.create_namespace(&Mode::Linearizable.namespace(NAMESPACE)).await
         }
         found => found,
     };
-    let reason = match found {
+    let reason = match found.map(|document| document.view) {
         Ok(found) if found.mode == "linearizable" => return Ok(found),
         Ok(found) => format!("its mode is {}", found.mode),
         Err(error) if error.code() == Some("forbidden") => error.to_string(),

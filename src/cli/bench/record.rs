@@ -62,7 +62,7 @@ pub(crate) async fn run(args: RecordArgs, env: &Env) -> Result<(), CommandError>
     let clients = tetrarch::clients(&args.credentials.read()?, &args.endpoints, env)
         .map_err(|error| CommandError::usage(error.to_string()))?;
     let first = clients.first().ok_or_else(|| CommandError::usage("--endpoint names no node"))?;
-    let namespace = first.namespace(&args.ns).await.map_err(|error| failed(&error))?;
+    let namespace = first.namespace_document(&args.ns).await.map_err(|error| failed(&error))?.view;
     let mode = namespace.data_type.unwrap_or(namespace.mode);
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.out);
     let file = file.map_err(|error| match error.kind() {

@@ -14,10 +14,7 @@ pub(super) async fn remove(
     json: bool,
 ) -> Result<(), CommandError> {
     confirm_departure(node, drop_writes)?;
-    let reply = match drop_writes {
-        true => client.drop_node(node, None).await,
-        false => client.remove_node(&RemoveRequest { node }).await,
-    };
+    let reply = client.remove_node(&RemoveRequest::new(node, drop_writes)).await;
     let text = format!("node {node} leaves: its replicas move to the other nodes");
     accepted(reply, &text, json!({"node": node}), json)?;
     note_waits(client).await;
@@ -32,10 +29,7 @@ pub(super) async fn replace(
     json: bool,
 ) -> Result<(), CommandError> {
     confirm_departure(old, drop_writes)?;
-    let reply = match drop_writes {
-        true => client.drop_node(old, Some(new)).await,
-        false => client.replace(&ReplaceRequest { old, new }).await,
-    };
+    let reply = client.replace(&ReplaceRequest::new(old, new, drop_writes)).await;
     let text = format!("node {new} replaces node {old}");
     accepted(reply, &text, json!({"old": old, "new": new}), json)?;
     note_waits(client).await;
@@ -49,7 +43,8 @@ fn confirm_departure(node: u64, drop_writes: bool) -> Result<(), CommandError> {
 
 /// Tells the operator what changes wait for. The order is accepted also if the status fails.
 async fn note_waits(client: &Client) {
-    let placement = client.cluster_status().await.ok().and_then(|status| status.placement);
+    let placement =
+        client.status_document().await.ok().and_then(|document| document.status.placement);
     if let Some(reason) = placement.and_then(|placement| placement.waits_for) {
         print::note(format!("waiting: {reason}"));
     }

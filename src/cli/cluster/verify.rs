@@ -33,7 +33,8 @@ pub(super) async fn run(
         let groups = compare_groups(client, group, &bar).await?;
         let mut namespaces = Vec::new();
         if group.is_none() {
-            for one in client.namespaces().await?.into_iter().filter(|one| one.mode == "eventual") {
+            let all = client.namespace_documents().await?.into_iter().map(|document| document.view);
+            for one in all.filter(|one| one.mode == "eventual") {
                 bar.set_message(format!("rows; namespace {}", one.name));
                 namespaces.push(compare_namespace(client, one.name).await);
             }

@@ -184,8 +184,8 @@ async fn ready_then_watch(
     env: &Env,
 ) -> Result<(), CommandError> {
     wait_ready(std::slice::from_ref(client), children, env).await.map_err(failed)?;
-    let view = match client.cluster().await {
-        Ok(view) => Some(view),
+    let view = match client.status_document().await {
+        Ok(document) => Some(document.status.view),
         // The user has run `auth require`, and only the user has the token.
         Err(error) if error.code() == Some("unauthenticated") => None,
         Err(error) => return Err(CommandError::read(&error)),

@@ -67,8 +67,7 @@ impl Source<'_> {
             start: Some(first.clone()),
             ..ScanRequest::default()
         };
-        let mut scan =
-            std::pin::pin!(self.client.export_with_ttls(&self.args.ns, range, self.concurrency()));
+        let mut scan = std::pin::pin!(self.client.export(&self.args.ns, range, self.concurrency()));
         let failed = |error: ClientError| {
             let failure = CommandError::read(&error);
             let text = format!(
@@ -79,7 +78,7 @@ impl Source<'_> {
             CommandError { text, ..failure }
         };
         while let Some(found) = scan.try_next().await.map_err(failed)? {
-            let key = match &found.exported {
+            let key = match &found {
                 Exported::Value(row, _) | Exported::Newer(row, _) => row.key.clone(),
                 Exported::Missing(key) | Exported::Unread(key) => key.clone(),
                 _ => {
@@ -96,7 +95,7 @@ impl Source<'_> {
             }
         }
         for key in wanted {
-            self.add(Exported::Missing(key).into(), output).await?;
+            self.add(Exported::Missing(key), output).await?;
         }
         Ok(())
     }

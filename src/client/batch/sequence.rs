@@ -3,8 +3,8 @@
 //! Two things can reverse that order. A request without a response may still be on its way, and arrive after the next
 //! one. And in an eventual namespace, the node of the next batch may not have received the writes of the earlier ones.
 //!
-//! Promises: each try of a batch has a deadline, after which no node executes it. Nodes up to release 0.5.0 ignore that
-//! deadline. Relies on the sender to wait for [`BatchSequence::take_unsettled`] before it writes a key again.
+//! Promises: each try of a batch has a deadline, after which no node executes it.
+//! Relies on the sender to wait for [`BatchSequence::take_unsettled`] before it writes a key again.
 
 use std::fmt;
 use std::sync::Arc;

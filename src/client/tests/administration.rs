@@ -16,7 +16,7 @@ async fn change(client: &Client, name: &str) -> Result<(), Outcome> {
     let token = TokenRequest { token: Some("t".repeat(32)), ..TokenRequest::default() };
     let settings = wire::SettingsChange::default();
     let result = match name {
-        "remove" => client.drop_node(2, None).await.map(drop),
+        "remove" => client.remove_node(&wire::RemoveRequest::new(2, true)).await.map(drop),
         "cancel" => client.cancel_removal(2).await.map(drop),
         "drain" => client.drain_node(2).await.map(drop),
         "undrain" => client.undrain_node(2).await.map(drop),
@@ -34,49 +34,38 @@ async fn change(client: &Client, name: &str) -> Result<(), Outcome> {
 }
 
 #[tokio::test]
-async fn change_is_repeated_only_if_it_had_no_effect() {
-    for name in CHANGES {
-        for loss in losses() {
-            let refusal = Step::Problem(503, "no_leader", "not_applied");
-            let (url, script) = serve(vec![refusal, loss, DONE]).await;
-            assert_eq!(
-                change(&client(&[&url], 60_000), name).await,
-                Err(Outcome::Unknown),
-                "{name}"
-            );
-            assert_eq!(script.seen.lock().len(), 2, "{name}");
-        }
+async fn request_for_a_generated_token_is_repeated_only_if_it_had_no_effect() {
+    for loss in losses() {
+        let refusal = Step::Problem(503, "no_leader", "not_applied");
+        let (url, script) = serve(vec![refusal, loss, DONE]).await;
+        let created = client(&[&url], 60_000).create_token(&TokenRequest::default()).await;
+        assert_eq!(created.unwrap_err().outcome(), Outcome::Unknown);
+        assert_eq!(script.seen.lock().len(), 2);
     }
 }
 
 #[tokio::test]
-async fn change_is_retried_under_one_key_only_where_the_cluster_recognises_it() {
+async fn change_is_retried_under_one_key() {
     for name in CHANGES.into_iter().chain(["prefix"]) {
-        for (has_safe_retries, expected) in [(true, Ok(())), (false, Err(Outcome::Unknown))] {
-            let (first, lost) = serve(vec![Step::Lose]).await;
-            let (second, done) = serve(vec![DONE]).await;
-            for script in [&lost, &done] {
-                *script.has_safe_retries.lock() = has_safe_retries;
-            }
-            assert_eq!(change(&client(&[&first, &second], 60_000), name).await, expected, "{name}");
-            let key = lost.keys.lock()[0].clone();
-            assert!(key.is_some(), "{name}");
-            assert_eq!(
-                *done.keys.lock(),
-                Vec::from_iter(has_safe_retries.then_some(key)),
-                "{name}"
-            );
-        }
+        let (first, lost) = serve(vec![Step::Lose]).await;
+        let (second, done) = serve(vec![DONE]).await;
+        assert_eq!(change(&client(&[&first, &second], 60_000), name).await, Ok(()), "{name}");
+        let key = lost.keys.lock()[0].clone();
+        assert!(key.is_some(), "{name}");
+        assert_eq!(*done.keys.lock(), [key], "{name}");
     }
+}
+
+#[tokio::test]
+async fn change_is_retried_at_the_only_endpoint() {
+    let (url, _) = serve(vec![Step::Lose, DONE]).await;
+    assert_eq!(change(&client(&[&url], 60_000), "remove").await, Ok(()));
 }
 
 #[tokio::test]
 async fn refusal_from_before_the_log_does_not_settle_an_earlier_try() {
-    let (first, lost) = serve(vec![Step::Lose]).await;
+    let (first, _) = serve(vec![Step::Lose]).await;
     let (second, refusing) = serve(vec![Step::Problem(409, "refused", "not_applied")]).await;
-    for script in [&lost, &refusing] {
-        *script.has_safe_retries.lock() = true;
-    }
     assert_eq!(change(&client(&[&first, &second], 60_000), "remove").await, Err(Outcome::Unknown));
     assert_eq!(refusing.seen.lock().len(), 1);
 }
@@ -85,9 +74,6 @@ async fn refusal_from_before_the_log_does_not_settle_an_earlier_try() {
 async fn eventual_namespace_can_refuse_the_retried_deletion_of_a_prefix() {
     let (first, lost) = serve(vec![Step::Lose]).await;
     let (second, refusing) = serve(vec![Step::Problem(504, "undetermined", "unknown")]).await;
-    for script in [&lost, &refusing] {
-        *script.has_safe_retries.lock() = true;
-    }
     assert_eq!(change(&client(&[&first, &second], 60_000), "prefix").await, Err(Outcome::Unknown));
     assert_eq!(*lost.tried_elsewhere.lock(), [false]);
     assert_eq!(*refusing.tried_elsewhere.lock(), [true]);

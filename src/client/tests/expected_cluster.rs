@@ -2,7 +2,7 @@
 
 use super::{Script, Step, options, serve};
 use crate::{Client, ClientError, ClientOptions, Env, ExpectedCluster};
-use tetrarch_wire::ClusterView;
+use tetrarch_wire::{ClusterView, KV_CLUSTER};
 
 fn belong_to(script: &Script, cluster: &str) {
     *script.view.lock() =
@@ -16,7 +16,7 @@ fn bound(url: &str, expected: ExpectedCluster, pinned: bool) -> Client {
 
 #[tokio::test]
 async fn node_that_is_replaced_by_another_cluster_gets_no_token() {
-    let (url, script) = serve(vec![Step::Answer(200, "ours")]).await;
+    let (url, script) = serve(vec![Step::WithHeader(200, (KV_CLUSTER, "a"), "ours")]).await;
     let address = url.trim_start_matches("http://");
     let client = bound(&super::free_address().await, ExpectedCluster::new("a"), false);
     belong_to(&script, "b");
@@ -39,10 +39,9 @@ async fn pinned_client_uses_no_advertised_address() {
 }
 
 #[tokio::test]
-async fn response_of_an_older_release_is_not_taken_for_a_newer_cluster() {
+async fn response_that_names_no_cluster_is_refused() {
     let (url, script) = serve(vec![Step::Answer(200, "theirs")]).await;
     belong_to(&script, "a");
-    let expected = ExpectedCluster { is_named_in_responses: true, ..ExpectedCluster::new("a") };
-    let refused = bound(&url, expected, true).metrics(&url).await;
+    let refused = bound(&url, ExpectedCluster::new("a"), true).metrics(&url).await;
     assert!(matches!(refused, Err(ClientError::NoAnswer { .. })), "{refused:?}");
 }

@@ -54,7 +54,7 @@ async fn only_the_leases_of_a_home_go_to_their_leader() {
 }
 
 #[tokio::test]
-async fn lease_for_a_namespace_names_a_key_for_older_nodes() {
+async fn lease_for_a_namespace_names_a_key_of_one_byte() {
     let (url, script) = serve(vec![Step::Answer(201, SHARED_LEASE)]).await;
     let _keeper = client(&[&url], 60_000).keep_lease_in("n", TIMEOUT).await.unwrap();
     let grant: wire::LeaseGrant = serde_json::from_str(&script.bodies.lock()[0]).unwrap();

@@ -63,29 +63,26 @@ async fn idle_watch_learns_the_members_and_continues_at_one() {
 
 #[tokio::test]
 async fn members_are_used_only_while_all_endpoints_fail() {
-    for is_older in [false, true] {
-        let (endpoint, at_endpoint) = serve(values(3)).await;
-        let (member, at_member) = serve(values(3)).await;
-        for script in [&at_endpoint, &at_member] {
-            set_members(script, "ours", &[&endpoint, &member]);
-            *script.is_older.lock() = is_older;
-        }
-        let client = client(&[&endpoint], 60_000);
-        // The test takes the place of the task, so that no refresh comes between two tries.
-        client.inner.members.is_running.store(true, std::sync::atomic::Ordering::Relaxed);
-        client.refresh_members().await;
-        assert_eq!(client.reachable_members().await, [&*member]);
-        for _ in 0..3 {
-            get(&client).await;
-        }
-        assert!(at_member.seen.lock().is_empty());
-        *at_endpoint.steps.lock() = unavailable(1).into_iter().chain(values(1)).collect();
-        get(&client).await;
-        assert_eq!((at_endpoint.seen.lock().len(), at_member.seen.lock().len()), (4, 1));
-        client.refresh_members().await;
-        get(&client).await;
-        assert_eq!(at_endpoint.seen.lock().len(), 5, "the endpoint is ready again");
+    let (endpoint, at_endpoint) = serve(values(3)).await;
+    let (member, at_member) = serve(values(3)).await;
+    for script in [&at_endpoint, &at_member] {
+        set_members(script, "ours", &[&endpoint, &member]);
     }
+    let client = client(&[&endpoint], 60_000);
+    // The test takes the place of the task, so that no refresh comes between two tries.
+    client.inner.members.is_running.store(true, std::sync::atomic::Ordering::Relaxed);
+    client.refresh_members().await;
+    assert_eq!(client.reachable_members().await, [&*member]);
+    for _ in 0..3 {
+        get(&client).await;
+    }
+    assert!(at_member.seen.lock().is_empty());
+    *at_endpoint.steps.lock() = unavailable(1).into_iter().chain(values(1)).collect();
+    get(&client).await;
+    assert_eq!((at_endpoint.seen.lock().len(), at_member.seen.lock().len()), (4, 1));
+    client.refresh_members().await;
+    get(&client).await;
+    assert_eq!(at_endpoint.seen.lock().len(), 5, "the endpoint is ready again");
 }
 
 #[tokio::test]

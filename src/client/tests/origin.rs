@@ -61,9 +61,10 @@ async fn calls_without_a_result_need_a_node() {
     let advance = wire::RestoreAdvance::default();
     let finish = wire::RestoreFinish::default();
     let order = wire::LabOrder::default();
+    let keys = wire::RestoreKeys::new("n", vec![wire::RestoredLease::new(1, 1_000)], Vec::new());
     let block = || Bytes::from("rows");
     assert_needs_node(no_content(), async |client| client.advance_restore(1, &advance).await).await;
-    assert_needs_node(no_content(), async |client| client.resume_leases(1, "n", &[]).await).await;
+    assert_needs_node(no_content(), async |client| client.restore_keys(1, &keys).await).await;
     assert_needs_node(no_content(), async |client| client.restore_block("n", block()).await).await;
     assert_needs_node(no_content(), async |client| client.finish_restore(1, finish).await).await;
     assert_needs_node(no_content(), async |client| client.abort_restore("n").await).await;

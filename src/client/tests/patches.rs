@@ -64,15 +64,3 @@ async fn resolve_writes_only_for_siblings_and_keeps_their_ttl() {
     assert_eq!(*script.bodies.lock(), ["", "ab", ""]);
     assert_eq!(*script.queries.lock(), ["", "ttl=keep%2C1000ms", ""]);
 }
-
-#[tokio::test]
-async fn older_node_is_named_when_it_refuses_to_change_a_ttl() {
-    const NO_TIME: &str = r#"{"type":"t","title":"t","status":400,"code":"invalid","outcome":"not_applied",
-        "detail":"ttl is a time such as 250ms, 30s, 1h30m or 7d, not \"none\"","request_id":"r"}"#;
-    let no_patch = Step::Problem(415, "unsupported_media_type", "not_applied");
-    let (url, _) = serve(vec![no_patch, Step::Answer(400, NO_TIME)]).await;
-    for ttl in [Some(TIMEOUT), None] {
-        let error = client(&[&url], 60_000).set_ttl("default", b"a", ttl, None).await.unwrap_err();
-        assert!(error.to_string().contains("too old"), "{error}");
-    }
-}

@@ -79,25 +79,28 @@ async fn a_failed_part_leaves_the_results_of_earlier_parts() {
 }
 
 #[tokio::test]
-async fn an_older_node_gets_a_lock_name_only_if_it_arrives_unchanged() {
-    let no_route = || Step::Problem(404, "not_found", "not_applied");
-    let (url, script) = serve(vec![
-        no_route(),
-        Step::Answer(200, r#"{"name":"/a","waiting":0}"#),
-        Step::Answer(200, "{}"),
-        no_route(),
-        Step::Answer(200, r#"{"name":"a","waiting":0}"#),
-    ])
-    .await;
-    let client = client(&[&url], 60_000);
-    client.release_lock("default", "/a", 7).await.unwrap();
-    let error = client.release_lock("default", "/a", 7).await.unwrap_err();
-    assert!(error.to_string().contains("a proxy changes"), "{error}");
-    assert_eq!(error.outcome(), Outcome::NotApplied);
-    let (by_query, read) = ("DELETE /v1/ns/default/lock", "GET /v1/ns/default/locks/%2Fa");
-    let by_path = "DELETE /v1/ns/default/locks/%2Fa";
-    assert_eq!(*script.seen.lock(), [by_query, read, by_path, by_query, read]);
-    assert_eq!(script.queries.lock()[0], "name64=L2E&token=7");
+async fn lock_name_that_a_proxy_would_change_goes_into_the_query() {
+    let (url, script) = serve(vec![Step::Answer(200, r#"{"name":"/a","released":true}"#)]).await;
+    client(&[&url], 60_000).release_lock("default", "/a", 7).await.unwrap();
+    assert_eq!(*script.seen.lock(), ["DELETE /v1/ns/default/lock"]);
+    assert_eq!(*script.queries.lock(), ["name64=L2E&token=7"]);
+}
+
+#[tokio::test]
+async fn body_that_arrives_in_two_halves_is_read_whole() {
+    let half = || async {
+        // A pause without data, in which the previous bytes are sent.
+        tokio::task::yield_now().await;
+        Ok::<_, std::io::Error>("ab")
+    };
+    let router = axum::Router::new().fallback(move || async move {
+        let halves = futures_util::StreamExt::then(stream::iter(0..2), move |_| half());
+        ([("content-length", "4"), (wire::REQUEST_ID, "r")], axum::body::Body::from_stream(halves))
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    assert_eq!(client(&[&url], 60_000).metrics(&url).await.unwrap(), "abab");
 }
 
 #[tokio::test]

@@ -452,15 +452,12 @@ async fn only_the_second_try_goes_to_another_endpoint_without_a_pause() {
 }
 
 #[tokio::test]
-async fn prefix_deletion_is_repeated_only_after_an_answer_of_the_node() {
+async fn prefix_deletion_is_retried_and_says_whether_a_try_is_open() {
     for loss in losses() {
-        let expected = match loss {
-            Step::Problem(..) => (Ok(7), 2),
-            _ => (Err(Outcome::Unknown), 1),
-        };
+        let is_open = !matches!(loss, Step::Problem(..));
         let (url, script) = serve(vec![loss, Step::Answer(200, r#"{"deleted":7}"#)]).await;
-        let deleted = client(&[&url], 20_000).delete_prefix("default", b"a/").await;
-        assert_eq!((deleted.map_err(|error| error.outcome()), script.seen.lock().len()), expected);
+        assert_eq!(client(&[&url], 20_000).delete_prefix("default", b"a/").await.unwrap(), 7);
+        assert_eq!(*script.tried_elsewhere.lock(), [false, is_open]);
     }
 }
 

@@ -21,7 +21,7 @@ use tetrarch_placement::NodeAttributes;
 use tetrarch_service::{ErrorCode, no_catalog};
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{
-    DigestView, GroupDigest, NewNode, ReplaceOrder, RouteReplica, RouteView, StatusDocument,
+    DigestView, GroupDigest, JoinRequest, ReplaceRequest, RouteReplica, RouteView, StatusDocument,
 };
 
 /// Returns the state of the cluster as this node sees it.
@@ -123,7 +123,7 @@ pub(crate) async fn route(
 /// node that gets the request connects to the address, where the node must show its certificate or prove the cluster
 /// secret.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/nodes", operation_id = "add_node", tag = "cluster",
-    request_body = NewNode,
+    request_body = JoinRequest,
     responses((status = 200, description = "The node has joined", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn join(
     state: &ApiState,
@@ -131,7 +131,7 @@ pub(crate) async fn join(
     request: Request,
 ) -> Result<Response, HttpError> {
     let owner = request.extensions().get::<CertificateOwner>().cloned();
-    let (NewNode { id, address, incarnation, zone, reader, requires_proof, .. }, context) =
+    let (JoinRequest { id, address, incarnation, zone, reader, requires_proof, .. }, context) =
         read_change(state, request_ctx, request).await?;
     if let Some(CertificateOwner::Nodes(nodes)) = &owner
         && !nodes.iter().any(|node| node.0 == id)
@@ -180,14 +180,14 @@ async fn check_candidate(state: &ApiState, node: NodeId, address: &str) -> Resul
 
 /// Replaces a node: another node takes over its replicas.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/replace", operation_id = "replace_node", tag = "cluster",
-    request_body = ReplaceOrder,
+    request_body = ReplaceRequest,
     responses((status = 200, description = "Accepted; replicas will move", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn replace(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (ReplaceOrder { old, new, drop_writes }, context) =
+    let (ReplaceRequest { old, new, drop_writes, .. }, context) =
         read_change(state, request_ctx, request).await?;
     let (old, new) = (NodeId(old), NodeId(new));
     let change = match drop_writes {

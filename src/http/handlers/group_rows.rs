@@ -18,7 +18,7 @@ use crate::request::parse::Query;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_service::ErrorCode;
 use tetrarch_service::cluster_time::known_time_ms;
-use tetrarch_wire::{CHANGES_TYPE, CutDetails, GroupIndex, MissingHome, ROWS_TYPE};
+use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, MissingHome, ROWS_TYPE};
 
 /// Streams the rows of a group: of this node's replica, or relayed from another node.
 ///
@@ -71,7 +71,7 @@ pub(crate) async fn changes(
 ///
 /// Writes wait meanwhile, usually for a few milliseconds. Those of homes do not: their indexes are from just before.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/cut", operation_id = "cut", tag = "cluster",
-    responses((status = 200, description = "The indexes", body = CutDetails))))]
+    responses((status = 200, description = "The indexes", body = CutView))))]
 pub(crate) async fn cut(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -90,13 +90,11 @@ pub(crate) async fn cut(
     };
     let groups = cut.groups.into_iter().map(|(group, index)| GroupIndex { group: group.0, index });
     let missing = cut.missing_homes.into_iter();
-    let view = CutDetails {
-        wall_ms: cut.wall_ms,
-        groups: groups.collect(),
-        missing_homes: missing
-            .map(|(namespace, reason)| MissingHome { namespace, reason })
-            .collect(),
-    };
+    let mut view = CutView::default();
+    view.wall_ms = cut.wall_ms;
+    view.groups = groups.collect();
+    view.missing_homes =
+        missing.map(|(namespace, reason)| MissingHome { namespace, reason }).collect();
     Ok(answer(state, request_ctx, view))
 }
 

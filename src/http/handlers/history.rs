@@ -21,13 +21,13 @@ use crate::request::parse::{Query, namespace_path, parse_u64};
 use crate::request::response_headers::KvHeaders;
 use tetrarch_service::memory::{Purpose, Reservation};
 use tetrarch_service::{ErrorCode, HISTORY_READ_BYTES, ReadResult, VersionAt};
-use tetrarch_wire::{KeyHistoryDetails, KeyVersion};
+use tetrarch_wire::{KeyHistory, KeyVersion};
 
 /// Lists the versions of a key, the newest first.
 ///
 /// The list includes deletions, and ends with the value that the oldest retained change replaced.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/history", operation_id = "get_history", tag = "keys",
-    responses((status = 200, description = "A page of versions", body = tetrarch_wire::KeyHistory))))]
+    responses((status = 200, description = "A page of versions", body = KeyHistory))))]
 pub(crate) async fn history(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -43,18 +43,19 @@ pub(crate) async fn history(
         query.get(&CURSOR)?.map(|text| parse_u64(&text).ok_or_else(invalid_cursor)).transpose()?;
     let memory = reserve(state, request_ctx, Purpose::Scan, HISTORY_READ_BYTES).await?;
     let page = state.service.key_history(&namespace, key.clone(), below, limit, context).await?;
-    let versions = page.versions.into_iter().map(|it| {
-        let version = KeyVersion {
-            id: it.id,
-            kind: it.kind.name().to_owned(),
-            time: it.at_ms.map(rfc3339),
-            initial: it.is_initial,
-            row: it.row.map(|row| envelope(&key, page.tag_group, &row, true)),
-        };
-        (version, it.expires_at_ms)
-    });
-    let next = page.next.map(|id| id.to_string());
-    let body = KeyHistoryDetails::new(versions, next, rfc3339(page.earliest_ms));
+    let mut body = KeyHistory::default();
+    for found in page.versions {
+        let mut version = KeyVersion::default();
+        version.id = found.id;
+        found.kind.name().clone_into(&mut version.kind);
+        version.time = found.at_ms.map(rfc3339);
+        version.initial = found.is_initial;
+        version.row = found.row.map(|row| envelope(&key, page.tag_group, &row, true));
+        version.expires_at_ms = found.expires_at_ms;
+        body.versions.push(version);
+    }
+    body.next = page.next.map(|id| id.to_string());
+    body.earliest = rfc3339(page.earliest_ms);
     let mut response = hold(state, json(StatusCode::OK, &body), memory);
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)

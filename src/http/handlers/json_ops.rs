@@ -156,13 +156,13 @@ fn patch(op: Op, exact: &Exact<'_>) -> Result<Patch, HttpError> {
 
 /// Converts a condition of a transaction; `written` is the text of its `value`.
 pub(crate) fn comparison(
-    condition: wire::TxnCondition,
+    condition: wire::Condition,
     written: Option<&str>,
 ) -> Result<Comparison, HttpError> {
     if condition.lock.is_some() || condition.lease.is_some() || condition.token.is_some() {
         return lock_comparison(condition);
     }
-    let wire::TxnCondition {
+    let wire::Condition {
         key,
         key64,
         exists,
@@ -213,13 +213,13 @@ pub(crate) fn comparison(
     Ok(Comparison { key, test })
 }
 
-fn lock_comparison(mut condition: wire::TxnCondition) -> Result<Comparison, HttpError> {
+fn lock_comparison(mut condition: wire::Condition) -> Result<Comparison, HttpError> {
     let (Some(name), Some(lease), Some(token)) =
         (condition.lock.take(), condition.lease.take(), condition.token.take())
     else {
         return Err(HttpError::invalid("a condition on a lock needs lock, lease and token"));
     };
-    if condition != wire::TxnCondition::default() {
+    if condition != wire::Condition::default() {
         return Err(HttpError::invalid("a condition on a lock takes only lock, lease and token"));
     }
     if name.is_empty() {

@@ -21,20 +21,20 @@ use tetrarch_admin::overview::Overview;
 use tetrarch_admin::{BackupRecords, BackupTimes};
 use tetrarch_runtime::public_location;
 use tetrarch_service::Access;
-use tetrarch_wire::{BackupRecorded, BackupReport, BackupView};
+use tetrarch_wire::{BackupMade, BackupRecorded, BackupView};
 
 /// Records that a backup of this cluster is complete.
 ///
 /// The overview and the metrics show the time at which the node got this request.
 #[cfg_attr(test, utoipa::path(put, path = "/v1/cluster/last-backup", operation_id = "record_backup",
-    tag = "cluster", request_body = BackupReport,
+    tag = "cluster", request_body = BackupMade,
     responses((status = 200, description = "The backup is recorded", body = BackupRecorded))))]
 pub(crate) async fn record(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let BackupReport { cluster, place, every_s, forked } =
+    let BackupMade { cluster, place, every_s, forked, .. } =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
     let place = public_location(&place);
     request_ctx.audit.detail("place", &place);

@@ -21,7 +21,7 @@ use tetrarch_model::rows::{DATA, LOCK};
 use tetrarch_model::{LeaseId, LockRow};
 use tetrarch_service::{ErrorCode, ceil_ms};
 use tetrarch_wire::{
-    LeaseDetails, LeaseDetailsPage, LeaseKey, LeaseKeys, LeaseView, LockHolder, LockList, LockView,
+    LeaseKey, LeaseKeys, LeaseList, LeaseView, ListedLease, LockHolder, LockList, LockView,
 };
 
 pub(crate) fn invalid_cursor() -> HttpError {
@@ -31,7 +31,7 @@ pub(crate) fn invalid_cursor() -> HttpError {
 
 /// Lists the leases that clients were granted: for an administrator of the cluster all, for another user its own.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/leases", operation_id = "list_leases", tag = "leases",
-    responses((status = 200, description = "A page of leases", body = LeaseDetailsPage))))]
+    responses((status = 200, description = "A page of leases", body = LeaseList))))]
 pub(crate) async fn leases(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -43,13 +43,20 @@ pub(crate) async fn leases(
     let from = query.get(&CURSOR)?.map(|cursor| cursor.parse::<LeaseId>()).transpose();
     let from = from.map_err(|_no_id| invalid_cursor())?.unwrap_or_default();
     let (found, next) = state.service.lease_list(from, limit, &request_ctx.context()).await?;
-    let leases = found.into_iter().map(|it| {
-        let (ttl_ms, expires_in_ms) = (ceil_ms(it.ttl), it.remaining.map(ceil_ms));
-        let lease = LeaseView { id: it.id.to_string(), ttl_ms, expires_in_ms };
-        let (etcd_ns, etcd_id) = it.etcd.map(|(ns, id)| (ns, lease_text(id))).unzip();
-        LeaseDetails { lease, keys: it.keys, user: it.user, etcd_id, etcd_ns }
-    });
-    let list = LeaseDetailsPage { leases: leases.collect(), next: next.map(|id| id.to_string()) };
+    let mut list = LeaseList::default();
+    for lease in found {
+        let mut listed = ListedLease::default();
+        listed.lease = LeaseView {
+            id: lease.id.to_string(),
+            ttl_ms: ceil_ms(lease.ttl),
+            expires_in_ms: lease.remaining.map(ceil_ms),
+        };
+        listed.keys = lease.keys;
+        listed.user = lease.user;
+        (listed.etcd_ns, listed.etcd_id) = lease.etcd.map(|(ns, id)| (ns, lease_text(id))).unzip();
+        list.leases.push(listed);
+    }
+    list.next = next.map(|id| id.to_string());
     Ok(answer(state, request_ctx, list))
 }
 

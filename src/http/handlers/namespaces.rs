@@ -26,13 +26,11 @@ use crate::request::response_headers::KvHeaders;
 use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Right};
 use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest, Namespaces};
-use tetrarch_wire::{
-    self as wire, HomeSettings, NAMESPACES_PATH, NamespaceDeleted, NamespaceDocumentList,
-};
+use tetrarch_wire::{self as wire, HomeSettings, NAMESPACES_PATH, NamespaceDeleted};
 
 /// Lists all namespaces.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/namespaces", operation_id = "list_namespaces", tag = "namespaces",
-    responses((status = 200, description = "All namespaces", body = wire::NamespaceDetailsList))))]
+    responses((status = 200, description = "All namespaces", body = wire::NamespacesView))))]
 pub(crate) async fn list(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -43,22 +41,17 @@ pub(crate) async fn list(
     let namespaces = Namespaces(&state.service).list(request_ctx.context()).await?;
     let is_known =
         |found: &&service::NamespaceView| request_ctx.access.knows_namespace(&found.name);
-    let namespaces = namespaces.iter().filter(is_known).map(view).collect();
-    Ok(namespace_response(
-        StatusCode::OK,
-        &NamespaceDocumentList { namespaces },
-        false,
-        state,
-        request_ctx,
-    ))
+    let mut list = wire::NamespacesView::default();
+    list.namespaces = namespaces.iter().filter(is_known).map(view).collect();
+    Ok(namespace_response(StatusCode::OK, &list, false, state, request_ctx))
 }
 
 /// Creates a namespace.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/namespaces", operation_id = "create_namespace", tag = "namespaces",
     request_body = wire::NamespaceCreate,
     responses(
-        (status = 201, description = "Created", body = wire::NamespaceDetails),
-        (status = 200, description = "It exists with equal settings", body = wire::NamespaceDetails),
+        (status = 201, description = "Created", body = wire::NamespaceView),
+        (status = 200, description = "It exists with equal settings", body = wire::NamespaceView),
     )))]
 pub(crate) async fn create(
     state: &ApiState,
@@ -86,7 +79,7 @@ pub(crate) async fn create(
 
 /// Reads a namespace.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/namespaces/{ns}", operation_id = "get_namespace", tag = "namespaces",
-    responses((status = 200, description = "The namespace", body = wire::NamespaceDetailsDocument))))]
+    responses((status = 200, description = "The namespace", body = wire::NamespaceDocument))))]
 pub(crate) async fn describe(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -106,7 +99,7 @@ pub(crate) async fn describe(
 #[cfg_attr(test, utoipa::path(patch, path = "/v1/namespaces/{ns}", operation_id = "change_namespace",
     tag = "namespaces",
     request_body = wire::NamespaceChange,
-    responses((status = 200, description = "The changed namespace", body = wire::NamespaceDetails))))]
+    responses((status = 200, description = "The changed namespace", body = wire::NamespaceView))))]
 pub(crate) async fn change(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -246,32 +239,32 @@ fn merged(requested: wire::NamespaceLimits, before: NamespaceLimits) -> Namespac
     }
 }
 
-fn view(namespace: &service::NamespaceView) -> wire::NamespaceDetailsDocument {
-    let mut document = wire::NamespaceDetailsDocument::new(details(namespace), None);
+fn view(namespace: &service::NamespaceView) -> wire::NamespaceDocument {
+    let mut document = wire::NamespaceDocument::new(details(namespace), None);
     document.home = namespace.home.as_ref().map(homes::to_wire);
     document
 }
 
-fn details(namespace: &service::NamespaceView) -> wire::NamespaceDetails {
-    wire::NamespaceDetails {
-        name: namespace.name.clone(),
-        id: namespace.id,
-        mode: match namespace.mode {
-            Mode::Linearizable => "linearizable".to_owned(),
-            Mode::Eventual => "eventual".to_owned(),
-        },
-        layout: namespace.layout.name().to_owned(),
-        limits: wire::NamespaceLimits {
-            key_bytes: Some(namespace.limits.key_bytes_max),
-            value_bytes: Some(namespace.limits.value_bytes_max),
-        },
-        quota: namespace.quota,
-        history: duration_text(namespace.history),
-        keys: namespace.keys,
-        bytes: namespace.bytes,
-        groups: namespace.groups,
-        revision_floor: namespace.revision_floor,
-        data_type: namespace.data_type.map(|data_type| data_type.name().to_owned()),
-        topology: namespace.topology.as_ref().map(topology::to_wire),
-    }
+fn details(namespace: &service::NamespaceView) -> wire::NamespaceView {
+    let mut view = wire::NamespaceView::default();
+    view.name.clone_from(&namespace.name);
+    view.id = namespace.id;
+    view.mode = match namespace.mode {
+        Mode::Linearizable => "linearizable".to_owned(),
+        Mode::Eventual => "eventual".to_owned(),
+    };
+    namespace.layout.name().clone_into(&mut view.layout);
+    view.limits = wire::NamespaceLimits {
+        key_bytes: Some(namespace.limits.key_bytes_max),
+        value_bytes: Some(namespace.limits.value_bytes_max),
+    };
+    view.quota = namespace.quota;
+    view.history = duration_text(namespace.history);
+    view.keys = namespace.keys;
+    view.bytes = namespace.bytes;
+    view.groups = namespace.groups;
+    view.revision_floor = namespace.revision_floor;
+    view.data_type = namespace.data_type.map(|data_type| data_type.name().to_owned());
+    view.topology = namespace.topology.as_ref().map(topology::to_wire);
+    view
 }

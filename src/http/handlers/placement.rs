@@ -16,19 +16,19 @@ use tetrarch_admin::{ClusterSettings, SettingsChange as Change};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_wire::{
     CancelRemovalRequest, ClusterName, DrainRequest, FinalizeRequest, GroupExplanation,
-    MoveRequest, RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
+    MoveRequest, RemoveRequest, ReplicaReason, SettingsChange, SettingsView,
 };
 
 /// Removes a node: its replicas move to the other nodes.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/remove", operation_id = "remove_node", tag = "cluster",
-    request_body = RemoveOrder,
+    request_body = RemoveRequest,
     responses((status = 200, description = "Accepted; replicas will move", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn remove(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (RemoveOrder { node, drop_writes }, context) =
+    let (RemoveRequest { node, drop_writes, .. }, context) =
         read_change(state, request_ctx, request).await?;
     let node = NodeId(node);
     let change = match drop_writes {

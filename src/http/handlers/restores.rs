@@ -61,7 +61,7 @@ pub(crate) async fn list(
 
 /// Starts or resumes a restore, and closes its namespaces to clients.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/restores", operation_id = "begin_restore", tag = "namespaces",
-    request_body = wire::RestoreRequestDetails,
+    request_body = wire::RestoreBegin,
     responses((status = 200, description = "The run may write", body = wire::RestoreRun))))]
 pub(crate) async fn begin(
     state: &ApiState,
@@ -70,7 +70,7 @@ pub(crate) async fn begin(
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
     refuse_query(parts.uri.query())?;
-    let (begin, _): (wire::RestoreRequestDetails, _) =
+    let (begin, _): (wire::RestoreBegin, _) =
         read_json_and_bytes(&parts.headers, body, RESTORE_BODY_BYTES_MAX, request_ctx, state)
             .await?;
     let homes = begin.namespaces.iter().filter_map(home_of_target).collect_btree();
@@ -147,7 +147,7 @@ fn parse_block(block: &[u8]) -> Result<Vec<BlockRow<'_>>, HttpError> {
 
 /// Writes keys and leases into a namespace with the layout `etcd` or `kubernetes`.
 #[cfg_attr(test, utoipa::path(post, path = "/v1/restores/{run}/keys", operation_id = "restore_keys", tag = "namespaces",
-    request_body = wire::RestoreKeysDetails,
+    request_body = wire::RestoreKeys,
     responses((status = 204, description = "All are written"))))]
 pub(crate) async fn load(
     state: &ApiState,
@@ -156,7 +156,7 @@ pub(crate) async fn load(
 ) -> Result<Response, HttpError> {
     let (mut parts, body) = request.into_parts();
     let run = parse_run(&name_without_query(&mut parts).await?)?;
-    let (asked, _memory): (wire::RestoreKeysDetails, _) =
+    let (asked, _memory): (wire::RestoreKeys, _) =
         read_json_and_bytes(&parts.headers, body, RESTORE_KEYS_BYTES_MAX, request_ctx, state)
             .await?;
     let keys = asked.keys.into_iter().map(parse_key).collect::<Result<_, _>>()?;
@@ -178,7 +178,7 @@ pub(crate) async fn load(
     }
 }
 
-fn grant_kind(lease: &wire::RestoredLeaseDetails) -> Result<GrantKind, HttpError> {
+fn grant_kind(lease: &wire::RestoredLease) -> Result<GrantKind, HttpError> {
     match (lease.existing, lease.left_ms) {
         (false, None) => Ok(GrantKind::Any),
         (true, None) => Ok(GrantKind::Existing),
@@ -264,13 +264,13 @@ fn by_name<T>(
 }
 
 /// Returns the name and the home of a target that has one. The catalog refuses a layout that does not fit.
-fn home_of_target(target: &wire::RestoreTargetDetails) -> Option<(String, HomeChange)> {
+fn home_of_target(target: &wire::RestoreTarget) -> Option<(String, HomeChange)> {
     let read_zones = target.read_zones.as_ref().map(|zones| zones.iter().cloned().collect_btree());
     let home = HomeChange { zone: target.home.clone(), read_zones };
     (home != HomeChange::default()).then(|| (target.namespace.name.clone(), home))
 }
 
-fn parse_target(target: wire::RestoreTargetDetails) -> Result<(String, RestoreTarget), HttpError> {
+fn parse_target(target: wire::RestoreTarget) -> Result<(String, RestoreTarget), HttpError> {
     if target.namespace.topology.is_some() {
         return Err(HttpError::invalid("a restore takes no topology: set it afterwards"));
     }

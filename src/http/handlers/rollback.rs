@@ -119,8 +119,8 @@ fn operation(change: &RollbackChange) -> (&[Right], &[u8]) {
     (rights, &*change.key)
 }
 
-fn step_json(step: &RollbackStep) -> wire::RollbackStepDetails {
-    let mut json = wire::RollbackStepDetails::default();
+fn step_json(step: &RollbackStep) -> wire::RollbackStep {
+    let mut json = wire::RollbackStep::default();
     json.at = match step.target() {
         VersionAt::Id(_) => None,
         VersionAt::Time(at_ms) => Some(rfc3339(at_ms)),
@@ -139,7 +139,7 @@ fn step_json(step: &RollbackStep) -> wire::RollbackStepDetails {
     json
 }
 
-fn change_json(change: &RollbackChange) -> wire::RollbackChangeDetails {
+fn change_json(change: &RollbackChange) -> wire::RollbackChange {
     let action = match (&change.op, change.tag) {
         (WriteOp::Delete, _) => "delete",
         (_, Some(_)) => "update",
@@ -153,10 +153,11 @@ fn change_json(change: &RollbackChange) -> wire::RollbackChangeDetails {
         RollbackStatus::Expired => "expired",
         RollbackStatus::Overwritten => "overwritten",
     };
-    let (key, key64) = text_or_64(&change.key);
-    let mut json = wire::RollbackChangeDetails::default();
-    json.change =
-        wire::RollbackChange { key, key64, action: action.to_owned(), status: status.to_owned() };
-    (json.refused, json.detail) = (change.status == RollbackStatus::Refused, change.detail.clone());
+    let mut json = wire::RollbackChange::default();
+    (json.key, json.key64) = text_or_64(&change.key);
+    action.clone_into(&mut json.action);
+    status.clone_into(&mut json.status);
+    json.refused = change.status == RollbackStatus::Refused;
+    json.detail.clone_from(&change.detail);
     json
 }

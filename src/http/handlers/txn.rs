@@ -37,7 +37,7 @@ use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
     path = "/v1/ns/{ns}/txn",
     operation_id = "txn",
     tag = "keys",
-    request_body = wire::TxnBody,
+    request_body = wire::TxnRequest,
     responses((status = 200, description = "Executed, also if a condition did not hold",
         body = wire::TxnReply))
 ))]
@@ -103,10 +103,10 @@ type TxnOpName = Vec<(Verb, bytes::Bytes)>;
 /// Converts the transaction for the coordinator; also returns the names of the operations of both
 /// branches.
 fn parse_txn(
-    txn: wire::TxnBody,
+    txn: wire::TxnRequest,
     exact: &ExactTxn<'_>,
 ) -> Result<(TxnRequest, TxnOpName, TxnOpName), HttpError> {
-    let wire::TxnBody { conditions, then, otherwise } = txn;
+    let wire::TxnRequest { conditions, then, otherwise, .. } = txn;
     let count = conditions.len() + then.len() + otherwise.len();
     check_txn_ops(count)?;
     if count == 0 {

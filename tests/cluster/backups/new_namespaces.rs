@@ -193,8 +193,8 @@ async fn an_eventual_namespace_is_copied_again_when_a_node_is_back() {
     old.cluster.wait_ready(3).await;
     old.cluster.wait_converged("carts").await;
     wait_until("node 1 reaches all nodes", async || {
-        let view = client(&old.cluster.url(1)).cluster().await;
-        let nodes = view.map_err(|error| error.to_string())?.nodes;
+        let document = client(&old.cluster.url(1)).status_document().await;
+        let nodes = document.map_err(|error| error.to_string())?.status.view.nodes;
         nodes.iter().all(|node| node.reachable).then_some(()).ok_or_else(|| format!("{nodes:?}"))
     })
     .await;

@@ -164,7 +164,7 @@ async fn a_copy_fails_for_a_write_meanwhile_but_not_for_an_ended_lease() {
                 assert!(is_written && matches!(error, EtcdCopyError::Written(_)), "{error}");
             }
         }
-        assert_eq!(client.namespace(name).await.is_err(), is_written);
+        assert_eq!(client.namespace_document(name).await.is_err(), is_written);
     }
 }
 

@@ -225,10 +225,7 @@ async fn a_stopped_copy_leaves_the_one_that_has_taken_over() {
     let (backup, stop) = (format!("etcd-{}", etcd.revision("a").await), Notify::new());
     let source =
         RestoreSource { backup, namespace: "copy".to_owned(), steps: 1, ..Default::default() };
-    let other = RestoreBegin {
-        namespaces: vec![RestoreTarget { namespace: namespace.clone(), source }],
-        revisions_above: 0,
-    };
+    let other = RestoreBegin::new(vec![RestoreTarget::new(namespace.clone(), source)], 0);
     let take_over = |_: u64, _: &str| {
         let begin = async { connect().begin_restore(&other).await.unwrap() };
         std::thread::scope(|scope| drop(scope.spawn(|| Runtime::new().unwrap().block_on(begin))));

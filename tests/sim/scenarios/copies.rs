@@ -183,7 +183,7 @@ pub(super) async fn write_and_archive(
 /// Checks that a restore of the newest point has the keys of the cluster.
 pub(super) async fn check_restore(user: &User, repository: &Repository, name: &str) {
     let (client, env) = (user.client(false), user.env());
-    let (now_ms, target) = (env.clock.wall_ms(), client.mark_lineage().await.unwrap());
+    let (now_ms, target) = (env.clock.wall_ms(), Some(client.mark_lineage().await.unwrap()));
     let (wanted, selection) =
         (Wanted { now_ms, target, ..Wanted::default() }, [("default".into(), name.into())].into());
     let choice =

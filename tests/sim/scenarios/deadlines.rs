@@ -139,14 +139,14 @@ async fn check_export(cluster: &Cluster, keys: &BTreeMap<String, Model>, lease_e
     let export: Vec<_> = Box::pin(export.try_collect()).await.unwrap();
     let expected: Vec<_> = keys.iter().filter(|(_, model)| model.present.is_some()).collect();
     for (found, (key, model)) in export.iter().zip(&expected) {
-        let (Exported::Value(row, deadline_ms), Some(version)) = (found, model.present) else {
+        let (Exported::Value(row, expiry), Some(version)) = (found, model.present) else {
             panic!("{found:?}")
         };
         let is_right = row.key == key.as_bytes()
             && row.value == Some(version.value.to_string().into())
             && is_near(
                 cluster,
-                *deadline_ms,
+                expiry.deadline_ms,
                 version.deadline_ms.or(version.is_leased.then_some(lease_end_ms)),
             );
         assert!(is_right, "the export has {found:?} for {key}: {model:?}");

@@ -191,7 +191,7 @@ impl TetrarchCluster {
     pub(crate) async fn wait_until_quiesced(&self) -> Result<(), String> {
         self.wait_for_preferred_leaders().await?;
         let deadline = self.env.clock.now() + BENCH_SETTLE_MAX;
-        let view = self.all.cluster().await.map_err(|error| error.to_string())?;
+        let view = self.all.status_document().await.map_err(|error| error.to_string())?.status.view;
         let replicas: u64 = view.nodes.iter().map(|node| node.replicas).sum();
         while self.metric_sum("tetrarch_quiet_groups").await? < replicas {
             self.pause_before(deadline, "quiesce").await?;
@@ -211,7 +211,8 @@ impl TetrarchCluster {
         &self,
         behaviour: ClientBehaviour,
     ) -> Result<Arc<dyn LoadConnections>, String> {
-        let namespace = self.all.namespace(NAMESPACE).await.map_err(|error| error.to_string())?;
+        let namespace =
+            self.all.namespace_document(NAMESPACE).await.map_err(|error| error.to_string())?.view;
         let credentials = self.cluster.credentials();
         let connections =
             TetrarchConnections::new(&self.all, credentials, namespace, behaviour, &self.env);

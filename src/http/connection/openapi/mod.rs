@@ -102,7 +102,7 @@ fn with_sets(document: &mut Value) {
     }
 }
 
-/// Adds the fields that the released types of the Rust client lack.
+/// Adds the fields that only a scan with a parameter for them has.
 fn with_added_fields(document: &mut Value) {
     let number = |what: &str| json!({ "type": "integer", "format": "int64", "minimum": 0, "description": what });
     let of_type = |name: &str, what: &str| json!({ "type": name, "description": what });
@@ -135,33 +135,6 @@ fn with_added_fields(document: &mut Value) {
             number(
                 "In a scan with `deadlines=1`: the time that a renewal gives this value, in milliseconds.",
             ),
-        ),
-        (
-            "KeyVersion",
-            "expires_at_ms",
-            number(
-                "When its TTL ends or would have ended, in milliseconds since 1970, if that is known.",
-            ),
-        ),
-        (
-            "RollbackStep",
-            "bytes",
-            number("The bytes that the writes of this step add to the namespace and its history."),
-        ),
-        (
-            "RollbackStep",
-            "quota_left",
-            number("The bytes that the quota left before this step, if there is one."),
-        ),
-        (
-            "RollbackChange",
-            "refused",
-            of_type("boolean", "Whether the `conflict` is with a limit or the quota."),
-        ),
-        (
-            "RollbackChange",
-            "detail",
-            of_type("string", "Why the key is left out, where the status does not say it."),
         ),
     ] {
         if let Some(fields) =

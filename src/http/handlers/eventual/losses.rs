@@ -32,8 +32,8 @@ use tetrarch_model::eventual::{Content, Dot, Fate, LostRecord, Vector};
 use tetrarch_service::memory::Purpose;
 use tetrarch_service::{Context, ServiceError, UserPermit};
 use tetrarch_wire::{
-    ConflictBookmark, ConflictDetails, ConflictDetailsPage, Duplicate, DuplicatePage, LossTotals,
-    NDJSON, ReceiptView, Restored, StreamError,
+    Conflict, ConflictBookmark, ConflictPage, Duplicate, DuplicatePage, LossTotals, NDJSON,
+    ReceiptView, Restored, StreamError,
 };
 
 const JSON: &str = "application/json";
@@ -62,7 +62,7 @@ pub(crate) async fn receipt(
 #[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/conflicts", operation_id = "list_conflicts",
     tag = "eventual",
     responses((status = 200, description = "A page, or one line per loss",
-        content((ConflictDetailsPage = "application/json"), (ConflictDetails = "application/x-ndjson"))))))]
+        content((ConflictPage = "application/json"), (Conflict = "application/x-ndjson"))))))]
 pub(crate) async fn conflicts(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -90,10 +90,9 @@ pub(crate) async fn conflicts(
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
     let context = eventual.request_ctx.context();
     let page = eventual.namespace.losses(&prefix, limit, cursor.as_deref(), &context).await?;
-    let body = ConflictDetailsPage {
-        conflicts: page.records.iter().map(conflict).collect(),
-        next: page.next,
-    };
+    let mut body = ConflictPage::default();
+    body.conflicts = page.records.iter().map(conflict).collect();
+    body.next = page.next;
     Ok(eventual.read(hold(state, json(StatusCode::OK, &body), Some(page.memory)), &vector))
 }
 
@@ -194,24 +193,20 @@ fn fate(dot: Dot, seen: &WriteFate) -> ReceiptView {
 }
 
 /// Converts a loss into its JSON type.
-fn conflict(lost: &LostRecord) -> ConflictDetails {
-    let (key, key64) = text_or_64(&lost.key);
-    let content = lost.content.as_ref().and_then(Content::value);
-    let content_type = content.and_then(|(_, content_type)| content_type).map(str::to_owned);
-    let (value, value64) = content.map_or((None, None), |(value, _)| text_or_64(value));
+fn conflict(lost: &LostRecord) -> Conflict {
+    let mut conflict = Conflict::default();
+    conflict.receipt = lost.dot.to_string();
+    (conflict.key, conflict.key64) = text_or_64(&lost.key);
     let name = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-    ConflictDetails {
-        receipt: lost.dot.to_string(),
-        key,
-        key64,
-        field: lost.field.path.iter().map(name).collect(),
-        removal: lost.content == Some(Content::REMOVAL),
-        value,
-        value64,
-        content_type,
-        written: timestamp_text(lost.hlc),
-        by: lost.by.to_string(),
+    conflict.field = lost.field.path.iter().map(name).collect();
+    conflict.removal = lost.content == Some(Content::REMOVAL);
+    if let Some((value, content_type)) = lost.content.as_ref().and_then(Content::value) {
+        (conflict.value, conflict.value64) = text_or_64(value);
+        conflict.content_type = content_type.map(str::to_owned);
     }
+    conflict.written = timestamp_text(lost.hlc);
+    conflict.by = lost.by.to_string();
+    conflict
 }
 
 /// A stream of losses.

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use tetrarch_model::{GroupId, NamespaceId};
     use tetrarch_placement::Home;
-    use tetrarch_wire::{NamespaceCreateOrder, NamespaceDetails, NamespaceDetailsDocument};
+    use tetrarch_wire::{NamespaceCreateOrder, NamespaceDocument, NamespaceView};
 
     fn layout_for(body: Value) -> Result<Layout, String> {
         let order: NamespaceCreateOrder = serde_json::from_value(body).unwrap();
@@ -102,7 +102,7 @@ mod tests {
             zone: "us".to_owned(),
             read_zones: ["ap".to_owned()].into(),
         };
-        let mut document = NamespaceDetailsDocument::new(NamespaceDetails::default(), None);
+        let mut document = NamespaceDocument::new(NamespaceView::default(), None);
         assert_eq!(json!(document), json!(document.view));
         for (voters_outside, moving) in [(2, json!({"voters": 3, "arrived": 1})), (0, Value::Null)]
         {
@@ -111,7 +111,7 @@ mod tests {
             let body = json!(document);
             assert_eq!((&body["home"], &body["group"]), (&json!("us"), &json!(12)));
             assert_eq!((&body["read_zones"], &body["moving"]), (&json!(["ap"]), &moving));
-            assert_eq!(serde_json::from_value::<NamespaceDetailsDocument>(body).unwrap(), document);
+            assert_eq!(serde_json::from_value::<NamespaceDocument>(body).unwrap(), document);
         }
     }
 }

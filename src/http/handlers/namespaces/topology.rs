@@ -103,16 +103,13 @@ mod tests {
             (json!("zones"), Some(json!("mesh")), Some(json!(true))),
             (links.clone(), Some(links), None),
         ] {
-            let topology = serde_json::from_value(sent).unwrap();
-            let view = wire::NamespaceDetails { topology, ..wire::NamespaceDetails::default() };
-            let document = wire::NamespaceDetailsDocument::new(view, Some(1));
+            let mut view = wire::NamespaceView::default();
+            view.topology = serde_json::from_value(sent).unwrap();
+            let document = wire::NamespaceDocument::new(view, Some(1));
             let body = json!(document);
             assert_eq!(body.get("topology"), shown.as_ref());
             assert_eq!(body.get("by_zones"), by_zones.as_ref());
-            assert_eq!(
-                serde_json::from_value::<wire::NamespaceDetailsDocument>(body).unwrap(),
-                document
-            );
+            assert_eq!(serde_json::from_value::<wire::NamespaceDocument>(body).unwrap(), document);
         }
     }
 

@@ -66,7 +66,12 @@ impl Ttls {
         refreshed?;
         let Ok(found) = &export else { return Ok(export.into()) };
         for (key, _) in self.ends.borrow().iter().filter(|(_, end)| **end > user.now()) {
-            let is_key = |it: &Exported| matches!(it, Exported::Value(row, Some(_)) | Exported::Newer(row, Some(_)) if row.key == key.as_bytes());
+            let is_key = |found: &Exported| match found {
+                Exported::Value(row, expiry) | Exported::Newer(row, expiry) => {
+                    row.key == key.as_bytes() && expiry.deadline_ms.is_some()
+                }
+                _ => false,
+            };
             ensure!(
                 found.iter().any(is_key),
                 "{key} or its deadline is not in the export {found:?}"

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use tetrarch::client::{Exported, ExportedWithTtl, ScanRequest};
+use tetrarch::client::{Exported, ScanRequest};
 use tokio::time::sleep;
 
 use super::Stop;
@@ -54,7 +54,7 @@ pub(super) async fn export(user: &User, writer: &Writer<'_>) -> Result<Copy, Sto
     let began = user.now();
     let is_snapshot = user.rng().bool();
     let client = user.client(user.rng().bool()).with_snapshot_scans(is_snapshot);
-    let stream = client.export_with_ttls(&writer.namespace, ScanRequest::default(), 1);
+    let stream = client.export(&writer.namespace, ScanRequest::default(), 1);
     let exported: Vec<_> = Box::pin(stream.try_collect()).await.map_err(|error| chain(&error))?;
     let keys = exported.into_iter().map(|key| copied_key(user, key)).collect::<Verdict<_>>()?;
     // A namespace without a history has no views, but its few keys are one page.
@@ -71,20 +71,20 @@ pub(super) async fn export(user: &User, writer: &Writer<'_>) -> Result<Copy, Sto
     })
 }
 
-fn copied_key(user: &User, key: ExportedWithTtl) -> Verdict<(String, CopiedKey)> {
+fn copied_key(user: &User, key: Exported) -> Verdict<(String, CopiedKey)> {
     // The command reports any other result.
-    let Exported::Value(row, deadline_ms) = key.exported else {
-        return Err(format!("the export has {:?}", key.exported));
+    let Exported::Value(row, found) = key else {
+        return Err(format!("the export has {key:?}"));
     };
     ensure!(row.value.is_some(), "the export has no value: {row:?}");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let start_ms = user.env().clock.wall_ms() - u64::try_from(user.now().as_millis()).unwrap();
-    let expiry = deadline_ms.map(|ms| {
+    let expiry = found.deadline_ms.map(|ms| {
         let deadline = Duration::from_millis(ms.saturating_sub(start_ms));
         CopiedExpiry {
             earliest: deadline,
             latest: deadline,
-            ttl: key.ttl_ms.map(Duration::from_millis),
+            ttl: found.ttl_ms.map(Duration::from_millis),
         }
     });
     Ok((text(&row.key), CopiedKey { value: text(&row.value.unwrap_or_default()), expiry }))
