@@ -66,8 +66,9 @@ pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, A
     let read = read_secret(file, 4 * TOKEN_BYTES_MAX);
     let token = read.map_err(|error| failed(causes(&error)))?;
     match token.text() {
-        Some(token) if is_token(token.as_bytes()) => Ok(token),
-        _ => Err(failed(format!(
+        Err(error) => Err(failed(error.to_string())),
+        Ok(token) if is_token(token.as_bytes()) => Ok(token),
+        Ok(_) => Err(failed(format!(
             "it must have one line of {TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} printable characters \
              without spaces, such as `openssl rand -hex 32` prints"
         ))),

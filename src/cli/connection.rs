@@ -138,7 +138,7 @@ impl CredentialArgs {
         let token = std::env::var_os("TETRARCH_TOKEN").filter(|token| !token.is_empty());
         let token = token.map(|token| {
             let text = SecretFile::from(token.into_encoded_bytes()).text();
-            text.ok_or_else(|| CommandError::usage("TETRARCH_TOKEN is no text: set it again"))
+            text.map_err(|_no_text| CommandError::usage("TETRARCH_TOKEN is no text: set it again"))
         });
         let token = token.transpose()?;
         match (token, self.secret()?) {
@@ -156,14 +156,15 @@ pub(super) fn read_token(path: &Path) -> Result<String, CommandError> {
         code: 2,
         ..CommandError::file("read", &redacted_path(path), &error)
     })?;
-    let refused = |why| CommandError::usage(format!("{} has no token: {why}", path.display()));
+    let refused =
+        |why: &str| CommandError::usage(format!("{} has no token: {why}", path.display()));
     match SecretFile::from(bytes).text() {
-        None => Err(refused("it is neither UTF-8 nor UTF-16")),
-        Some(token) if token.is_empty() => Err(refused("it is empty")),
-        Some(token) if !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
+        Err(error) => Err(refused(&error.to_string())),
+        Ok(token) if token.is_empty() => Err(refused("it is empty")),
+        Ok(token) if !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Err(refused("a token is one line of printable characters without spaces"))
         }
-        Some(token) => Ok(token),
+        Ok(token) => Ok(token),
     }
 }
 

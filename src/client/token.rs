@@ -39,8 +39,9 @@ fn header_of(token: &str) -> Result<HeaderValue, InvalidToken> {
 }
 
 fn read_header(file: &Path) -> io::Result<HeaderValue> {
-    let token = SecretFile::from(std::fs::read(file)?).text().filter(|token| !token.is_empty());
-    let header = token.ok_or(InvalidToken).and_then(|token| header_of(&token));
+    let text = SecretFile::from(std::fs::read(file)?).text();
+    let token = text.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let header = if token.is_empty() { Err(InvalidToken) } else { header_of(&token) };
     header.map_err(|invalid| io::Error::new(io::ErrorKind::InvalidData, invalid))
 }
 

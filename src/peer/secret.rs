@@ -30,6 +30,7 @@ use crate::limits::{
     CLUSTER_SECRET_BYTES_MAX, CLUSTER_SECRET_BYTES_MIN, PEER_CONNECT_TIMEOUT, PEER_PROOFS_MAX,
 };
 use tetrarch_model::NodeId;
+use tetrarch_runtime::text::DecodeError;
 use tetrarch_runtime::{Clock, Instant, SecretFileError, read_secret};
 
 /// Why a file holds no usable cluster secret. No text contains a part of the secret.
@@ -43,6 +44,9 @@ pub enum SecretError {
         "{0} has a certificate, which is public, and no cluster secret: give the file of `tetrarch secret create`"
     )]
     Certificate(PathBuf),
+    /// The file is text in an encoding that is not read.
+    #[error("the cluster secret in {0} cannot be read")]
+    Encoding(PathBuf, #[source] DecodeError),
     /// The secret is too short or too long.
     #[error(
         "the cluster secret in {path} has {bytes} bytes, not {CLUSTER_SECRET_BYTES_MIN} to \
@@ -71,7 +75,13 @@ impl ClusterSecret {
     /// When the file cannot be read, other users can read it, or the secret has a wrong length.
     pub fn load(path: &Path) -> Result<Self, SecretError> {
         let file = read_secret(path, 4 * CLUSTER_SECRET_BYTES_MAX)?;
-        let text = file.text();
+        let text = match file.text() {
+            // Random bytes are a secret too, but are never all ASCII.
+            Err(error) if file.bytes().is_ascii() => {
+                return Err(SecretError::Encoding(path.to_owned(), error));
+            }
+            text => text.ok(),
+        };
         if text.as_ref().is_some_and(|text| text.contains("-----BEGIN CERTIFICATE-----")) {
             return Err(SecretError::Certificate(path.to_owned()));
         }
@@ -295,6 +305,7 @@ mod tests {
             (text.as_bytes(), 0o604, "chmod 600"),
             (include_bytes!("secret/derived_ca.txt"), 0o600, "which is public"),
             (&text.as_bytes()[1..], 0o600, "31 bytes"),
+            (b"7\0".repeat(32).as_slice(), 0o600, "UTF-16 without a byte-order mark"),
             (&[b'7'; 5_000], 0o600, "bytes, not 32 to"),
         ] {
             let error = causes(&load(bytes, mode).unwrap_err());

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 
-use crate::{redacted_path, text};
+use crate::redacted_path;
+use crate::text::{self, DecodeError};
 
 /// How many random bytes a token has. Its text has 49 characters, which a hash takes in one block.
 const TOKEN_BYTES: usize = 20;
@@ -75,11 +76,14 @@ impl SecretFile {
         self.0.trim_ascii()
     }
 
-    /// Returns the text, without a byte-order mark and the white space around it; `None` if the file
-    /// is neither UTF-8 nor UTF-16.
-    pub fn text(&self) -> Option<String> {
-        let text = text::decode(&self.0).ok()?;
-        Some(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}').to_owned())
+    /// Returns the text, without a byte-order mark and the white space around it.
+    ///
+    /// # Errors
+    ///
+    /// When the bytes are no text. The error has none of them.
+    pub fn text(&self) -> Result<String, DecodeError> {
+        let text = text::decode(&self.0)?;
+        Ok(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}').to_owned())
     }
 }
 
@@ -146,9 +150,9 @@ mod tests {
         let marked = "\u{feff}hidden\r\n";
         let utf_16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
         for bytes in [marked.into(), utf_16(u16::to_le_bytes), utf_16(u16::to_be_bytes)] {
-            assert_eq!(SecretFile(bytes).text().as_deref(), Some("hidden"));
+            assert_eq!(SecretFile(bytes).text().unwrap(), "hidden");
         }
-        assert_eq!(SecretFile(vec![0x80, 1]).text(), None);
+        assert_eq!(SecretFile(vec![0x80, 1]).text().unwrap_err().line, 1);
     }
 
     #[test]
