@@ -13,8 +13,7 @@
 //! on to no other.
 //!
 //! Promises: a result means the same as that of a direct call: it is `NotSent` or `Refused` only if the target did
-//! nothing. A relay sends directly, and keeps the order of a stream. Relies on `fitness` to name the relay, which is
-//! never a node of a release without these channels.
+//! nothing. A relay sends directly, and keeps the order of a stream. Relies on `fitness` to name the relay.
 
 use std::io;
 use std::sync::Arc;
@@ -94,7 +93,7 @@ fn seal_result(
         Ok(reply) => Ok(hold(groups, codec::encode(&None::<&str>, &[&reply]))
             .unwrap_or_else(|| unknown(NO_MEMORY))),
         Err(PeerError::Unknown { reason }) => Ok(unknown(&reason)),
-        // Callers recognize an older release or a corrupt checkpoint by this text.
+        // Callers recognize a corrupt checkpoint by this text.
         Err(PeerError::Refused { reason }) => Err(Rejected { reason }),
         Err(error) => Err(Rejected::new(format!("node {relay} as a relay: {error}"))),
     }
@@ -313,10 +312,6 @@ pub(crate) async fn relay_bulk(
     mut body: mpsc::Receiver<io::Result<Bytes>>,
 ) -> Result<Bytes, Rejected> {
     let (envelope @ Envelope { to, channel, .. }, header) = accept(groups, header)?;
-    // It would check whether its replica differs from the relay's, instead of the leader's.
-    if !groups.fitness().has_report(to) {
-        return Err(Rejected::new(format!("node {to} takes no relayed checkpoint: upgrade it")));
-    }
     let body = stream::poll_fn(move |context| body.poll_recv(context)).boxed();
     let result = groups.transport().send_bulk(to, Channel(channel), header, body).await;
     seal_result(groups, envelope, result)

@@ -76,7 +76,7 @@ pub const PROPOSAL_QUEUE_QUEUE_MAX: usize = 8192;
 /// Bytes of proposals that wait or are in flight for one group; more are rejected (503).
 pub const PROPOSAL_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Longest command once an upgrade is finalized: a little less than a third of the smallest `segment-mib`.
+/// Longest command: a little less than a third of the smallest `segment-mib`.
 pub const COMMAND_BYTES_MAX: usize = 3 * 1024 * 1024 - 4096;
 
 /// Most bytes that the entry of a command has beside it: a version and a log id.
@@ -270,9 +270,6 @@ pub const PURGE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Multiple of the log budget up to which the log may be as large as new checkpoints.
 pub const LOG_BUDGETS_MAX: u64 = 3;
 
-/// Most times by which the log budget grows with the rows while checkpoints are whole.
-pub const WHOLE_LOG_BUDGETS_MAX: u64 = 16;
-
 /// The entries that stay for late followers take at most this part of the log budget: a quarter.
 pub const LOG_KEPT_PART: u64 = 4;
 
@@ -406,9 +403,6 @@ pub const NODE_REPORT_TICK: Duration = Duration::from_secs(1);
 
 /// Interval between two requests for the reports of all nodes while the cluster is at rest.
 pub const NODE_REPORT_REST: Duration = Duration::from_secs(3);
-
-/// Interval between two requests for the reports of all nodes while one of them runs release 0.1.0.
-pub const OLDER_NODE_REST: Duration = Duration::from_secs(30);
 
 /// How long a proposal waits until this node learns of a finalization that the proposer knows.
 pub const FORMAT_WAIT_MAX: Duration = Duration::from_secs(1);

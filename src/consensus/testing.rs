@@ -2,14 +2,11 @@
 //! without threads, so that the tests can pause the time.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant as TokioInstant, sleep};
 
 use super::fitness::Fitness;
@@ -25,10 +22,8 @@ use super::raft::groups::{Groups, GroupsConfig};
 use super::raft::network::NetworkFactory;
 use super::rpc_server::ConsensusRpcServer;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
+use tetrarch_peer::MemoryNetwork;
 use tetrarch_peer::memory::AcceptAllPeers;
-use tetrarch_peer::{
-    Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected, UNKNOWN_CHANNEL,
-};
 use tetrarch_runtime::clock::TokioClock;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Clock, Env, Instant, Tasks};
@@ -149,42 +144,33 @@ pub(super) struct Cluster {
     /// The disks, which outlast their nodes.
     pub(super) disks: BTreeMap<u64, SimDisk>,
     heartbeat: Duration,
-    rejected_calls: Arc<AtomicU64>,
 }
 
 impl Cluster {
     /// Returns a cluster without nodes.
     pub(super) fn new(heartbeat: Duration) -> Self {
-        let (nodes, disks, rejected_calls) = Default::default();
-        Self { network: MemoryNetwork::new(1), nodes, disks, heartbeat, rejected_calls }
+        Self {
+            network: MemoryNetwork::new(1),
+            nodes: BTreeMap::new(),
+            disks: BTreeMap::new(),
+            heartbeat,
+        }
     }
 
-    /// Starts a node on its disk. It rejects calls on the channels that its release does not know.
-    pub(super) async fn start(
-        &mut self,
-        id: u64,
-        unknown_channels: &'static [Channel],
-    ) -> Arc<Groups> {
-        self.start_with(id, unknown_channels, async |config| Arc::new(Groups::new(config).unwrap()))
-            .await
+    /// Starts a node on its disk.
+    pub(super) async fn start(&mut self, id: u64) -> Arc<Groups> {
+        self.start_with(id, async |config| Arc::new(Groups::new(config).unwrap())).await
     }
 
     /// As [`Self::start`], with a function that makes the groups before the node accepts messages.
     pub(super) async fn start_with(
         &mut self,
         id: u64,
-        unknown_channels: &'static [Channel],
         make_groups: impl AsyncFnOnce(GroupsConfig) -> Arc<Groups>,
     ) -> Arc<Groups> {
         let (node, disk) = (NodeId(id), self.disks.entry(id).or_default().clone());
         let (mut config, server) = test_node_on(disk, &self.network, node, test_env());
         config.timing.heartbeat = self.heartbeat;
-        if !unknown_channels.is_empty() {
-            let (server, rejected_calls) = (Arc::clone(&server), Arc::clone(&self.rejected_calls));
-            let handler = Arc::new(OlderHandler { server, unknown_channels, rejected_calls });
-            let policy = Arc::new(AcceptAllPeers { node });
-            config.transport = Arc::new(self.network.attach(config.env.clone(), policy, handler));
-        }
         let groups = make_groups(config).await;
         server.open(Arc::clone(&groups));
         self.nodes.insert(id, Arc::clone(&groups));
@@ -219,44 +205,6 @@ impl Cluster {
     pub(super) fn cut(&self, a: u64, b: u64) {
         self.network.cut(NodeId(a), NodeId(b));
         self.network.cut(NodeId(b), NodeId(a));
-    }
-
-    /// Returns the number of calls on channels that their receivers did not know.
-    pub(super) fn rejected_calls(&self) -> u64 {
-        self.rejected_calls.load(Ordering::Relaxed)
-    }
-}
-
-/// The request handler of a node of an older release.
-#[derive(Debug)]
-struct OlderHandler {
-    server: Arc<ConsensusRpcServer>,
-    unknown_channels: &'static [Channel],
-    rejected_calls: Arc<AtomicU64>,
-}
-
-#[async_trait]
-impl PeerRequestHandler for OlderHandler {
-    async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
-        if self.unknown_channels.contains(&channel) {
-            self.rejected_calls.fetch_add(1, Ordering::Relaxed);
-            return Err(Rejected::new(UNKNOWN_CHANNEL));
-        }
-        self.server.call(from, channel, body).await
-    }
-
-    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
-        self.server.stream(from, channel, header, stream).await;
-    }
-
-    async fn bulk(
-        &self,
-        from: NodeId,
-        channel: Channel,
-        header: Bytes,
-        body: mpsc::Receiver<io::Result<Bytes>>,
-    ) -> Result<Bytes, Rejected> {
-        self.server.bulk(from, channel, header, body).await
     }
 }
 

@@ -81,8 +81,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Returns whether a text has the message of [`StorageError::Corrupt`]. Other nodes, also those of older
-    /// releases, send only that.
+    /// Returns whether a text has the message of [`StorageError::Corrupt`]. Other nodes send only that.
     pub fn is_corruption_in(text: &str) -> bool {
         text.contains(": corrupt at offset ")
     }

@@ -213,8 +213,7 @@ pub const CHECKPOINT_DUE_EARLY_PERCENT: u64 = 10;
 pub const APPLY_DELAY_MAX: Duration = Duration::from_millis(4);
 
 /// Most bytes of the histories of all groups in a node's memory. From half of it on they are written to
-/// the disk. Until an upgrade is finalized, or if the disk has no space, the group with the longest history
-/// drops its oldest changes instead.
+/// the disk. If the disk has no space, the group with the longest history drops its oldest changes instead.
 pub const HISTORY_BYTES: usize = 256 * 1024 * 1024;
 
 /// Bytes at the beginning of a key that name its partition: the unit whose history has a time of its own.
@@ -291,7 +290,7 @@ pub const HEADROOM_SEGMENTS: u64 = 2;
 /// Segments up to which the reserve has space for the largest group: what a log of the default size gives back.
 pub const BASE_RESERVE_SEGMENTS: u64 = 12;
 
-/// The part of a disk up to which it has that space, if this is more and the upgrade is finalized.
+/// The part of a disk up to which it has that space, if this is more.
 pub const BASE_RESERVE_PART: u64 = 10;
 
 /// A disk is short while copies may take less than half the headroom and this part of the largest group.

@@ -16,7 +16,7 @@ use super::pass::{Difference, Pass};
 use crate::raft::groups::{Groups, OpenError};
 use crate::rpc_channels::DIGEST_VERDICT;
 use tetrarch_model::GroupId;
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::Instant;
 
 /// Runs for ever. `every` is the time between two passes of a group; `None` for no passes.
@@ -27,11 +27,6 @@ pub async fn run(groups: Arc<Groups>, every: Option<Duration>) {
         }
     };
     tokio::join!(passes, maintain(&groups));
-}
-
-/// Returns the catalog, if all nodes know digests.
-fn finalized_catalog(groups: &Groups) -> Option<Arc<Catalog>> {
-    groups.catalog().borrow().clone().filter(|catalog| catalog.allows(Feature::Verification))
 }
 
 async fn maintain(groups: &Groups) {
@@ -47,13 +42,11 @@ async fn maintain(groups: &Groups) {
                 groups.group(group).is_none() && !catalog.assigns_replica(group, groups.node())
             });
         }
-        if catalog.allows(Feature::Verification) {
-            let stored = groups.findings.store().await;
-            if let (Err(error), false) = (&stored, has_failed) {
-                tracing::warn!(%error, "cannot store that replicas have diverged, retrying");
-            }
-            has_failed = stored.is_err();
+        let stored = groups.findings.store().await;
+        if !has_failed && let Err(error) = &stored {
+            tracing::warn!(%error, "cannot store that replicas have diverged, retrying");
         }
+        has_failed = stored.is_err();
         findings.retain(|_, finding| finding.is_quarantine());
         let announced: Vec<_> =
             findings.keys().map(|group| announce(groups, &catalog, *group)).collect();
@@ -85,7 +78,7 @@ async fn run_passes(groups: &Groups, every: Duration) {
         let findings = groups.findings();
         let ids: Vec<GroupId> = groups.all().iter().map(|group| group.id()).collect();
         for id in ids {
-            let Some(catalog) = finalized_catalog(groups) else { break };
+            let Some(catalog) = groups.catalog().borrow().clone() else { break };
             let (at, was_complete) = *last.entry(id).or_insert((clock.now(), false));
             let differs = findings.contains_key(&id);
             let leads =

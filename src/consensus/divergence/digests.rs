@@ -26,9 +26,9 @@ pub enum NoDigest {
     /// Its node did not answer in time.
     #[error("it does not answer in time")]
     Unreachable,
-    /// Its node does not know the request.
-    #[error("it runs an older release")]
-    OlderRelease,
+    /// No node sends this. It keeps the numbers of the later variants.
+    #[error("it gives no reason")]
+    Unused,
     /// It is not open, or has no rows yet.
     #[error("its replica is not ready")]
     NotReady,

@@ -1,8 +1,7 @@
 //! The divergences that this node knows of its replicas, and the file `divergence` that keeps them.
 //!
 //! Promises: a quarantine lasts as long as the data directory. A difference lasts until a later pass finds replicas
-//! of all its remaining sets equal, or the replica here is removed. Until an upgrade is finalized,
-//! findings are only in memory.
+//! of all its remaining sets equal, or the replica here is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

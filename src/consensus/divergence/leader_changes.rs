@@ -13,14 +13,14 @@ use super::limits::LEADER_CHANGES_MAX;
 use crate::raft::codec::AppliedState;
 use crate::raft::types::{Entry, LogId};
 use crate::raft::wire;
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 
 /// The changes that a state machine has applied.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderChanges {
     ids: Vec<LogId>,
     encoded: Bytes,
-    /// Nothing is recorded until this catalog allows it.
+    /// Nothing is recorded until this catalog has a format in which nodes serve: older releases cannot read it.
     pub(crate) catalog: Option<watch::Receiver<Option<Arc<Catalog>>>>,
 }
 
@@ -65,6 +65,6 @@ impl LeaderChanges {
 
     fn is_allowed(&self) -> bool {
         let catalog = self.catalog.as_ref().and_then(|catalog| catalog.borrow().clone());
-        catalog.is_some_and(|catalog| catalog.allows(Feature::Verification))
+        catalog.is_some_and(|catalog| catalog.has_serving_format())
     }
 }

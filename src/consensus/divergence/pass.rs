@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use super::digests::{self, Begin, Begun, NoDigest, Values};
 use super::findings::{Verdict, record_verdict};
 use super::limits::{POLL_PAUSES, STEP_KEYS};
-use crate::membership::node_report::is_from_older_release;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::{DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES, DIGEST_VERDICT};
 use tetrarch_model::{GroupId, NodeId};
@@ -266,12 +265,9 @@ impl Step<'_> {
             let answer = tokio::time::timeout(timeout, here).await;
             return answer.map_err(|_elapsed| NoDigest::Unreachable);
         }
-        channel.call(transport, node, request, timeout).await.map_err(|error| {
-            if is_from_older_release(&error) {
-                NoDigest::OlderRelease
-            } else {
-                NoDigest::Unreachable
-            }
-        })
+        channel
+            .call(transport, node, request, timeout)
+            .await
+            .map_err(|_failed| NoDigest::Unreachable)
     }
 }

@@ -35,7 +35,7 @@ async fn start(cluster: &mut Cluster, node: u64) -> Result<(), OpenError> {
         config.catalog.send_replace(Some(Arc::new(catalog)));
         Arc::new(Groups::new(config).unwrap())
     };
-    let groups = cluster.start_with(node, &[], with_catalog).await;
+    let groups = cluster.start_with(node, with_catalog).await;
     groups.env().tasks.spawn("verification", super::run(Arc::clone(&groups), None));
     groups.open(ID).await.map(drop)
 }

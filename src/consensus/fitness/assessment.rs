@@ -162,15 +162,9 @@ pub(super) struct Assessor {
 }
 
 impl Assessor {
-    /// Records a node's report, or that it sends none. Returns whether it names other broken links than the last.
-    pub(super) fn record(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        report: Option<FitnessReport>,
-    ) -> bool {
+    /// Records a node's report. Returns whether it names other broken links than the last.
+    pub(super) fn record(&mut self, now: Instant, from: NodeId, report: FitnessReport) -> bool {
         let before = self.reports.remove(&from).unwrap_or_default().1;
-        let Some(report) = report else { return false };
         let is_news = !report.broken_links().eq(before.broken_links());
         self.reports.insert(from, (now, report));
         is_news

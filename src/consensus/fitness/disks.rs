@@ -1,8 +1,7 @@
 //! Tracks on which nodes the disk hangs or is full.
 //!
 //! A node checks only its own disk. Its requests for commit reports, which go to all other nodes
-//! anyway, say whether the disk is in trouble. A node that reports nothing about its disk, such as
-//! one of an older version, counts as well.
+//! anyway, say whether the disk is in trouble. A node that reports nothing about its disk counts as well.
 
 use std::collections::BTreeMap;
 

@@ -6,8 +6,7 @@
 //! distant sites that limit hides a retransmission, so the link also fails if several probes *stall*: they take much
 //! longer than its fastest one, and the relayed probes do not vary as much.
 //!
-//! Promises: a test sends at most [`LINK_PROBES_MAX`] probes on each way, one at a time. Older releases do not
-//! know probes, so every link passes until the upgrade is finalized.
+//! Promises: a test sends at most [`LINK_PROBES_MAX`] probes on each way, one at a time.
 
 use std::time::Duration;
 
@@ -24,7 +23,6 @@ use crate::detour::Detour;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::LINK_PROBE;
 use tetrarch_peer::{PeerError, Priority};
-use tetrarch_placement::Feature;
 
 static PAYLOAD: [u8; LINK_PROBE_BYTES] = [0; LINK_PROBE_BYTES];
 
@@ -85,10 +83,6 @@ impl ProbeTimes {
 
 /// Returns whether the link is good enough to be used.
 pub(super) async fn passes(groups: &Groups, test: LinkTest) -> bool {
-    let catalog = groups.catalog().borrow().clone();
-    if !catalog.is_some_and(|catalog| catalog.allows(Feature::GroupFitness)) {
-        return true;
-    }
     let began = Instant::now();
     let usual_round_trip = groups.fitness().meter.lock().usual_round_trip(test.node);
     let slack = LINK_PROBE_SLACK + usual_round_trip * LINK_PROBE_ROUND_TRIPS;

@@ -53,7 +53,7 @@ use report::{Delay, Link};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_peer::limits::PEER_ROUND_TRIP_COUNTED_MAX;
-use tetrarch_placement::{Catalog, Feature, NodeState};
+use tetrarch_placement::{Catalog, NodeState};
 use tetrarch_runtime::{CollectBTree, Instant};
 
 /// What a node knows of the fitness of all nodes.
@@ -94,13 +94,8 @@ impl Fitness {
         self.assessor.lock().report(node).map_or(0, FitnessReport::bad_links)
     }
 
-    /// Returns whether a node sends reports. Nodes of older releases do not.
-    pub(crate) fn has_report(&self, node: NodeId) -> bool {
-        self.assessor.lock().report(node).is_some()
-    }
-
-    /// Records the report of another node, or that it sends none.
-    pub(crate) fn record_report(&self, now: Instant, from: NodeId, report: Option<FitnessReport>) {
+    /// Records the report of another node.
+    pub(crate) fn record_report(&self, now: Instant, from: NodeId, report: FitnessReport) {
         if self.assessor.lock().record(now, from, report) {
             self.has_news.notify_one();
         }
@@ -301,10 +296,6 @@ fn view(groups: &Groups, catalog: &Catalog) -> assessment::View {
 
 fn groups_by_voters(catalog: &Catalog, here: NodeId) -> GroupsByVoters {
     let mut groups = GroupsByVoters::new();
-    // A voter of an older release would give a group straight back.
-    if !catalog.allows(Feature::GroupFitness) {
-        return groups;
-    }
     for id in catalog.groups_on(here) {
         let Some(entry) = catalog.hosted_group(id) else { continue };
         groups.entry(entry.replicas.iter().copied().collect_btree()).or_default().push(id);

@@ -30,13 +30,11 @@ use crate::limits::{
 use crate::raft::codec;
 use crate::raft::followers::Followers;
 use crate::raft::groups::GroupsConfig;
-use crate::raft::state_machine::CatalogSender;
 use crate::raft::types::{Entry, EntryPayload, LeaderId, LogId};
 use crate::rpc_channels::FLUSH_NOTICES;
 use crate::sent_commit::SentCommit;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerStream, Transport};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Instant};
 use tetrarch_storage::state::State;
@@ -54,7 +52,6 @@ struct Shared {
     node: NodeId,
     env: Env,
     state: State,
-    catalog: CatalogSender,
     transport: Arc<dyn Transport>,
     detours: Detours,
     followers: Followers,
@@ -85,7 +82,6 @@ impl FlushNotices {
             node: node.node,
             env: node.env.clone(),
             state: node.state.clone(),
-            catalog: Arc::clone(&node.catalog),
             transport: Arc::clone(&node.transport),
             detours,
             followers,
@@ -111,12 +107,10 @@ impl FlushNotices {
         &self.shared.pending
     }
 
-    /// Returns whether all nodes know notices. The system group has none: nodes act on the catalog that they
+    /// Returns whether the group has notices. The system group has none: nodes act on the catalog that they
     /// have applied, and its leader should not be the last one.
     pub(super) fn are_allowed(&self) -> bool {
-        let Shared { group, catalog, .. } = &*self.shared;
-        *group != GroupId::SYSTEM
-            && catalog.borrow().as_ref().is_some_and(|it| it.allows(Feature::FollowerCommit))
+        self.shared.group != GroupId::SYSTEM
     }
 
     /// Must see all entries that are appended, with the replica's vote. Returns what to call after their flush.
@@ -202,6 +196,13 @@ impl NoticeSender {
 
     async fn send(&mut self, batch: &Batch) {
         let (shared, leader) = (Arc::clone(&self.shared), batch.last.leader_id);
+        assert!(
+            self.last < Some(batch.last),
+            "group {}: entry {} is reported as flushed after {:?}",
+            shared.group,
+            batch.last,
+            self.last
+        );
         let Some((followers, quorum_from)) = shared.quorum_partners(leader) else { return };
         let committed = shared.committed();
         match self.last.filter(|last| last.leader_id == leader) {

@@ -160,14 +160,14 @@ impl MaintenanceDriver {
         let facts = LocalReplica::new(&self.groups, group, catalog);
         state.observe(&facts, &*clock);
         if let Some(leases) = self.groups.leases(id) {
-            leases.throttle.set_behind(state.is_behind(catalog));
+            leases.throttle.set_behind(state.is_behind());
         }
-        if let Some(record) = state.next_record(catalog) {
+        if let Some(record) = state.next_record() {
             self.running.push(Box::pin(propose_record(Arc::clone(&self.groups), id, record)));
         }
         if let Some(step) = state.next_step(&facts, catalog, clock.now()) {
             state.step_started();
-            let command = command_of(&step, catalog, self.groups.env().cluster_time().ms);
+            let command = command_of(&step, self.groups.env().cluster_time().ms);
             self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step, command)));
         }
         if let Some(range) = state.next_ttl_read() {
@@ -306,12 +306,12 @@ async fn expired_remote_leases(
     expired
 }
 
-fn command_of(step: &MaintenanceStep, catalog: &Catalog, now_ms: u64) -> Command {
+fn command_of(step: &MaintenanceStep, now_ms: u64) -> Command {
     match step {
         MaintenanceStep::RaiseEpoch { ranges, epoch } => {
             Command::SetOwnership { ranges: ranges.clone(), epoch: *epoch }
         }
-        MaintenanceStep::Maintain(work) => catalog.maintenance_command(work.clone(), now_ms),
+        MaintenanceStep::Maintain(work) => Command::for_maintenance(work.clone(), now_ms),
         MaintenanceStep::StartLeaseLog => Command::StartLeaseLog,
     }
 }

@@ -24,7 +24,7 @@ use tetrarch_model::{
     ClockReading, ClockRecord, GroupId, LeaseEvent, LeaseId, LeaseState, Maintenance,
     MaintenanceReply, NamespaceId, Ownership, SlotRange, StoredClock,
 };
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Clock, CollectBTree, Instant};
 
@@ -206,7 +206,7 @@ impl GroupMaintenance {
         if self.term.is_none() || self.step == StepState::InFlight {
             return None;
         }
-        if self.lacks_lease_log(facts, catalog) {
+        if self.lacks_lease_log(facts) {
             return Some(MaintenanceStep::StartLeaseLog);
         }
         let purge = match self.next_deletion_step(facts, catalog) {
@@ -265,8 +265,8 @@ impl GroupMaintenance {
     }
 
     /// Returns whether the group has leases whose changes are not recorded yet.
-    fn lacks_lease_log(&mut self, facts: &dyn ReplicaFacts, catalog: &Catalog) -> bool {
-        if self.has_lease_log || !catalog.allows(Feature::LeaseLog) || self.leases() == 0 {
+    fn lacks_lease_log(&mut self, facts: &dyn ReplicaFacts) -> bool {
+        if self.has_lease_log || self.leases() == 0 {
             return false;
         }
         self.has_lease_log = facts.has_lease_log();
@@ -319,15 +319,13 @@ impl GroupMaintenance {
         }
     }
 
-    /// Returns the record of the lease clock that is due, with the keys to index, if this node leads the group and all
-    /// nodes can apply such a record. The next one waits for [`Self::record_finished`].
-    pub fn next_record(&mut self, catalog: &Catalog) -> Option<IndexTtls> {
-        if self.term.is_none() || !catalog.allows(Feature::LeaseClock) {
-            return None;
-        }
+    /// Returns the record of the lease clock that is due, with the keys to index, if this node leads the group. The next
+    /// one waits for [`Self::record_finished`].
+    pub fn next_record(&mut self) -> Option<IndexTtls> {
+        self.term?;
         let deadlines = self.deadlines.lock();
-        let may_index = catalog.allows(Feature::TtlIndex) && !self.has_indexing_failed;
-        let keys = if may_index { deadlines.unindexed().min(TTL_INDEX_MAX) } else { 0 };
+        let keys =
+            if self.has_indexing_failed { 0 } else { deadlines.unindexed().min(TTL_INDEX_MAX) };
         let interval_max = match keys {
             0 if !self.has_indexing_failed => Duration::MAX,
             0 => LEASE_RECORD_MIN,
@@ -358,9 +356,8 @@ impl GroupMaintenance {
     }
 
     /// Returns whether keys with a TTL are written faster than this leader indexes or expires them.
-    pub fn is_behind(&self, catalog: &Catalog) -> bool {
-        let has_backlog = catalog.allows(Feature::TtlIndex)
-            && self.deadlines.lock().unindexed() > TTL_UNINDEXED_MAX;
+    pub fn is_behind(&self) -> bool {
+        let has_backlog = self.deadlines.lock().unindexed() > TTL_UNINDEXED_MAX;
         has_backlog || self.expiry_lag_ms() > TTL_LAG_MAX_MS
     }
 

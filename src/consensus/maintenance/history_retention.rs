@@ -95,12 +95,9 @@ pub(super) struct HistoryBytes {
     pub(super) of_locks: BTreeMap<NamespaceId, u64>,
 }
 
-/// Returns them; nothing until an upgrade is finalized, since the history is not on the disk before.
+/// Returns the bytes of the history of a group.
 pub(super) fn history_bytes(state: &State, group: GroupId) -> HistoryBytes {
     let mut history = HistoryBytes::default();
-    if !state.has_increments() {
-        return history;
-    }
     for (partition, bytes) in state.replaced_bytes(group.0) {
         if let Some((namespace, _)) = rows::split_data_key(&partition) {
             history.of_keys.insert(namespace, bytes);

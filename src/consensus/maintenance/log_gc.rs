@@ -10,10 +10,8 @@
 //! its peers as soon as it starts. The statistics of the state are published at the same rate.
 //!
 //! The state writes incremental checkpoints itself, so a purge seldom needs one, and takes only the oldest
-//! part of a group's log: segments then become free one by one. A whole checkpoint copies all rows and the
-//! history of its group, however little log it replaces. So while checkpoints are whole, the budget grows
-//! with the rows. A node with few writes purges a log that is larger than its rows, and frees the space.
-//! So does a busy node whose disk is short, and on a full disk no follower delays that.
+//! part of a group's log: segments then become free one by one. A node with few writes purges a log that is larger
+//! than its rows, and frees the space. So does a busy node whose disk is short, and on a full disk no follower delays that.
 //!
 //! A slow follower delays the purge of its leader's log, because a checkpoint costs more than the
 //! entries that the follower lacks. It may do so until the log exceeds several budgets; then it
@@ -32,18 +30,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 use crate::limits::{
     CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, LOG_KEPT_PART,
     LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, LOG_SPACE_PURGE_EVERY, PURGE_WAIT_MAX,
-    UPKEEP_TICK, WHOLE_LOG_BUDGETS_MAX,
+    UPKEEP_TICK,
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::stopped::log_stopped;
 use tetrarch_model::GroupId;
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::StorageError;
 use tetrarch_storage::budget::DiskPressure;
-use tetrarch_storage::{State, StorageError};
 
 /// Keeps the log within its budget, for ever. `budget` is in bytes of live log. `catalog_stored` gets the
 /// epoch of each catalog that is in a checkpoint: the node never restarts with an older one.
@@ -58,21 +56,16 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
         let state = groups.state();
         let catalog = groups.catalog().borrow().clone();
         let catalog = catalog.as_deref();
-        let budget = present_budget(state, budget);
-        if allows(catalog, Feature::VersionDetails) {
-            state.allow_skipping_ttl_records();
-        }
         let epoch = catalog.map(|catalog| catalog.epoch);
         if epoch != stored_epoch && checkpoint(&groups, GroupId::SYSTEM, u64::MAX).await {
             catalog_stored(epoch.unwrap_or(0));
-            allow_new_formats(&groups, catalog);
+            // The stored catalog is what keeps an older release from this directory.
+            if catalog.is_some_and(Catalog::has_serving_format) {
+                state.allow_current_formats();
+            }
             if purge_covered(&groups, GroupId::SYSTEM, budget).await {
                 stored_epoch = epoch;
             }
-        }
-        // The stored catalog is what keeps release 0.2.0 from this directory.
-        if allows(catalog, Feature::Manifests) && stored_epoch == epoch {
-            state.allow_increments();
         }
         for id in state.checkpoints_due() {
             checkpoint_and_purge(&groups, GroupId(id), budget).await;
@@ -98,22 +91,6 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
         }
         // Reading the statistics of the state publishes them.
         state.stats();
-    }
-}
-
-fn allows(catalog: Option<&Catalog>, feature: Feature) -> bool {
-    catalog.is_some_and(|catalog| catalog.allows(feature))
-}
-
-/// Lets the storage write what older releases cannot read. The catalog that allows it must be in a checkpoint.
-fn allow_new_formats(groups: &Groups, catalog: Option<&Catalog>) {
-    if allows(catalog, Feature::LogMarks) {
-        groups.log().allow_marks();
-        groups.state().allow_large_reserve();
-        groups.state().allow_history_times();
-    }
-    if allows(catalog, Feature::DeletionVectors) {
-        groups.state().allow_deletion_vectors();
     }
 }
 
@@ -144,18 +121,6 @@ impl Writes {
     }
 }
 
-/// Returns the budget for the present rows. While checkpoints are whole, the log may grow to half of
-/// their size, unless the disk is short.
-fn present_budget(state: &State, budget: u64) -> u64 {
-    if state.has_increments() {
-        return budget;
-    }
-    let bytes = state.next_checkpoint_bytes();
-    let wanted =
-        (bytes / 2 / LOG_BUDGETS_MAX).clamp(budget, budget.saturating_mul(WHOLE_LOG_BUDGETS_MAX));
-    if wanted > budget && state.disk_budget().available() < bytes { budget } else { wanted }
-}
-
 /// Returns the size from which on the log is reduced, if new checkpoints would have this size.
 fn log_bytes_max(budget: u64, checkpoint_bytes: u64) -> u64 {
     checkpoint_bytes.clamp(budget, budget.saturating_mul(LOG_BUDGETS_MAX))
@@ -177,7 +142,7 @@ async fn reduce_log(groups: &Groups, budget: u64) -> bool {
     for _ in 0..LOG_PURGED_PART * groups.all().len() as u64 {
         let Some(reducible) = excess(groups, budget) else { break };
         let Some((id, bytes)) = largest_group(groups, &reducible, &visited) else { break };
-        let is_partial = groups.state().has_increments() && id != GroupId::SYSTEM;
+        let is_partial = id != GroupId::SYSTEM;
         let last = if is_partial { end_of_oldest_part(groups, id, bytes) } else { u64::MAX };
         let before = groups.log().state(id.0).first_index;
         if checkpoint(groups, id, last).await {

@@ -34,11 +34,10 @@ pub struct GroupUsage {
     /// Bytes and keys of each namespace that has data in the group.
     pub namespaces: Vec<(NamespaceId, u64, u64)>,
     /// The bytes of replaced and deleted values in the history of each namespace that has a quota. They are
-    /// sent after all reports, where release 0.2.0 ignores them.
+    /// sent after all reports.
     #[serde(skip)]
     pub history: NamespaceBytes,
-    /// The overhead of each namespace, with the history of its locks if it has a quota. It is sent after all histories,
-    /// where release 0.5.0 ignores it.
+    /// The overhead of each namespace, with the history of its locks if it has a quota. It is sent after all histories.
     #[serde(skip)]
     pub overhead: NamespaceBytes,
 }
@@ -112,16 +111,8 @@ fn encode_reports(reports: &[GroupUsage]) -> Bytes {
 
 fn decode_reports(bytes: &Bytes) -> Result<Vec<GroupUsage>, CodecError> {
     type Lists = Vec<NamespaceBytes>;
-    let what = "usage of namespaces";
-    // Older releases send no overheads, or neither histories nor overheads.
     let (mut reports, histories, overheads): (Vec<GroupUsage>, Lists, Lists) =
-        if let Ok((all, _)) = codec::decode(what, bytes) {
-            all
-        } else if let Ok(((reports, histories), _)) = codec::decode(what, bytes) {
-            (reports, histories, Lists::new())
-        } else {
-            (codec::decode(what, bytes)?.0, Lists::new(), Lists::new())
-        };
+        codec::decode("usage of namespaces", bytes)?.0;
     for (report, history) in reports.iter_mut().zip(histories) {
         report.history = history;
     }
@@ -136,23 +127,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_of_all_releases_are_read() {
-        let bare = GroupUsage {
+    fn histories_and_overheads_follow_all_reports() {
+        let reports = [GroupUsage {
             group: GroupId(1),
             applied: 9,
             namespaces: vec![(NamespaceId(2), 30, 4)],
-            history: Vec::new(),
-            overhead: Vec::new(),
-        };
-        let history = vec![(NamespaceId(2), 70)];
-        let with_history = GroupUsage { history: history.clone(), ..bare.clone() };
-        let whole = [GroupUsage { overhead: vec![(NamespaceId(2), 5)], ..with_history.clone() }];
-        let of_0_5_0 = (vec![bare.clone()], vec![history]);
-        assert_eq!(decode_reports(&encode_reports(&whole)).unwrap(), whole);
-        assert_eq!(decode_reports(&codec::encode(&of_0_5_0, &[])).unwrap(), [with_history]);
-        assert_eq!(decode_reports(&codec::encode(&of_0_5_0.0, &[])).unwrap(), [bare]);
-        let read_by_0_5_0: (Vec<GroupUsage>, Vec<NamespaceBytes>) =
-            codec::decode("", &encode_reports(&whole)).unwrap().0;
-        assert_eq!(read_by_0_5_0, of_0_5_0);
+            history: vec![(NamespaceId(2), 70)],
+            overhead: vec![(NamespaceId(2), 5)],
+        }];
+        let bytes = encode_reports(&reports);
+        assert_eq!(bytes, [1, 1, 1, 9, 1, 2, 30, 4, 1, 1, 2, 70, 1, 1, 2, 5][..]);
+        assert_eq!(decode_reports(&bytes).unwrap(), reports);
     }
 }

@@ -130,6 +130,23 @@ impl EntryPosition<'_> {
             Some(at_ms) => next.apply_at(&command, at_ms),
             None => next.apply(&command),
         };
+        if let Some(current) = catalog.as_deref() {
+            // Groups refuse requests by their epoch, and nodes write files by the format.
+            assert!(
+                next.epoch >= current.epoch,
+                "entry {}: the catalog goes back from epoch {} to {}",
+                self.index,
+                current.epoch,
+                next.epoch
+            );
+            assert!(
+                !current.is_founded() || next.format() >= current.format(),
+                "entry {}: the catalog goes back from format {} to {}",
+                self.index,
+                current.format(),
+                next.format()
+            );
+        }
         let reply = Reply::Catalog(reply.encode());
         let mut effects = Vec::new();
         if catalog.as_ref().map(|current| current.epoch) != Some(next.epoch) {

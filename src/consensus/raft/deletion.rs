@@ -24,11 +24,13 @@ pub(super) async fn delete_replica(
     id: GroupId,
     group: Option<&Group>,
 ) -> Result<(), io::Error> {
+    assert_ne!(id, GroupId::SYSTEM, "every node keeps its replica of the system group");
     if let Some(group) = group {
         group.stop().await;
         // An entry that is applied later would begin a new state, without the rows before it.
         group.state_released().await;
     }
+    let vote = config.log.state(id.0).vote;
     // A state without a log can be opened. A purged log without a state cannot.
     let (done, deleted) = oneshot::channel();
     config.log.drop_group(id.0, Box::new(move |result| drop(done.send(result))));
@@ -36,6 +38,15 @@ pub(super) async fn delete_replica(
         Ok(result) => result.map_err(io::Error::other)?,
         Err(_gone) => return Err(io::Error::other("the log has ended")),
     }
+    let left = config.log.state(id.0);
+    assert_eq!(
+        left.vote, vote,
+        "group {id}: a deleted replica keeps its vote, so that it is not cast twice"
+    );
+    assert!(
+        left.last_index.is_none() && left.purged.is_none(),
+        "group {id}: its state is deleted while its log has {left:?}"
+    );
     let state = config.state.clone();
     Ok(config.env.tasks.blocking(move || state.drop_group(id.0)).await?)
 }

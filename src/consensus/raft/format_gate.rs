@@ -11,12 +11,13 @@ use tokio::sync::watch;
 
 use crate::error::ProposeError;
 use crate::limits::FORMAT_WAIT_MAX;
-use tetrarch_model::Command;
-use tetrarch_placement::{CATALOG_FORMAT, Catalog, min_format_of};
+use tetrarch_model::{Command, GroupId};
+use tetrarch_placement::{CATALOG_FORMAT, Catalog, SERVING_FORMAT_MIN, min_format_of};
 
-/// Returns the format of the catalog; the oldest while there is none.
-pub(super) fn format(catalog: Option<&Catalog>) -> u64 {
-    catalog.map_or(1, Catalog::format)
+/// Returns the format that all replicas of a group know. Only the system group is open before the nodes serve.
+pub(super) fn format(group: GroupId, catalog: Option<&Catalog>) -> u64 {
+    let format = catalog.map_or(1, Catalog::format);
+    if group == GroupId::SYSTEM { format } else { format.max(SERVING_FORMAT_MIN) }
 }
 
 /// Returns whether a catalog of this format allows a command.
@@ -29,17 +30,18 @@ fn min_format(command: &Bytes) -> u64 {
     Command::decode(command).map_or(1, |command| min_format_of(&command))
 }
 
-/// Returns the format of the catalog if it allows the command. The proposer may have learned of the
+/// Checks that the catalog allows the command. The proposer may have learned of the
 /// finalization before this node, so it waits a moment for that.
 pub(super) async fn check(
+    group: GroupId,
     mut catalog: watch::Receiver<Option<Arc<Catalog>>>,
     command: &Bytes,
     remaining: Duration,
-) -> Result<u64, ProposeError> {
+) -> Result<(), ProposeError> {
     let min_format = min_format(command);
-    let allowed = catalog.wait_for(|catalog| format(catalog.as_deref()) >= min_format);
+    let allowed = catalog.wait_for(|catalog| format(group, catalog.as_deref()) >= min_format);
     match tokio::time::timeout(remaining.min(FORMAT_WAIT_MAX), allowed).await {
-        Ok(Ok(catalog)) => Ok(format(catalog.as_deref())),
+        Ok(Ok(_allowing)) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(ProposeError::NotFinalized { min_format }),
     }
 }

@@ -187,6 +187,7 @@ impl Group {
         let NetworkFactory { sent_commit, wanted_commit, behind, followers, flush_notices, .. } =
             network.clone();
         log.flush_notices = Some(flush_notices.clone());
+        log.state = Some(state.clone());
         let local_replies = machine.local_replies.clone();
         let (state_users, requests) = (machine.users(), machine.requests());
         let (transactions, changed_rows) = (machine.transactions(), machine.changed_rows());

@@ -332,12 +332,12 @@ impl Groups {
         if self.may_be_held(group.id()) {
             Box::pin(self.write_holds.wait(&*self.config.env.clock, &command, deadline)).await?;
         }
-        let mut format = format_gate::format(self.config.catalog.borrow().as_deref());
+        let format = format_gate::format(group.id(), self.config.catalog.borrow().as_deref());
         if !format_gate::allows(format, &command) {
             let remaining = deadline.since(self.config.env.clock.now());
-            format = Box::pin(format_gate::check(self.catalog(), &command, remaining)).await?;
+            Box::pin(format_gate::check(group.id(), self.catalog(), &command, remaining)).await?;
         }
-        self.admit(&group, &command, format)?;
+        self.admit(&group, &command)?;
         group.proposals().propose(&self.config.env, CommandBytes(command, ticket), deadline).await
     }
 
@@ -349,12 +349,12 @@ impl Groups {
         commands: Vec<Bytes>,
         deadline: Instant,
     ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
-        let format = format_gate::format(self.config.catalog.borrow().as_deref());
+        let format = format_gate::format(group, self.config.catalog.borrow().as_deref());
         let is_open = !self.may_be_held(group)
             && commands.iter().all(|command| format_gate::allows(format, command));
         let group = self.group(group).filter(|_| is_open)?;
         let enqueue = |command: Bytes| {
-            self.admit(&group, &command, format)?;
+            self.admit(&group, &command)?;
             group.proposals().enqueue(command.into(), deadline)
         };
         let pending: Vec<_> = commands.into_iter().map(enqueue).collect();
@@ -368,9 +368,9 @@ impl Groups {
     }
 
     /// Checks that the disks and the expiry of keys can take a command.
-    fn admit(&self, group: &Group, command: &Bytes, format: u64) -> Result<(), ProposeError> {
+    fn admit(&self, group: &Group, command: &Bytes) -> Result<(), ProposeError> {
         let followers = self.quorum_pressure(group);
-        proposal_queue::admit(self.log(), self.state(), followers, command, format)?;
+        proposal_queue::admit(self.log(), self.state(), followers, command)?;
         if self.lease_table(group.id()).is_some_and(|leases| !leases.throttle.admit(command)) {
             return Err(ProposeError::Overloaded);
         }

@@ -6,6 +6,7 @@
 //! why a restarted leader must be elected again (`enable_leader_restore` is off).
 //! Relies on: `storage::log`, whose writer completes in queue order and poisons itself on failure.
 
+mod invariants;
 pub(super) mod read_ahead;
 
 use std::fmt::Debug;
@@ -27,8 +28,8 @@ use crate::limits;
 use crate::reads::vote_tracker::VoteTracker;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_storage::StorageError;
 use tetrarch_storage::log::{EncodedLogId, Entry as Record, FlushCallback, Log};
+use tetrarch_storage::{State, StorageError};
 
 /// The log of one group.
 #[derive(Clone, Debug)]
@@ -40,6 +41,10 @@ pub struct LogStore {
     pub(super) appended: Arc<AtomicU64>,
     /// Set when the replica starts.
     pub(super) flush_notices: Option<FlushNotices>,
+    /// The state against which truncations and purges are checked. Set when the replica starts.
+    pub(super) state: Option<State>,
+    /// The last commit index that was saved since the start.
+    committed_index: u64,
 }
 
 impl LogStore {
@@ -57,6 +62,8 @@ impl LogStore {
             vote_tracker: VoteTracker::default(),
             appended: Arc::default(),
             flush_notices: None,
+            state: None,
+            committed_index: 0,
         }
     }
 
@@ -237,6 +244,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.check_vote(vote);
         // Recorded first: no node may learn of this vote while this node still confirms the leader
         // of the previous one.
         self.vote_tracker.record_vote(vote.leader_id);
@@ -247,6 +255,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
+            self.check_commit(committed);
             self.log.save_committed(self.group.0, wire::encode(&committed));
         }
         Ok(())
@@ -283,6 +292,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+        self.check_truncation(last_log_id);
         self.log.truncate_after(self.group.0, last_log_id.map(|id| id.index));
         // Awaited: an installed checkpoint, or applied entries, may become durable before the log's
         // next batch. A log that still ended in the old term would then contradict them.
@@ -290,6 +300,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+        self.check_purge(log_id);
         let up_to = EncodedLogId { index: log_id.index, bytes: wire::encode(&log_id) };
         // Not awaited: if a crash undoes the purge, the entries that reappear are covered by a
         // durable checkpoint and are harmless.

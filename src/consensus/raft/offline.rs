@@ -255,6 +255,8 @@ pub fn seed(
     let membership = EncodedMembership::new(StoredMembership::new(log_id, membership));
     let metadata = codec::encode_applied_state(log_id, &membership, &[]);
     state.apply(group.0, |applying| {
+        let applied = applying.applied().map(|applied| applied.index);
+        assert_eq!(applied, None, "group {group}: only a replica without a state is seeded");
         applying.set_applied(Applied { index, metadata });
         Ok(())
     })

@@ -34,7 +34,6 @@ use crate::quiesce::replica_state::QuiesceState;
 use batcher::ProposalBatcher;
 use tetrarch_model::Command;
 use tetrarch_model::reshard::Reshard;
-use tetrarch_placement::Feature;
 use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::Instant;
 use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
@@ -83,20 +82,15 @@ pub(crate) fn command_bytes_max(log: &Log) -> usize {
     limits::COMMAND_BYTES_MAX.min(log.entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX)
 }
 
-/// Checks that the storage of this node can take a command, and until an upgrade is finalized that of an older release.
+/// Checks that the storage of this node can take a command.
 pub(super) fn admit(
     log: &Log,
     state: &State,
     followers: DiskPressure,
     command: &Bytes,
-    format: u64,
 ) -> Result<(), ProposeError> {
     let bytes = command.len();
-    let mut max = command_bytes_max(log);
-    let released_max = log.released_entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX;
-    if bytes > released_max && format < Feature::LargeEntries.min_format() {
-        max = max.min(released_max);
-    }
+    let max = command_bytes_max(log);
     if bytes > max {
         return Err(ProposeError::TooLarge { bytes, max });
     }

@@ -5,7 +5,6 @@
 //! group is not open here. Any replica may send one, since there may be no leader without this one's vote.
 //!
 //! Promises: the damaged files stay until another checkpoint is durable. No entry is removed before that.
-//! Relies on: a finalized upgrade, since release 0.2.0 does not answer the request.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use crate::limits::{REBUILD_RETRY, REBUILD_WAIT_MAX};
 use crate::rpc_channels::{REBUILD_CHECKPOINT, REBUILD_REQUEST};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Rejected;
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_storage::Checkpoint;
 use tetrarch_storage::log::EncodedLogId;
@@ -33,8 +32,7 @@ use tetrarch_storage::log::EncodedLogId;
 /// Returns whether other nodes can supply the checkpoint of a group that this node has lost.
 pub fn is_possible(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
     let replicas = catalog.hosted_group(group).map(|entry| &entry.replicas);
-    catalog.allows(Feature::ReplicaRebuild)
-        && group != GroupId::SYSTEM
+    group != GroupId::SYSTEM
         && replicas.is_some_and(|replicas| replicas.iter().any(|replica| *replica != node))
 }
 

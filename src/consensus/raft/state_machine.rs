@@ -202,6 +202,7 @@ impl StateMachine {
                 None => self.local_replies.send(entry.log_id, reply),
             }
         }
+        assert_eq!(replies.len(), 0, "group {}: each reply has gone to its entry", self.group);
         Ok(())
     }
 
@@ -222,6 +223,13 @@ impl StateMachine {
         self.leader_changes.record(self.log_id, entries);
         self.state.prefetch(self.group.0, entries.iter().flat_map(rows_to_prefetch));
         let replies = self.state.apply(self.group.0, |applying| {
+            // A state that was dropped or replaced meanwhile lacks the rows on which these entries build.
+            assert_eq!(
+                applying.applied().map(|applied| applied.index),
+                self.log_id.map(|id| id.index),
+                "group {}: the stored state is at the index of its state machine",
+                self.group
+            );
             let mut replies = Vec::with_capacity(entries.len());
             for (position, entry) in entries.iter().enumerate() {
                 let reply = self.apply_entry(&mut batch, applying, entry)?;
@@ -423,6 +431,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let state = self.state.clone();
         let group = self.group;
+        let applied_index = self.log_id.map(|id| id.index);
+        let snapshot_index = meta.last_log_id.map(|id| id.index);
+        assert!(
+            snapshot_index >= applied_index,
+            "group {group}: a snapshot at {snapshot_index:?} would undo the entries up to {applied_index:?}"
+        );
         // The new rows are visible before they are loaded.
         self.transactions.note(true, u64::MAX);
         self.changed_rows.note_snapshot();

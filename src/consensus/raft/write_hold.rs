@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -27,8 +26,8 @@ use crate::limits::{
     WRITE_HOLD_ROUND_TRIPS, WRITE_HOLDS_MAX,
 };
 use crate::rpc_channels::WRITE_HOLD;
-use tetrarch_model::{Action, CodecError, Command, GroupId, LeaseOp, NamespaceId, NodeId, codec};
-use tetrarch_peer::{Encoding, PeerError, Transport};
+use tetrarch_model::{Action, Command, GroupId, LeaseOp, NamespaceId, NodeId};
+use tetrarch_peer::{PeerError, Transport};
 use tetrarch_runtime::{Clock, Instant, boxed};
 
 /// The commands that a cut holds back.
@@ -74,7 +73,7 @@ impl HoldScope {
     }
 }
 
-/// A request to begin, renew or end the hold of one cut. Releases up to 0.3.0 write and read only the first field.
+/// A request to begin, renew or end the hold of one cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldRequest {
     /// Whether the commands are held from now on.
@@ -83,20 +82,6 @@ pub struct HoldRequest {
     pub cut: u64,
     /// The commands.
     pub scope: HoldScope,
-}
-
-impl HoldRequest {
-    pub(crate) const ENCODING: Encoding<Self> =
-        Encoding::new(|request| codec::encode(request, &[]), Self::decode);
-
-    fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        const WHAT: &str = "write hold";
-        let (is_held, rest) = codec::decode(WHAT, bytes)?;
-        if rest.is_empty() {
-            return Ok(Self { is_held, cut: 0, scope: HoldScope::All });
-        }
-        Ok(codec::decode(WHAT, bytes)?.0)
-    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -205,7 +190,7 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// When the node does not answer in time, or runs a release that cannot do this.
+    /// When the node does not answer in time.
     #[boxed]
     pub async fn hold_writes(&self, node: NodeId, request: HoldRequest) -> Result<(), PeerError> {
         if node == self.node() {

@@ -44,25 +44,17 @@ const WHAT: &str = "commit reports";
 /// A request for commit reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReportsRequest {
-    /// Whether the sender wants no leadership. Released nodes send it for their disk, and read nothing else.
-    pub(crate) refuses_leadership: bool,
+    /// The sender's report; `None` through a relay, which the receiver takes for the sender.
     pub(crate) fitness: Option<FitnessReport>,
-    /// Whether it comes through a relay, about which it says nothing.
-    pub(crate) is_relayed: bool,
 }
 
 impl ReportsRequest {
-    /// A released node ends its request after the version byte, or after the flag.
+    /// A flag that no node reads, the report, and whether the request is relayed.
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
-        |request| {
-            codec::encode(&(request.refuses_leadership, &request.fitness, request.is_relayed), &[])
-        },
+        |request| codec::encode(&(false, &request.fitness, request.fitness.is_none()), &[]),
         |bytes| {
-            let (refuses_leadership, fitness, is_relayed) = match bytes.len() {
-                0..=2 => (bytes.get(1) == Some(&1), None, false),
-                _ => codec::decode(WHAT, bytes)?.0,
-            };
-            Ok(Self { refuses_leadership, fitness, is_relayed })
+            let (_, fitness, _): (bool, _, bool) = codec::decode(WHAT, bytes)?.0;
+            Ok(Self { fitness })
         },
     );
 }
@@ -92,12 +84,11 @@ impl ReportsReply {
 
 /// Answers the request of another node.
 pub(crate) async fn answer(groups: &Groups, from: NodeId, request: ReportsRequest) -> ReportsReply {
-    let (asked, has_fitness) = (groups.env().clock.now(), request.fitness.is_some());
-    let is_in_trouble =
-        request.fitness.as_ref().map_or(request.refuses_leadership, |it| it.is_disk_in_trouble);
-    if !request.is_relayed {
-        groups.fitness().disks.record_request(asked, from, is_in_trouble);
-        groups.fitness().record_report(asked, from, request.fitness);
+    let asked = groups.env().clock.now();
+    let has_fitness = request.fitness.is_some();
+    if let Some(report) = request.fitness {
+        groups.fitness().disks.record_request(asked, from, report.is_disk_in_trouble);
+        groups.fitness().record_report(asked, from, report);
     }
     let reports = local_commit_reports(groups).await;
     let waited = ms(groups.env().clock.now().since(asked));
@@ -176,12 +167,12 @@ fn timeout(groups: &Groups, peer: NodeId) -> Duration {
 }
 
 async fn fetch_through_relay(groups: &Groups, peer: NodeId, requested_at: Instant) {
-    let Some(relay) = groups.detours().relay_to(peer) else { return };
+    if !groups.is_relayed(peer) {
+        return;
+    }
     let timeout = timeout(groups, peer);
     groups.detours().verify(peer, timeout).await;
-    // A released node takes this for the relay's own word.
-    let refuses_leadership = !groups.fitness().is_fit(requested_at, relay);
-    let request = ReportsRequest { refuses_leadership, fitness: None, is_relayed: true };
+    let request = ReportsRequest { fitness: None };
     if let Ok(reply) = COMMIT_REPORTS.call(groups.detours(), peer, &request, timeout).await {
         record(groups, &reply.reports, requested_at);
     }
@@ -189,9 +180,8 @@ async fn fetch_through_relay(groups: &Groups, peer: NodeId, requested_at: Instan
 
 async fn fetch_directly(groups: &Groups, peer: NodeId, requested_at: Instant) {
     let timeout = timeout(groups, peer);
-    let (fitness, own) = (groups.fitness(), groups.fitness_report());
-    let refuses_leadership = own.is_disk_in_trouble || own.is_unfit;
-    let request = ReportsRequest { refuses_leadership, fitness: Some(own), is_relayed: false };
+    let fitness = groups.fitness();
+    let request = ReportsRequest { fitness: Some(groups.fitness_report()) };
     fitness.meter.lock().call_began(requested_at, peer);
     let result = COMMIT_REPORTS.call(groups.transport().as_ref(), peer, &request, timeout).await;
     let now = groups.env().clock.now();
@@ -201,7 +191,7 @@ async fn fetch_directly(groups: &Groups, peer: NodeId, requested_at: Instant) {
         record(groups, &reply.reports, requested_at);
         if let Some((waited, report)) = reply.fitness {
             fitness.meter.lock().call_answered(now, peer, Duration::from_millis(waited.into()));
-            return fitness.record_report(now, peer, Some(report));
+            return fitness.record_report(now, peer, report);
         }
     }
     fitness.meter.lock().call_ended(now, peer, is_timeout);

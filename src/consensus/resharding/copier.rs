@@ -37,7 +37,7 @@ use import::{ChildImport, ImportReply};
 use portion::{PortionSize, first_excess_record, portion_rows};
 use tetrarch_model::reshard::{GroupUsage, MovedRow, ReshardReply};
 use tetrarch_model::{GroupId, OWNED_KEY, SlotRange, View};
-use tetrarch_placement::{Feature, Operation};
+use tetrarch_placement::Operation;
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::state::{Page, PageRows};
@@ -116,7 +116,7 @@ fn start(groups: &Arc<Groups>, order: CopyOrder) -> Option<CopierHandle> {
     let (seal, sealed) = watch::channel(None);
     let mut copier = Copier {
         id: groups.env().rng.next(),
-        began: catalog.allows(Feature::TtlIndex).then(|| groups.env().clock.now()),
+        began: groups.env().clock.now(),
         groups: Arc::clone(groups),
         operation: operation.id,
         parent,
@@ -160,9 +160,8 @@ struct Child {
 struct Copier {
     /// A random number, by which a child tells the imports of this copier from those after a restart.
     id: u64,
-    /// When the copy began. The children add its duration to the ages of the copied leases; `None` if the catalog
-    /// format is too old for that.
-    began: Option<Instant>,
+    /// When the copy began. The children add its duration to the ages of the copied leases.
+    began: Instant,
     groups: Arc<Groups>,
     operation: u64,
     parent: Arc<Group>,
@@ -313,21 +312,26 @@ impl Copier {
                 other => return Err(format!("group {child} has answered {other:?}")),
             };
         }
+        assert_eq!(
+            children.len(),
+            self.children.len(),
+            "a copy ends only when every child has its summary"
+        );
         Ok(CopyReport { usage, children })
     }
 
-    /// Returns the row that tells the children how long the copy has taken, if they can read it.
-    fn copy_time(&self) -> Option<MovedRow> {
+    /// Returns the row that tells the children how long the copy has taken.
+    fn copy_time(&self) -> MovedRow {
         let now = self.now();
-        let nanos = now.0.saturating_sub(self.began?.0);
-        Some(MovedRow::CopyTime(nanos / NANOS_PER_MS))
+        let nanos = now.0.saturating_sub(self.began.0);
+        MovedRow::CopyTime(nanos / NANOS_PER_MS)
     }
 
     /// Returns the usage of the sealed parent, and the last import of each child.
     async fn summarize(
         &self,
         seal: u64,
-        copy_time: Option<MovedRow>,
+        copy_time: MovedRow,
     ) -> Result<(GroupUsage, Vec<ChildImport>), String> {
         let ranges: Vec<SlotRange> = self.children.iter().map(|child| child.range).collect();
         let export = self.export(None, move |exporter| {
@@ -335,7 +339,7 @@ impl Copier {
             let mut imports = Vec::new();
             for range in ranges {
                 let summary = exporter.summary(range, seal)?;
-                let rows = Vec::from_iter(copy_time.clone());
+                let rows = vec![copy_time.clone()];
                 imports.push(ChildImport { rows, summary: Some(summary) });
             }
             Ok((usage, imports))

@@ -28,13 +28,13 @@ use super::limits::{
 };
 use super::messages::{self, ReshardProgress, ReshardStage, step};
 use super::{activation, retired};
-use crate::compat::replica_moves::propose;
+use crate::membership::catalog_proposal::propose;
 use crate::raft::groups::Groups;
 use tetrarch_model::reshard::{BASE_DISTANCE, Reshard};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::resharding::policy::{self, NextOperation, ReshardPlan};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, ClusterFacts, Feature, GroupCount, Lineage, Operation, ReshardCommand,
+    Catalog, CatalogCommand, ClusterFacts, GroupCount, Lineage, Operation, ReshardCommand,
 };
 use tetrarch_runtime::{Backoff, CollectBTree, Instant};
 
@@ -52,7 +52,6 @@ async fn drive(groups: &Arc<Groups>) {
     let mut driver: Option<Driver> = None;
     loop {
         let catalog = changes.borrow_and_update().clone();
-        let catalog = catalog.filter(|catalog| catalog.allows(Feature::Resharding));
         end_past_copiers(groups, catalog.as_deref());
         let mut has_operation = false;
         if let Some(catalog) = &catalog {

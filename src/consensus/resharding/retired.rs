@@ -23,7 +23,7 @@ use crate::raft::state_machine::StoredRows;
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{GroupId, NamespaceId, NodeId, View, rows};
 use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, SHORT_HISTORY_MS_MAX};
-use tetrarch_placement::{Catalog, ClusterFacts, Feature, Lineage};
+use tetrarch_placement::{Catalog, ClusterFacts, Lineage};
 use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::budget::DiskPressure;
 
@@ -116,9 +116,6 @@ pub(super) async fn purge_parents(groups: &Arc<Groups>) {
         tokio::time::sleep(DRIVER_REST).await;
         let catalog = groups.catalog().borrow().clone();
         let Some(catalog) = catalog else { continue };
-        if !catalog.allows(Feature::RetiredPurge) {
-            continue;
-        }
         for past in &catalog.resharding.lineage {
             for (parent, (entry, _)) in &past.parents {
                 let unneeded = unneeded(groups, &catalog, *parent, age(groups, past));

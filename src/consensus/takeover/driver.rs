@@ -14,7 +14,7 @@ use super::choice::{Choice, choose};
 use super::doubts::{Doubt, Doubts};
 use super::limits::{DOUBT_BEATS, TAKEOVER_TICK};
 use super::messages::{Activity, Request};
-use super::poll::{self, LocalReplica, PollResult, Poller};
+use super::poll::{self, LocalReplica, PollResult};
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspects;
@@ -27,7 +27,6 @@ pub async fn run(groups: Arc<Groups>) {
     let mut driver = Driver {
         groups: Arc::clone(&groups),
         doubts: Doubts::default(),
-        poller: Poller::default(),
         suspects: Suspects::new(),
         unfit: BTreeSet::new(),
         connections: BTreeMap::new(),
@@ -53,7 +52,6 @@ pub async fn run(groups: Arc<Groups>) {
 struct Driver {
     groups: Arc<Groups>,
     doubts: Doubts,
-    poller: Poller,
     suspects: Suspects,
     /// The nodes that are unfit for some groups, which are to be taken over.
     unfit: BTreeSet<NodeId>,
@@ -138,7 +136,7 @@ impl Driver {
             }
         }
         if !due.is_empty() {
-            let result = self.poller.poll(&self.groups, &replicas).await;
+            let result = poll::poll(&self.groups, &replicas).await;
             self.act(due, result);
         }
     }

@@ -41,7 +41,7 @@ pub(super) enum Eligibility {
     Campaign = 3,
     /// It is the preferred leader.
     Preferred = 4,
-    /// It may campaign, but its node is drained. Needs catalog format 5.
+    /// It may campaign, but its node is drained.
     Drained = 2,
 }
 

@@ -1,8 +1,7 @@
 //! Asks the voters of groups for the states of their replicas, and answers such requests.
 //!
 //! Promises: a poll sends one message per node, whatever the number of groups, and the answer comes from
-//! memory. A poll waits for no node that is suspected. A node that does not know the channel counts as
-//! one that has not answered, and is asked once per connection.
+//! memory. A poll waits for no node that is suspected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -18,14 +17,13 @@ use super::campaign::Campaign;
 use super::choice::{Answers, is_quorum};
 use super::limits::{POLL_LINGER_MAX, POLL_WAIT_MAX, TAKEOVER_ROUND_TRIPS};
 use super::messages::{Activity, Eligibility, ReplicaState, Request};
-use crate::membership::node_report::is_from_older_release;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::types::{StoredMembership, Vote};
 use crate::rpc_channels::TAKEOVER;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerError, Suspicion};
-use tetrarch_runtime::{CollectBTree, Instant};
+use tetrarch_runtime::CollectBTree;
 
 /// Answers the request of another node.
 pub(crate) fn answer(groups: &Groups, request: Request) -> Vec<Option<ReplicaState>> {
@@ -144,72 +142,47 @@ pub(super) struct PollResult {
     pub(super) round_trips: Duration,
 }
 
-/// Makes the polls of a node.
-#[derive(Debug, Default)]
-pub(super) struct Poller {
-    /// The nodes that do not know the channel, each with the start of the connection.
-    older: BTreeMap<NodeId, Option<Instant>>,
-}
-
-impl Poller {
-    /// Polls the other voters and the leaders of these replicas.
-    pub(super) async fn poll(&mut self, groups: &Groups, replicas: &[LocalReplica]) -> PollResult {
-        let transport = groups.transport();
-        self.older.retain(|node, since| transport.connected_since(*node) == *since);
-        let mut requests: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
-        for replica in replicas {
-            let voters = replica.voters().iter().flatten().copied().map(NodeId);
-            for node in voters.chain([replica.voted_for()]).collect_btree::<BTreeSet<_>>() {
-                requests.entry(node).or_default().push(replica.group.id());
-            }
-        }
-        requests.retain(|node, _| !self.older.contains_key(node) && may_answer(groups, *node));
-        let time = |node| transport.round_trip(node).unwrap_or_default() * TAKEOVER_ROUND_TRIPS;
-        let fit = requests.keys().filter(|node| !groups.fitness().assessment().is_unfit(**node));
-        let round_trips = fit.map(|node| time(*node)).max().unwrap_or_default();
-        let ask = |(node, ids): (NodeId, Vec<GroupId>)| async move {
-            let reply = call(groups, node, &Request::Poll(ids.clone()), time(node)).await;
-            (node, ids, reply)
-        };
-        let mut calls: FuturesUnordered<_> = requests.into_iter().map(ask).collect();
-        let mut answers: BTreeMap<GroupId, Answers> = BTreeMap::new();
-        let mut linger = pin!(tokio::time::sleep(POLL_LINGER_MAX + round_trips));
-        loop {
-            let has_quorum = |replica: &LocalReplica| {
-                let others = answers.get(&replica.group.id());
-                is_quorum(replica.voters(), |node| {
-                    node == groups.node() || others.is_some_and(|all| all.contains_key(&node))
-                })
-            };
-            let has_quorums = replicas.iter().all(has_quorum);
-            let next = tokio::select! {
-                biased;
-                next = calls.next() => next,
-                () = &mut linger, if has_quorums => None,
-            };
-            let Some((node, ids, reply)) = next else { return PollResult { answers, round_trips } };
-            for (id, state) in ids.into_iter().zip(self.states(groups, node, reply)) {
-                answers.entry(id).or_default().insert(node, state);
-            }
+/// Polls the other voters and the leaders of these replicas.
+pub(super) async fn poll(groups: &Groups, replicas: &[LocalReplica]) -> PollResult {
+    let transport = groups.transport();
+    let mut requests: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+    for replica in replicas {
+        let voters = replica.voters().iter().flatten().copied().map(NodeId);
+        for node in voters.chain([replica.voted_for()]).collect_btree::<BTreeSet<_>>() {
+            requests.entry(node).or_default().push(replica.group.id());
         }
     }
-
-    /// Returns the states in a reply; none if the call has failed.
-    fn states(
-        &mut self,
-        groups: &Groups,
-        node: NodeId,
-        reply: Result<Vec<Option<ReplicaState>>, PeerError>,
-    ) -> Vec<Option<ReplicaState>> {
-        match reply {
-            Ok(states) => states,
-            Err(error) => {
-                tracing::debug!(%node, %error, "a node has not answered a poll");
-                if is_from_older_release(&error) {
-                    self.older.insert(node, groups.transport().connected_since(node));
-                }
-                Vec::new()
-            }
+    requests.retain(|node, _| may_answer(groups, *node));
+    let time = |node| transport.round_trip(node).unwrap_or_default() * TAKEOVER_ROUND_TRIPS;
+    let fit = requests.keys().filter(|node| !groups.fitness().assessment().is_unfit(**node));
+    let round_trips = fit.map(|node| time(*node)).max().unwrap_or_default();
+    let ask = |(node, ids): (NodeId, Vec<GroupId>)| async move {
+        let reply = call(groups, node, &Request::Poll(ids.clone()), time(node)).await;
+        (node, ids, reply)
+    };
+    let mut calls: FuturesUnordered<_> = requests.into_iter().map(ask).collect();
+    let mut answers: BTreeMap<GroupId, Answers> = BTreeMap::new();
+    let mut linger = pin!(tokio::time::sleep(POLL_LINGER_MAX + round_trips));
+    loop {
+        let has_quorum = |replica: &LocalReplica| {
+            let others = answers.get(&replica.group.id());
+            is_quorum(replica.voters(), |node| {
+                node == groups.node() || others.is_some_and(|all| all.contains_key(&node))
+            })
+        };
+        let has_quorums = replicas.iter().all(has_quorum);
+        let next = tokio::select! {
+            biased;
+            next = calls.next() => next,
+            () = &mut linger, if has_quorums => None,
+        };
+        let Some((node, ids, reply)) = next else { return PollResult { answers, round_trips } };
+        let states = reply.unwrap_or_else(|error| {
+            tracing::debug!(%node, %error, "a node has not answered a poll");
+            Vec::new()
+        });
+        for (id, state) in ids.into_iter().zip(states) {
+            answers.entry(id).or_default().insert(node, state);
         }
     }
 }

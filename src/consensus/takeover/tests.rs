@@ -12,7 +12,6 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::status::Role;
 use crate::raft::types::{TransferRequest, Vote};
-use crate::rpc_channels::TAKEOVER;
 use crate::testing::{Cluster, WAIT_MAX, poll_until};
 use crate::{ProposeError, Proposed};
 use tetrarch_model::{Command, NodeId};
@@ -25,20 +24,16 @@ const SOON: Duration = Duration::from_millis(100);
 
 impl Cluster {
     async fn of(nodes: u64) -> Self {
-        Self::with(nodes, 1, None).await
+        Self::with(nodes, 1).await
     }
 
-    /// Returns nodes whose groups are all led by node 1. The node `older` runs release 0.2.0.
-    async fn with(count: u64, groups: u64, older: Option<u64>) -> Self {
+    /// Returns nodes whose groups are all led by node 1.
+    async fn with(count: u64, groups: u64) -> Self {
         let mut cluster = Self::new(HEARTBEAT);
         cluster.network.set_delay(Duration::from_millis(1), Duration::from_millis(1));
         for id in 1..=count {
-            if older == Some(id) {
-                cluster.start(id, const { &[TAKEOVER.number()] }).await;
-            } else {
-                let node = cluster.start(id, &[]).await;
-                node.env().tasks.spawn("takeover", run(Arc::clone(&node)));
-            }
+            let node = cluster.start(id).await;
+            node.env().tasks.spawn("takeover", run(Arc::clone(&node)));
         }
         for id in (1..=groups).map(GroupId) {
             for node in cluster.nodes.values() {
@@ -207,23 +202,8 @@ async fn replica_with_a_closed_gate_only_votes() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn older_voter_is_polled_once_and_the_timers_elect() {
-    let cluster = Cluster::with(3, 1, Some(3)).await;
-    cluster.kill(1);
-    cluster.time_until_replaced().await;
-    assert_eq!((cluster.takeovers(), cluster.rejected_calls()), (0, 1));
-}
-
-#[tokio::test(start_paused = true)]
-async fn quorum_of_newer_voters_takes_over_beside_an_older_one() {
-    let cluster = Cluster::with(5, 1, Some(3)).await;
-    cluster.kill(1);
-    assert!(cluster.time_until_replaced().await < SOON);
-}
-
 async fn all_groups_are_replaced(groups: u64, within: Duration) {
-    let cluster = Cluster::with(3, groups, None).await;
+    let cluster = Cluster::with(3, groups).await;
     cluster.kill(1);
     let successors = || (1..=groups).filter_map(|id| cluster.successor(GroupId(id)));
     let time = time_until(|| successors().count() as u64 == groups).await;

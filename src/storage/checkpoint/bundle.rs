@@ -5,7 +5,7 @@
 //! incremental  magic "TTRBNDL\n" | manifest length u32 | one copy of the manifest | its files, in its order
 //! ```
 //!
-//! Only a finalized cluster has incremental checkpoints, so every receiver knows them. Promises: memory is
+//! Promises: memory is
 //! bounded by one chunk, and the files stay until they are sent.
 
 use std::sync::Arc;

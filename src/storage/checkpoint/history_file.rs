@@ -54,7 +54,7 @@ const TIMES_VERSION: u8 = 1;
 pub(crate) struct HistoryHeader {
     pub(crate) written_ms: u64,
     pub(crate) partitions: Summary,
-    /// `None` until the upgrade is finalized.
+    /// `None` in the files of releases up to 0.3.0.
     pub(crate) times: Option<Times>,
 }
 

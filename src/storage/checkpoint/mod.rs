@@ -3,7 +3,7 @@
 //! Why it exists: checkpoints and the log are the only durable copy of a node's data. The log is
 //! purged only up to a durable checkpoint, which is also the snapshot that is sent to a follower.
 //!
-//! A *whole* checkpoint is one file, which releases 0.1.0 and 0.2.0 read too. An *incremental* one is a
+//! A *whole* checkpoint is one file; the system group has such checkpoints. An *incremental* one is a
 //! manifest that names a base, increments with newer changes, and history files. It shares most of them
 //! with the checkpoint before it.
 //!
@@ -121,6 +121,14 @@ impl Parts {
         let (group, applied) = (file.table.group(), file.table.applied().clone());
         let floors = HistoryFloors { is_in_base: true, ..HistoryFloors::default() };
         Self { group, applied, rows: vec![file], history: Vec::new(), floors, is_whole: true }
+    }
+
+    /// Returns whether both have the same applied state, and the same files with rows and deletion vectors.
+    pub(crate) fn has_rows_of(&self, other: &Self) -> bool {
+        let mut pairs = self.rows.iter().zip(&other.rows);
+        self.applied == other.applied
+            && self.rows.len() == other.rows.len()
+            && pairs.all(|(own, other)| own.is(other) && own.has_vector_of(other))
     }
 
     fn files(&self) -> impl Iterator<Item = &StoredFile> {

@@ -140,12 +140,29 @@ fn planted_bug_omits(key: &[u8]) -> bool {
     planted::active(Bug::OnceNotInSnapshots) && matches!(key.first(), Some(0x13 | 0x1c))
 }
 
+/// Checks that the keys of a new file ascend, and end below its history. No lookup would find another row.
+#[derive(Debug, Default)]
+struct KeyOrder {
+    last: Option<Bytes>,
+}
+
+impl KeyOrder {
+    fn check(&mut self, key: Bytes) {
+        assert!(key.first() < Some(&HISTORY), "a row has a key in the range of the history");
+        // Keys are user data, and stay out of the message.
+        assert!(self.last.as_ref() < Some(&key), "the keys of a checkpoint file do not ascend");
+        self.last = Some(key);
+    }
+}
+
 /// Writes the rows that exist.
 pub(crate) fn write_base(writer: &mut Writer, next: &mut NextRow<'_>) -> Result<(), StorageError> {
+    let mut order = KeyOrder::default();
     while let Some((key, value)) = next()? {
         if let Some(value) = value.filter(|_| !planted_bug_omits(&key)) {
             writer.push(&key, &value)?;
         }
+        order.check(key);
     }
     Ok(())
 }
@@ -176,6 +193,7 @@ pub(super) fn write_increment(
     next: &mut NextRow<'_>,
 ) -> Result<(), StorageError> {
     let mut filter = FilterBuilder::for_keys(rows);
+    let mut order = KeyOrder::default();
     while let Some((key, value)) = next()? {
         if (planted::active(Bug::IncrementLosesDeletions) && value.is_none())
             || planted_bug_omits(&key)
@@ -184,6 +202,23 @@ pub(super) fn write_increment(
         }
         filter.add(&key);
         writer.push_parts(&key, &tagged(value.as_ref()))?;
+        order.check(key);
     }
     writer.push_history(&[HISTORY], &[filter.bytes()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkpoint::Applied;
+    use crate::disk::SimDisk;
+
+    #[test]
+    #[should_panic = "do not ascend"]
+    fn rows_out_of_order_make_no_file() {
+        let applied = Applied { index: 1, metadata: Bytes::new() };
+        let mut writer = Writer::create(&SimDisk::new(), "file".into(), 1, applied).unwrap();
+        let mut rows = ["b", "a"].map(|key| (Bytes::from(key), Some(Bytes::new()))).into_iter();
+        write_base(&mut writer, &mut || Ok(rows.next())).unwrap();
+    }
 }

@@ -253,6 +253,14 @@ impl CheckpointStore {
         assert!(self.is_incremental(group), "group {group} may have no manifest");
         let (dir, checkpoint) =
             (directory(group), Checkpoint::new(Parts { is_whole: false, ..parts }));
+        for path in checkpoint.parts().files().map(StoredFile::path) {
+            // A manifest has only the names of its files.
+            assert!(
+                path.parent() == Some(dir.as_path()),
+                "group {group}: its manifest would name {}",
+                path.display()
+            );
+        }
         let temporary = files.new_file(group, TEMPORARY_FILE)?;
         let path = &dir.join(MANIFEST);
         let failed = |action| move |error| StorageError::write(action, path, error);
@@ -299,6 +307,10 @@ impl CheckpointStore {
     pub(crate) fn publish(&self, file: CheckpointFile) -> Result<Checkpoint, StorageError> {
         let CheckpointFile { path, group, applied: Applied { index, .. } } = file;
         let (files, dir) = (&*self.files, directory(group));
+        assert!(
+            self.is_copying || self.current(group).is_none_or(|current| current.parts().is_whole),
+            "group {group}: the next start would prefer its manifest to the whole checkpoint at {index}"
+        );
         // A second checkpoint at the same index gets another name, because a reader may have the first
         // one open.
         let names = list(&*files.disk, &dir)?;
@@ -322,7 +334,7 @@ impl CheckpointStore {
         let (group, applied, file) =
             (received.group(), received.applied().clone(), received.base());
         if !received.parts().is_whole {
-            // The sender knows that the upgrade is finalized.
+            // The sender may have turned on the current formats a moment before this node.
             self.allow_increments();
             let (parts, mut renamed) = (received.parts(), Vec::new());
             for (number, file) in parts.files().enumerate() {
@@ -391,6 +403,9 @@ impl CheckpointStore {
         let old = self.current.lock().insert(checkpoint.group(), checkpoint.clone());
         // Outside of the lock, because dropping the last handle removes a file.
         self.remove_files(checkpoint.group(), old, Some(checkpoint));
+        for file in checkpoint.parts().files() {
+            assert!(file.is_kept(), "{} is current, but would be removed", file.path().display());
+        }
     }
 
     /// Removes the leftovers of a group, and the files of an old checkpoint that a new one does not have.

@@ -65,6 +65,10 @@ impl StoredFile {
         &self.0.path
     }
 
+    pub(super) fn is_kept(&self) -> bool {
+        self.0.is_kept.load(Ordering::Acquire)
+    }
+
     pub(super) fn set_kept(&self, is_kept: bool) {
         self.0.is_kept.store(is_kept, Ordering::Release);
     }
@@ -72,7 +76,7 @@ impl StoredFile {
     /// Records that a read has found damage. The node stops, and its next start must find the damage
     /// before it serves, however large the files are.
     pub(super) fn suspect(&self) {
-        if !self.0.is_kept.load(Ordering::Acquire) {
+        if !self.is_kept() {
             return;
         }
         let path = self.path().with_file_name(SUSPECT);

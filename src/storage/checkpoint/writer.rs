@@ -113,6 +113,7 @@ impl Writer {
 
     /// Adds a row whose value is the concatenation of some parts.
     pub(crate) fn push_parts(&mut self, key: &[u8], value: &[&[u8]]) -> Result<(), StorageError> {
+        assert!(!self.in_history, "a row is written after the history of {}", self.path.display());
         let start = self.put(key, value)?;
         self.totals.add(key, self.pending.split_at(start).1);
         Ok(())

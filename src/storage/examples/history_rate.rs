@@ -70,8 +70,7 @@ fn key(period: u64, file: u64, number: u64) -> Bytes {
 /// Writes the histories, and builds their index.
 fn prepare(root: &Path) -> Result<(), Failure> {
     let (state, _) = open(root)?;
-    state.allow_increments();
-    state.allow_history_times();
+    state.allow_current_formats();
     for (group, file) in FILES.into_iter().flat_map(|files| (0..files).map(move |it| (files, it))) {
         let keys = KEYS.map(|(period, count)| (0..count).map(move |it| key(period, file, it)));
         let keys = keys.into_iter().flatten().chain([Bytes::from("unknown partition")]);

@@ -9,7 +9,7 @@ pub const LOG_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 /// An entry takes at most this part of a segment, since its batch may also have a rewritten one.
 pub const LOG_ENTRY_PART: u64 = 3;
 
-/// The same in releases 0.1.0 and 0.2.0.
+/// The same for the entries of eventual namespaces.
 pub const LOG_RELEASED_ENTRY_PART: u64 = 8;
 
 /// Most bytes of one batch, unless a single entry is larger: bounds the latency that one batch

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use super::segment::Segment;
@@ -49,6 +50,13 @@ impl Log {
 }
 
 impl DurableEntries {
+    /// Lets the next batches record the end of the log, and be provisional.
+    pub(crate) fn allow_marks(&self) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.writes_marks.store(true, Ordering::Release);
+        }
+    }
+
     /// Returns the segment, the offset and the length of an entry, if it is durable and not purged.
     pub(crate) fn locate(&self, group: GroupId, index: u64) -> Option<(Arc<Segment>, u32, u32)> {
         let shared = self.0.upgrade()?;

@@ -77,13 +77,13 @@ pub(super) struct EndMarkFile {
     path: PathBuf,
     /// `None` while the disk has no space for it.
     file: Option<Arc<dyn DiskFile>>,
-    /// The segment of the last mark of this process.
-    seq: Option<u64>,
+    /// The last mark of this process.
+    last: Option<EndMark>,
 }
 
 impl EndMarkFile {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
-        Self { disk, path: end_mark_path(dir), file: None, seq: None }
+        Self { disk, path: end_mark_path(dir), file: None, last: None }
     }
 
     /// Opens the file, or creates it durably. Even an empty one shows that there was a log.
@@ -103,7 +103,12 @@ impl EndMarkFile {
 
     /// Replaces the mark by a later one. Only the first of each segment is synced.
     pub(super) fn advance(&mut self, mark: EndMark) -> Result<(), StorageError> {
-        let is_first = self.seq.replace(mark.seq) != Some(mark.seq);
+        let last = self.last.replace(mark);
+        assert!(
+            last.is_none_or(|last| last.seq <= mark.seq && last.lsn < mark.lsn),
+            "the end of the log goes back from {last:?} to {mark:?}"
+        );
+        let is_first = last.is_none_or(|last| last.seq != mark.seq);
         if is_first && self.file.is_none() {
             self.open()?;
         }
@@ -132,5 +137,19 @@ impl EndMarkFile {
 
     fn sync_failed(&self, error: std::io::Error) -> StorageError {
         StorageError::io("sync the end of the log in", &self.path, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+
+    #[test]
+    #[should_panic = "the end of the log goes back"]
+    fn mark_never_goes_back() {
+        let mut file = EndMarkFile::new(Arc::new(SimDisk::new()), Path::new("log"));
+        file.advance(EndMark { seq: 1, len: 512, lsn: 7 }).unwrap();
+        file.advance(EndMark { seq: 1, len: 512, lsn: 6 }).unwrap();
     }
 }

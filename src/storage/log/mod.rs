@@ -201,7 +201,7 @@ impl Log {
         entry_bytes_max(self.configured_bytes, LOG_ENTRY_PART)
     }
 
-    /// Returns the size of the largest entry that releases 0.1.0 and 0.2.0 append with these options.
+    /// Returns the size of the largest entry of an eventual namespace, which all nodes must agree on.
     pub fn released_entry_bytes_max(&self) -> usize {
         entry_bytes_max(self.configured_bytes, LOG_RELEASED_ENTRY_PART)
     }

@@ -12,11 +12,6 @@ use std::sync::atomic::Ordering;
 use super::Log;
 
 impl Log {
-    /// Lets the next batches record the end of the log, and be provisional. Release 0.3.0 knows neither.
-    pub fn allow_marks(&self) {
-        self.shared.writes_marks.store(true, Ordering::Release);
-    }
-
     /// Sets whether the batches are provisional that are written from now on. What is queued after a call with
     /// `false` is never in a provisional batch.
     pub fn set_provisional(&self, is_provisional: bool) {

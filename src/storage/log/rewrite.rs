@@ -36,6 +36,11 @@ pub(super) fn next(
             RewriteItem::Small(record) => record,
             RewriteItem::Entries(group, run) => {
                 let entries = read::read_run(&run.segment, run.first, &run.locations)?;
+                assert_eq!(
+                    entries.len(),
+                    run.locations.len(),
+                    "group {group}: a rewrite copies every live entry"
+                );
                 let entries = entries.into_iter().map(|entry| entry.bytes).collect();
                 Record::Entries { group, first: run.first, entries }
             }

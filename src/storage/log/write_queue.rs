@@ -437,6 +437,11 @@ impl WriteQueue {
                 self.cache_size.remove(&bytes);
             }
         }
+        assert!(
+            evictable == 0 || group.first_cached() <= group.flushed,
+            "group {id}: entry {} has left the memory before it is durable",
+            group.flushed
+        );
         evictable > 0
     }
 }

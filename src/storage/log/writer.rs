@@ -207,7 +207,8 @@ impl Writer {
         self.lsn += 1;
         self.batch_bytes = (15 * self.batch_bytes + need) / 16;
         if !is_provisional {
-            self.shared.flushed.store(self.lsn, Ordering::Release);
+            let reported = self.shared.flushed.swap(self.lsn, Ordering::Release);
+            assert!(reported < self.lsn, "batch {} is reported after batch {reported}", self.lsn);
         }
         self.shared.batches.fetch_add(1, Ordering::Relaxed);
         #[allow(clippy::cast_precision_loss, reason = "metrics need no exact values")]
@@ -235,6 +236,14 @@ impl Writer {
         floor: u64,
         is_provisional: bool,
     ) -> Result<(), StorageError> {
+        assert!(self.poisoned.is_none(), "a batch is written after {:?}", self.poisoned);
+        // A torn write would otherwise damage the end of the last batch.
+        assert!(
+            self.offset.is_multiple_of(SECTOR),
+            "a batch begins within a sector, at {}",
+            self.offset
+        );
+        assert!(floor >= self.floor, "segment {floor} is needed below the floor {}", self.floor);
         let body = self.buffer.get(BATCH_HEADER..BATCH_HEADER + body_len).unwrap_or_default();
         let header = BatchHeader {
             version: VERSION,
@@ -287,6 +296,7 @@ impl Writer {
                     let offset = offset.expect("a segment is smaller than 4 GiB");
                     (offset, format::len32(entry.len()))
                 }));
+                assert_eq!(locations.len(), entries.len(), "each written entry has a location");
             }
             log_index
                 .apply_record(record, self.segment.seq, &locations)
@@ -317,6 +327,11 @@ impl Writer {
 
     fn recycle(&mut self) -> Result<(), StorageError> {
         while let Some(segment) = self.take_empty() {
+            assert!(
+                segment.seq < self.segment.seq,
+                "segment {} is recycled while it is written",
+                segment.seq
+            );
             let max = self.shared.options.recycle_max;
             self.pool.recycle(&segment.path, segment.len, max)?;
             self.out_of_space = None;
@@ -436,6 +451,9 @@ fn roll(
     pool: &mut SegmentPool,
     &Numbers { seq, lsn, reported_lsn, floor }: &Numbers,
 ) -> Result<Position, StorageError> {
+    // The rename would replace a segment with that number.
+    let newest = shared.log_index.lock().segments.keys().next_back().copied();
+    assert!(newest < Some(seq), "segment {seq} is started after segment {newest:?}");
     let segment = pool.take(seq)?;
     let salt = rng.next();
     let floor = floor.max(1);

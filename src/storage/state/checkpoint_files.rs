@@ -100,9 +100,7 @@ impl Inner {
         match self.plan_checkpoint(group).form {
             CheckpointForm::Whole => self.write_whole(group.id, view),
             CheckpointForm::Increment => self.write_increment(group, view),
-            CheckpointForm::CheckedIncrement | CheckpointForm::VectorIncrement => {
-                self.write_small_increment(group, view)
-            }
+            CheckpointForm::VectorIncrement => self.write_vector_increment(group, view),
             CheckpointForm::Base => self.write_new_base(group, view),
         }
     }
@@ -145,15 +143,23 @@ impl Inner {
         self.commit_rows(group, view, rows)
     }
 
-    /// Adds the deletions to the vectors of the last checkpoint's files, and a file with the other changes.
-    pub(super) fn write_vector_increment(
+    /// Adds the deletions to the vectors of the last checkpoint's files, and a file with the other changes, if that fits.
+    fn write_vector_increment(
         &self,
         group: &Group,
         view: &FrozenView,
     ) -> Result<Checkpoint, StorageError> {
-        // A merge is discarded if the vectors of its inputs change, and the one that writes a base frees the disk.
+        assert!(
+            self.has_current_formats(),
+            "group {}: deletion vectors are not allowed yet",
+            group.id
+        );
+        self.check_space(self.plan_vector_increment(group).bytes)?;
+        // A merge is discarded if the vectors of its inputs change, and the one that writes a base frees the disk. The
+        // checkpoint cannot wait for it, since that merge needs `moving`.
         if group.compaction.lock().is_writing_base {
-            return Err(self.waiting_for_base());
+            let needed = self.reserved_base();
+            return Err(StorageError::NoSpace { needed, free: self.free_bytes() });
         }
         if view.base.is_none() {
             return self.write_increment(group, view);
@@ -177,33 +183,10 @@ impl Inner {
         self.commit_rows(group, view, rows)
     }
 
-    /// Writes the increment that takes the least space, if that fits.
-    fn write_small_increment(
-        &self,
-        group: &Group,
-        view: &FrozenView,
-    ) -> Result<Checkpoint, StorageError> {
-        let plan = self.plan_small_increment(group);
-        self.check_space(plan.bytes)?;
-        if plan.form == CheckpointForm::VectorIncrement {
-            self.write_vector_increment(group, view)
-        } else {
-            self.write_increment(group, view)
-        }
-    }
-
-    /// Returns the error of a checkpoint that must follow a base. It cannot wait, since that base needs `moving`.
-    fn waiting_for_base(&self) -> StorageError {
-        StorageError::NoSpace { needed: self.reserved_base(), free: self.free_bytes() }
-    }
-
     /// Writes all rows into one file. Writes an increment instead if they turn out not to fit, or the state is closed.
     fn write_new_base(&self, group: &Group, view: &FrozenView) -> Result<Checkpoint, StorageError> {
         let Some(_turn) = self.space.base_turn.try_lock() else {
-            if self.allows_deletion_vectors() {
-                return self.write_small_increment(group, view);
-            }
-            return Err(self.waiting_for_base());
+            return self.write_vector_increment(group, view);
         };
         let mut rows = view.all_rows(self, group.id)?;
         let stored: u64 = view.stored_files().iter().map(|file| file.table.totals().rows).sum();
@@ -216,9 +199,9 @@ impl Inner {
         match self.write_merged(output, &mut || rows.visit()) {
             Ok((file, _counted)) => self.commit_rows(group, view, vec![file]),
             Err(StorageError::NoSpace { .. } | StorageError::NoGroup) => {
-                self.write_small_increment(group, view)
+                self.write_vector_increment(group, view)
             }
-            Err(error) if error.is_refused_write() => self.write_small_increment(group, view),
+            Err(error) if error.is_refused_write() => self.write_vector_increment(group, view),
             Err(error) => Err(error),
         }
     }

@@ -8,8 +8,8 @@
 //! remaining rows fit into the reserve, it sets bits in the *deletion vectors* of the older files instead: bitmaps of
 //! their deleted rows.
 //!
-//! Promises: once deletion vectors are allowed, tombstones of stored rows use the reserve only if both hold: they are
-//! few, and their group's base is being written.
+//! Promises: tombstones of stored rows use the reserve only if both hold: they are few, and their group's base is being
+//! written.
 
 use super::Inner;
 use super::group::Group;
@@ -25,8 +25,6 @@ pub(super) enum CheckpointForm {
     Whole,
     /// A further file with the changed rows.
     Increment,
-    /// An increment with many tombstones on a full disk. It must leave space for the log.
-    CheckedIncrement,
     /// An increment whose deletions are in the deletion vectors of the older files.
     VectorIncrement,
     /// A file with all rows, in place of the base and the increments.
@@ -45,9 +43,7 @@ impl CheckpointPlan {
     /// Returns the space that a compaction to a base of this size needs, with the checkpoint before it.
     pub(super) const fn bytes_with_base(self, base_bytes: u64) -> u64 {
         match self.form {
-            CheckpointForm::Increment
-            | CheckpointForm::CheckedIncrement
-            | CheckpointForm::VectorIncrement => self.bytes + base_bytes,
+            CheckpointForm::Increment | CheckpointForm::VectorIncrement => self.bytes + base_bytes,
             CheckpointForm::Whole | CheckpointForm::Base => self.bytes,
         }
     }
@@ -71,16 +67,15 @@ impl Inner {
         let increment =
             CheckpointPlan { form: CheckpointForm::Increment, bytes: file_bytes(changed) };
         let Some(stored) = stored else { return increment };
-        if !may_delete || self.pressure() < DiskPressure::Full {
+        if !may_delete || self.pressure() < DiskPressure::Full || !self.has_current_formats() {
             return increment;
         }
         let files = stored.rows_files_bytes();
         let negligible = self.negligible_bytes().min(files / TOMBSTONES_NEGLIGIBLE_PART);
         if tombstones <= negligible {
             // Many small checkpoints would use up the reserve too. But none waits for a base because of few tombstones.
-            let takes_vectors =
-                self.allows_deletion_vectors() && !group.compaction.lock().is_writing_base;
-            return if takes_vectors { self.plan_small_increment(group) } else { increment };
+            let is_writing_base = group.compaction.lock().is_writing_base;
+            return if is_writing_base { increment } else { self.plan_vector_increment(group) };
         }
         // The periodic estimate lags behind a deletion. It also reports a file that cannot be read.
         let garbage = self.garbage_bytes(group, &stored).unwrap_or(0).min(files);
@@ -91,17 +86,13 @@ impl Inner {
         if takes_reserve && self.check_space(bytes).is_ok() {
             return CheckpointPlan { form: CheckpointForm::Base, bytes };
         }
-        self.plan_small_increment(group)
+        self.plan_vector_increment(group)
     }
 
     /// Plans the increment that takes the least space on a full disk.
-    pub(super) fn plan_small_increment(&self, group: &Group) -> CheckpointPlan {
+    pub(super) fn plan_vector_increment(&self, group: &Group) -> CheckpointPlan {
         let layers = group.layers.read();
         let changed = layers.increment_bytes();
-        if !self.allows_deletion_vectors() {
-            let bytes = file_bytes(changed);
-            return CheckpointPlan { form: CheckpointForm::CheckedIncrement, bytes };
-        }
         let rows = file_bytes(changed.saturating_sub(layers.tombstone_bytes()));
         // The new manifest is written beside the old one.
         let manifest = layers.base.as_ref().map_or(0, Checkpoint::deletion_vector_bytes);

@@ -350,6 +350,8 @@ impl Inner {
         let mut files = old.parts().rows.clone();
         // An install replaces all files, and no other merge takes these.
         let Some(at) = files.iter().position(|file| file.is(first)) else { return Ok(()) };
+        // A base has no tombstones, so the deleted rows of an older file would reappear.
+        assert!(!is_base || at == 0, "group {}: a base would follow {at} older files", group.id);
         let replaced: Vec<_> = files.splice(at..at + inputs.len(), [output]).collect();
         assert!(
             replaced.iter().zip(inputs).all(|(one, other)| one.is(other)),

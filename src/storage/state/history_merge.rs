@@ -124,6 +124,12 @@ impl Inner {
         if !replaced.iter().map(Arc::as_ptr).eq(inputs.iter().map(Arc::as_ptr)) {
             return Ok(false);
         }
+        assert!(
+            parts.history.is_sorted_by_key(|file| file.index),
+            "group {}: the merge up to index {} has put the history files out of order",
+            group.id,
+            last.index
+        );
         let checkpoint = self.checkpoints.commit(parts)?;
         group.layers.write().base = Some(checkpoint);
         Ok(true)

@@ -27,6 +27,7 @@ mod compaction;
 mod digest;
 mod empty_ranges;
 mod flush;
+mod formats;
 mod garbage;
 mod group;
 mod history;
@@ -116,10 +117,10 @@ struct Inner {
     history_bytes: AtomicUsize,
     stored_chunks: StoredChunks,
     history_index: HistoryIndex,
-    /// See [`State::allow_history_times`].
+    /// See [`State::allow_current_formats`].
+    has_current_formats: AtomicBool,
+    /// Whether that switch is on, or a manifest has the times of histories.
     has_times: AtomicBool,
-    /// Whether a file with only marks of times and TTLs counts as one without control records.
-    skips_ttl_records: AtomicBool,
     /// Whether the disk had no space for a flush in the last second.
     lacks_space: AtomicBool,
     /// Held while history is given up, so that two threads do not both make the missing space.

@@ -105,7 +105,7 @@ impl State {
         let history_bytes = groups.values().map(|layers| layers.history.bytes()).sum();
         let group = |(id, layers)| (id, Arc::new(Group::new(id, layers)));
         let inner = Arc::new(Inner {
-            skips_ttl_records: false.into(),
+            has_current_formats: false.into(),
             has_times: (checkpoints.has_increments() && groups.values().any(has_times)).into(),
             history_index: HistoryIndex::new(real_root.as_deref()),
             disk,
@@ -159,6 +159,12 @@ impl State {
             let base = inner.checkpoints.current(group.id).map(|base| base.applied().index);
             let mut layers = group.layers.write();
             let Some(Applied { index, metadata }) = layers.applied.clone() else { continue };
+            // The next start applies no entry up to this index again.
+            assert!(
+                layers.active.len() == 0 && layers.frozen.is_empty(),
+                "group {}: a clean stop at index {index} leaves rows in memory",
+                group.id
+            );
             let history = FrozenHistory::of(&mut layers.history, inner.has_times());
             histories.push((group.id, history, (base.unwrap_or(0), index)));
             let RowTotals { rows, digest, bytes } = layers.delta;

@@ -387,6 +387,11 @@ impl Inner {
     /// Makes these parts the checkpoint of a group, without a manifest if the disk has no space for one.
     /// The caller holds `moving`.
     fn replace_checkpoint(&self, group: &Group, parts: Parts) -> Result<(), StorageError> {
+        let keeps_rows = self
+            .checkpoints
+            .current(group.id)
+            .is_some_and(|current| current.parts().has_rows_of(&parts));
+        assert!(keeps_rows, "group {}: the removal of history would change its rows", group.id);
         let checkpoint = match self.checkpoints.commit(parts.clone()) {
             Err(error) if error.is_refused_write() => {
                 self.checkpoints.replace_without_manifest(parts)

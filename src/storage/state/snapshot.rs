@@ -21,17 +21,6 @@ use crate::{GroupId, StorageError};
 use tetrarch_runtime::planted::{self, Bug};
 
 impl State {
-    /// Lets new checkpoints be incremental, which releases 0.1.0 and 0.2.0 cannot read. A directory
-    /// that has one allows more of them.
-    pub fn allow_increments(&self) {
-        self.0.inner.checkpoints.allow_increments();
-    }
-
-    /// Returns whether new checkpoints are incremental, and so cost no more than the changes.
-    pub fn has_increments(&self) -> bool {
-        self.0.inner.checkpoints.has_increments()
-    }
-
     /// Writes a checkpoint as [`State::checkpoint`] does, if the disk has space for it.
     ///
     /// # Errors
@@ -117,10 +106,15 @@ impl State {
         let _moving = found.moving.lock();
         inner.check()?;
         let installed = inner.checkpoints.adopt(&received).and_then(|checkpoint| {
+            assert_eq!(
+                checkpoint.applied(),
+                received.applied(),
+                "group {group}: an install keeps the applied state"
+            );
             drop(received);
-            // Such a sender knows that the upgrade is finalized.
+            // The sender may have turned on the current formats a moment before this node.
             if checkpoint.parts().floors.times.is_some() {
-                self.allow_history_times();
+                inner.has_times.store(true, Ordering::Relaxed);
             }
             // The sender's history is taken even if it starts earlier than the local one: it has no gap.
             let layers = from_checkpoint(checkpoint, inner.options.history_bytes)?;
@@ -197,6 +191,14 @@ impl Inner {
             group.id,
             view.applied.index
         );
+        // An increment of another checkpoint would lack the changes between the two.
+        let current_index =
+            self.checkpoints.current(group.id).map_or(0, |current| current.applied().index);
+        assert_eq!(
+            last_index, current_index,
+            "group {}: its layers lie on the current checkpoint",
+            group.id
+        );
         let written = self.write_checkpoint(group, &view);
         if let Err(error @ StorageError::NoSpace { .. }) = written {
             return Err(error);
@@ -225,6 +227,13 @@ impl Inner {
         checkpoint: &Checkpoint,
         written_from: &FrozenView,
     ) -> Result<(), StorageError> {
+        // The log is purged up to this index.
+        assert_eq!(
+            checkpoint.applied().index,
+            written_from.applied.index,
+            "group {}: a checkpoint has the index of its rows",
+            group.id
+        );
         let mut stored = Vec::new();
         self.replace_layers(group, |old| {
             assert!(

@@ -22,8 +22,6 @@ use crate::{GroupId, StorageError};
 pub(super) struct Space {
     pressure: Mutex<DiskPressure>,
     has_copy: AtomicBool,
-    has_large_reserve: AtomicBool,
-    has_deletion_vectors: AtomicBool,
     /// The bytes of rows that were applied since the last measurement.
     pub(super) applied: AtomicU64,
     /// The number of these bytes at which the next one is due.
@@ -46,16 +44,6 @@ impl State {
     /// Sets whether a resharding runs, for which no history is given up.
     pub fn set_copying(&self, has_copy: bool) {
         self.0.inner.space.has_copy.store(has_copy, Ordering::Relaxed);
-    }
-
-    /// Lets the reserve take space that releases up to 0.3.0 give to writes.
-    pub fn allow_large_reserve(&self) {
-        self.0.inner.space.has_large_reserve.store(true, Ordering::Relaxed);
-    }
-
-    /// Lets manifests have deletion vectors, which releases up to 0.5.0 cannot read.
-    pub fn allow_deletion_vectors(&self) {
-        self.0.inner.space.has_deletion_vectors.store(true, Ordering::Relaxed);
     }
 
     /// Measures the disk.
@@ -156,7 +144,7 @@ impl Inner {
         }
         // Read last, so that a checkpoint that ends meanwhile is not left out of both figures.
         budget.free = self.free_bytes();
-        if self.space.has_large_reserve.load(Ordering::Relaxed) {
+        if self.has_current_formats() {
             budget.base_max =
                 budget.base_max.max(budget.free.saturating_add(used) / BASE_RESERVE_PART);
         }
@@ -202,10 +190,6 @@ impl Inner {
     #[cfg(test)]
     pub(super) fn set_pressure(&self, pressure: DiskPressure) {
         *self.space.pressure.lock() = pressure;
-    }
-
-    pub(super) fn allows_deletion_vectors(&self) -> bool {
-        self.space.has_deletion_vectors.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes that the last measurement has reserved for a compaction.

@@ -7,7 +7,6 @@
 //! known, that is the time at which the loss was noticed. Applying a change computes nothing for this module.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -97,18 +96,6 @@ impl PartitionHistory<'_> {
 }
 
 impl State {
-    /// Lets files have the times of histories, which releases up to 0.3.0 cannot read, and lets history files be
-    /// merged and indexed. A directory that has such a manifest allows that from its start.
-    pub fn allow_history_times(&self) {
-        self.0.inner.has_times.store(true, Ordering::Relaxed);
-    }
-
-    /// Lets a read of the key of control records leave out files that have only marks of times and TTLs. Release 0.4.0 reads
-    /// the latter that way.
-    pub fn allow_skipping_ttl_records(&self) {
-        self.0.inner.skips_ttl_records.store(true, Ordering::Relaxed);
-    }
-
     /// Returns where the changes of a partition begin that are later than a time. A change that is dated far in the
     /// future counts as later only if no earlier one follows it, and may then be as old as the one before it. Blocks
     /// while it reads about one file.
@@ -205,14 +192,9 @@ impl TimeSearch {
 }
 
 impl Inner {
-    /// Returns whether files may have the times of histories.
-    pub(super) fn has_times(&self) -> bool {
-        self.has_times.load(Ordering::Relaxed)
-    }
-
     /// Returns whether a change does not count for the summary of a file.
     pub(super) fn skips_control_record(&self, kind: u8) -> bool {
-        kind == TTL_CONTROL_KIND && self.skips_ttl_records.load(Ordering::Relaxed)
+        kind == TTL_CONTROL_KIND && self.has_current_formats()
     }
 
     /// Returns the place of a time above a floor, and the last entry before it that is not later.

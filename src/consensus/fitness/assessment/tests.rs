@@ -41,7 +41,7 @@ fn unfitness<const GROUPS: usize>(
     let mut assessor = Assessor::default();
     for node in 2..=7 {
         let report = if is_shared && node <= 3 { own.clone() } else { without(None) };
-        assessor.record(at(0), NodeId(node), Some(report));
+        assessor.record(at(0), NodeId(node), report);
     }
     let view = View {
         now: at(0),
@@ -77,10 +77,9 @@ fn relay_has_reached_the_target_after_the_suspicion() {
         assessor.record(at(ms), NODES[1], report);
         assess(&mut assessor, ms, silent).relays.get(&NODES[2]).copied()
     };
-    assert_eq!(relay_after(100, Some(without(None))), None);
-    assert_eq!(relay_after(600, Some(without(None))), Some(NODES[1]));
-    assert_eq!(relay_after(700, Some(without(Some(NODES[2])))), None);
-    assert_eq!(relay_after(800, None), None, "a released node");
+    assert_eq!(relay_after(100, without(None)), None);
+    assert_eq!(relay_after(600, without(None)), Some(NODES[1]));
+    assert_eq!(relay_after(700, without(Some(NODES[2]))), None);
 }
 
 #[test]
@@ -90,7 +89,7 @@ fn dead_node_is_absent_and_returns_without_a_wait() {
         (Suspicion::Unreachable, Symptom::Unreachable, true),
     ] {
         let mut assessor = Assessor::default();
-        assessor.record(at(0), NODES[1], Some(without(Some(NODES[2]))));
+        assessor.record(at(0), NODES[1], without(Some(NODES[2])));
         let found = assess(&mut assessor, 0, Some(why));
         assert_eq!(found.nodes[&NODES[2]].symptom, symptom);
         assert_eq!(assessor.stable_from(NODES[2]).is_some(), waits);

@@ -11,7 +11,7 @@ use super::*;
 use crate::maintenance::limits::MAINTENANCE_EXPIRE_MAX;
 use crate::maintenance::limits::{MAINTENANCE_LATE, MAINTENANCE_TICK};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
-use tetrarch_placement::CatalogCommand;
+use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
 use tetrarch_runtime::clock::ManualClock;
 
 mod lease_clock;
@@ -99,7 +99,8 @@ struct Group {
 impl Group {
     fn new() -> Self {
         let mut catalog = Catalog::unfounded();
-        catalog.apply(&CatalogCommand::Found {
+        catalog.apply(&CatalogCommand::FoundInFormat {
+            format: CATALOG_FORMAT,
             cluster: ClusterId(1),
             nodes: vec![(NodeId(1), "h:1".to_owned(), Incarnation(1))],
             groups: 1,
@@ -163,7 +164,7 @@ impl Group {
         let seen = NodeView(&self.world, node);
         let mut maintenance = node.maintenance.borrow_mut();
         maintenance.observe(&seen, &self.clock);
-        self.records.extend(maintenance.next_record(&self.catalog).map(|due| (number, due.record)));
+        self.records.extend(maintenance.next_record().map(|due| (number, due.record)));
         if let Some(step) = maintenance.next_step(&seen, &self.catalog, self.now()) {
             maintenance.step_started();
             let term =
@@ -240,24 +241,6 @@ fn lease_ends_soon_after_its_time_and_not_before() {
     group.pass(9).unwrap();
     assert_eq!(group.ended, []);
     group.pass(4).unwrap();
-    assert_eq!(group.ended, [LeaseId(1)]);
-}
-
-#[test]
-fn new_leader_gives_the_full_ttl_until_the_upgrade_is_finalized() {
-    let mut group = Group::new();
-    group.pass(2).unwrap();
-    group.renew(1, 1000);
-    group.pass(9).unwrap();
-    group.elect(1);
-    group.pass(9).unwrap();
-    assert_eq!(group.ended, [], "the new leader counts from its election");
-    // The same node in another term counts as another leader, though it did not notice the time
-    // between the terms.
-    group.elect(1);
-    group.pass(9).unwrap();
-    assert_eq!(group.ended, []);
-    group.pass(5).unwrap();
     assert_eq!(group.ended, [LeaseId(1)]);
 }
 

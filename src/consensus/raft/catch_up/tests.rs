@@ -40,7 +40,7 @@ impl Cluster {
                 catalogs.push(Arc::clone(&config.catalog));
                 Arc::new(Groups::new(config).unwrap())
             };
-            let opened = cluster.start_with(node, &[], with_long_entries).await;
+            let opened = cluster.start_with(node, with_long_entries).await;
             for id in 1..=groups {
                 opened.open(GroupId(id)).await.unwrap();
             }

@@ -8,6 +8,7 @@
 //! that out, and measures how long the next one may take. All limits grow with the round-trip time.
 //! Proposals are released also where the transfer is cancelled.
 
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -116,7 +117,16 @@ impl Group {
 
     /// `delay` is the time that entries take to reach the target.
     async fn transfer_leader_paused(&self, target: NodeId, delay: Duration) -> bool {
-        let mut pause = ProposalPause::begin(self);
+        // The transfer may be cancelled: the placement driver ends as soon as this node no longer leads the system
+        // group. The guard has the vote under which openraft began the transfer.
+        self.proposals.pause(true);
+        let mut began_under = DropGuard::new(None, |vote: Option<LeaderId>| {
+            // openraft accepts no more proposals in this term, whether it knows a new leader or not.
+            if let Some(vote) = vote {
+                self.leader.record_transfer(vote, target);
+            }
+            self.proposals.pause(false);
+        });
         let limit = self.followers.time_limit(target, LEADER_TRANSFER_CATCH_UP_MAX + delay, 2);
         if !self.wait_for_target(target, limit, || self.is_caught_up(target)).await {
             return false;
@@ -126,35 +136,10 @@ impl Group {
             log_stopped(self.id, &fatal);
             return false;
         }
-        pause.transferred = Some((vote, target));
+        *began_under = Some(vote);
         let mut leader = self.leader.watch();
         let taken = leader.wait_for(|leader| *leader == Some(target));
         let limit = self.followers.time_limit(target, LEADER_TRANSFER_MAX, 3);
         matches!(tokio::time::timeout(limit, taken).await, Ok(Ok(_)))
-    }
-}
-
-/// Holds the proposals of a group back while its leadership is transferred. The transfer may be
-/// cancelled: the placement driver ends as soon as this node no longer leads the system group.
-struct ProposalPause<'a> {
-    group: &'a Group,
-    /// The vote under which openraft began the transfer, and the target.
-    transferred: Option<(LeaderId, NodeId)>,
-}
-
-impl<'a> ProposalPause<'a> {
-    fn begin(group: &'a Group) -> Self {
-        group.proposals.pause(true);
-        Self { group, transferred: None }
-    }
-}
-
-impl Drop for ProposalPause<'_> {
-    fn drop(&mut self) {
-        // openraft accepts no more proposals in this term, whether it knows a new leader or not.
-        if let Some((vote, target)) = self.transferred {
-            self.group.leader.record_transfer(vote, target);
-        }
-        self.group.proposals.pause(false);
     }
 }

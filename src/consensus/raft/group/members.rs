@@ -34,6 +34,7 @@ impl Group {
         voters: BTreeSet<u64>,
         keep_others: bool,
     ) -> Result<(), String> {
+        assert!(!voters.is_empty(), "group {}: a change would remove all voters", self.id);
         let _no_transfer = self.transfer_lock.lock().await;
         self.wait_until_changeable().await?;
         let changed = self.raft.change_membership(voters, keep_others).await;

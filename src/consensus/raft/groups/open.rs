@@ -116,8 +116,8 @@ impl Groups {
         Ok(group)
     }
 
-    /// Makes a checkpoint of rows that are ahead of the log, as releases up to 0.1.0 left them when the
-    /// log failed. Such a log is then purged, and the working index would hold the only copy.
+    /// Makes a checkpoint of a state that is ahead of its log: a seed, or rows that release 0.1.0 left when the
+    /// log failed. Such a log is then purged, and the checkpoint is the only durable copy.
     async fn keep_unlogged_rows(&self, id: GroupId) -> Result<(), io::Error> {
         let state = self.config.state.clone();
         if rebuild::is_needed(self, id) {

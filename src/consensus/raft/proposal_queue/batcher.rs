@@ -241,24 +241,31 @@ type WriteResults = BoxStream<'static, Result<WriteResult<TypeConfig>, Fatal>>;
 
 /// Sends each proposer its result; returns whether any proposal was applied.
 async fn send_replies(results: WriteResults, mut answers: Vec<ProposalReply>) -> bool {
-    let mut is_applied = false;
     // A group that stops ends the stream before all replies, and the stream must not be polled after
     // its end.
     let mut results = results.fuse();
     if planted::active(Bug::SwappedAnswers) {
         answers.reverse();
     }
+    let mut last_index = None;
     for reply_to in answers {
         let result = match results.next().await {
             Some(Ok(written)) => proposal_result(written),
             Some(Err(fatal)) => Err(ProposeError::Unknown { reason: fatal.to_string() }),
             None => Err(ProposeError::Unknown { reason: "the group stopped".to_owned() }),
         };
-        is_applied |= result.is_ok();
+        if let Ok(Proposed { index, .. }) = result {
+            // Only the order tells which proposal a result belongs to.
+            assert!(
+                last_index < Some(index),
+                "the result of entry {index} follows that of {last_index:?}"
+            );
+            last_index = Some(index);
+        }
         // The proposer may have given up at its deadline.
         drop(reply_to.send.send(result));
     }
-    is_applied
+    last_index.is_some()
 }
 
 fn proposal_result(written: WriteResult<TypeConfig>) -> Result<Proposed, ProposeError> {

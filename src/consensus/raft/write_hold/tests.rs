@@ -1,4 +1,4 @@
-//! Tests whom a hold concerns and when it ends, and its message beside older releases.
+//! Tests whom a hold concerns and when it ends.
 
 use super::*;
 use tetrarch_model::Maintenance;
@@ -60,18 +60,4 @@ fn transactions_always_end_and_leases_as_a_rule() {
     let settle = Command::Settle(Settle::Forget(Vec::new()));
     assert_eq!(scopes.map(|scope| scope.covers(&settle)), [false; 3]);
     assert_eq!(scopes.map(|scope| scope.covers(&expiry())), [true, false, true]);
-}
-
-#[test]
-fn older_releases_share_the_channel() {
-    let released =
-        tetrarch_peer::CallChannel::<bool, ()>::postcard(21, tetrarch_peer::Priority::Control);
-    for is_held in [false, true] {
-        let request = HoldRequest { is_held, cut: u64::MAX, scope: HoldScope::Namespace(OWN) };
-        let new = WRITE_HOLD.encode_request(&request).into_bytes();
-        assert_eq!(HoldRequest::decode(&new).unwrap(), request);
-        assert_eq!(released.decode_request(&new).unwrap(), is_held);
-        let old = HoldRequest::decode(&released.encode_request(&is_held).into_bytes());
-        assert_eq!(old.unwrap(), HoldRequest { is_held, cut: 0, scope: HoldScope::All });
-    }
 }

@@ -146,13 +146,15 @@ async fn confirmation_before_start_gives_no_bound() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn released_node_gets_the_reply_that_it_knows() {
+async fn relayed_request_says_nothing_about_the_relay() {
     let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
     let groups = Groups::new(config).unwrap();
-    for (bytes, is_well) in [(vec![1, 1], false), (vec![1], true)] {
-        let request = COMMIT_REPORTS.decode_request(&bytes.into()).unwrap();
-        let reply = answer(&groups, NodeId(2), request).await;
-        assert_eq!(COMMIT_REPORTS.encode_reply(&reply), [1, 0][..]);
-        assert_eq!(groups.fitness().is_fit(groups.env().clock.now(), NodeId(2)), is_well);
-    }
+    let is_fit = || groups.fitness().is_fit(groups.env().clock.now(), NodeId(2));
+    let report = FitnessReport { is_disk_in_trouble: true, ..FitnessReport::default() };
+    let direct = answer(&groups, NodeId(2), ReportsRequest { fitness: Some(report) }).await;
+    assert!(direct.fitness.is_some() && !is_fit());
+    let request = COMMIT_REPORTS.decode_request(&vec![1, 1, 0, 1].into()).unwrap();
+    let relayed = answer(&groups, NodeId(2), request).await;
+    assert_eq!(COMMIT_REPORTS.encode_reply(&relayed), [1, 0][..]);
+    assert!(!is_fit());
 }

@@ -20,7 +20,7 @@ use crate::resharding::messages::step;
 use tetrarch_model::apply::reshard::{Exporter, namespace_of};
 use tetrarch_model::reshard::{Import, MovedRow, Reshard, ReshardReply, Summary};
 use tetrarch_model::{ApplyError, GroupId, NamespaceId, SlotRange};
-use tetrarch_placement::{Catalog, Feature, slot_of};
+use tetrarch_placement::{Catalog, slot_of};
 use tetrarch_runtime::CollectBTree;
 
 /// The content of the next import of one child.
@@ -52,11 +52,8 @@ impl Copier {
             });
             let (mut imports, unsent_rows) = export.await?;
             rows = unsent_rows;
-            let catalog = self.groups.catalog().borrow().clone();
-            if catalog.is_some_and(|catalog| catalog.allows(Feature::SharedQuotas)) {
-                for import in imports.iter_mut().filter(|import| !import.rows.is_empty()) {
-                    import.rows.insert(0, MovedRow::CountsOverhead);
-                }
+            for import in imports.iter_mut().filter(|import| !import.rows.is_empty()) {
+                import.rows.insert(0, MovedRow::CountsOverhead);
             }
             self.import(imports).await?;
         }
@@ -81,13 +78,12 @@ impl Copier {
                 Some((slot_of(namespace, *layout, key), layout.is_ordered()))
             };
             let clock = &groups.env().clock;
-            let elapsed_ms = began
-                .map(|began| move || clock.now().0.saturating_sub(began.0).div_ceil(NANOS_PER_MS));
+            let elapsed_ms = || clock.now().0.saturating_sub(began.0).div_ceil(NANOS_PER_MS);
             work(Exporter {
                 view: &StoredRows { state: groups.state(), group },
                 locate: &locate,
-                allows_records_v3: catalog.allows(Feature::RecordsV3),
-                copy_clock: elapsed_ms.as_ref().map(|elapsed_ms| elapsed_ms as &dyn Fn() -> u64),
+                allows_records_v3: true,
+                copy_clock: Some(&elapsed_ms),
             })
         });
         export.await.map_err(|error| error.to_string())

@@ -50,7 +50,7 @@ fn try_open(disk: &SimDisk) -> Result<Log, StorageError> {
 }
 
 fn try_open_with(disk: &SimDisk, options: LogOptions) -> Result<Log, StorageError> {
-    open_without_marks(disk, options).inspect(Log::allow_marks)
+    open_without_marks(disk, options).inspect(|log| log.durable_entries().allow_marks())
 }
 
 fn open_without_marks(disk: &SimDisk, options: LogOptions) -> Result<Log, StorageError> {

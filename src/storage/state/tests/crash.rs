@@ -67,7 +67,7 @@ pub(super) fn prepare(disk: &SimDisk) -> State {
 /// The same after an upgrade was finalized.
 fn prepare_finalized(disk: &SimDisk) -> State {
     let state = prepare(disk);
-    state.allow_increments();
+    state.allow_current_formats();
     state
 }
 
@@ -189,7 +189,7 @@ fn install_is_atomic_at_every_sync() {
             round(&sender, 1, number);
             sender.checkpoint(1).unwrap();
             if is_incremental {
-                sender.allow_increments();
+                sender.allow_current_formats();
             }
         }
         let checkpoint = sender.current_checkpoint(1).unwrap();

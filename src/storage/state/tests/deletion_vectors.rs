@@ -34,8 +34,7 @@ fn fill(disk: &SimDisk, is_incremental: bool) -> State {
         state.checkpoint(1).unwrap();
     }
     disk.set_capacity(Some(disk.used_bytes() / 9 * 10));
-    state.allow_increments();
-    state.allow_deletion_vectors();
+    state.allow_current_formats();
     state
 }
 
@@ -171,9 +170,15 @@ fn deletion_of_a_row_that_no_file_has_takes_no_space() {
 
 #[test]
 fn no_deletion_vector_is_written_before_they_are_allowed() {
-    let state = prepare_increments(&SimDisk::new());
+    let state = open_with(&SimDisk::new(), StateOptions::default()).unwrap();
+    state.allow_increments();
+    write(&state, 0..300, Some(100));
+    state.checkpoint(1).unwrap();
+    write(&state, 0..10, None);
     state.0.inner.set_pressure(DiskPressure::Full);
     assert!(!state.checkpoint(1).unwrap().has_deletion_vectors());
+    write(&state, 10..20, None);
+    assert!(checkpoint_on_full_disk(&state, 1).unwrap().has_deletion_vectors());
 }
 
 fn overwrite(disk: &SimDisk, path: &std::path::Path, content: &dyn DiskFile) {

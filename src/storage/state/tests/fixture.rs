@@ -55,6 +55,14 @@ impl Fixture {
     }
 }
 
+impl State {
+    /// Lets checkpoints be incremental as in a directory of release 0.3.0: history files have no times, and are not
+    /// merged.
+    pub(super) fn allow_increments(&self) {
+        self.0.inner.checkpoints.allow_increments();
+    }
+}
+
 fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -100,7 +108,7 @@ pub(super) fn checkpoint_on_full_disk(
     state: &State,
     group: u64,
 ) -> Result<Checkpoint, StorageError> {
-    state.allow_deletion_vectors();
+    state.allow_current_formats();
     state.0.inner.set_pressure(DiskPressure::Full);
     let written = state.checkpoint(group);
     state.0.inner.set_pressure(DiskPressure::None);

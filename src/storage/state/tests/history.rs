@@ -297,7 +297,7 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
                 }
             }
         }
-        if state.has_increments() {
+        if state.0.inner.checkpoints.has_increments() {
             // The removal of history files stores the floor, also in the background.
             model.durable_floor = model.durable_floor.max(model.floor.min(model.durable));
         }

@@ -15,7 +15,7 @@ use crate::state::{HISTORY_INDEX_DIR, KeyChangesQuery, State, StateOptions};
 /// Writes files with one entry each, whose time is its index. Every fourth has the key 1, from the first on.
 /// Every second has the key 21.
 fn fill(state: &State, partition: &str, files: u64) {
-    state.allow_history_times();
+    state.allow_current_formats();
     for index in 1..=files {
         let keys = [index % 4, 20 + index % 2, 10, 11, 12, 13];
         write(state, &keys.map(|number| (key(partition, number), true)), index);
@@ -142,7 +142,6 @@ fn wait_until(what: &str, is_done: impl Fn() -> bool) {
 fn indexed_on_disk() -> (Fixture, State) {
     let fixture = Fixture::on_sled();
     let state = fixture.open();
-    state.allow_increments();
     fill(&state, LONG, 8);
     state.set_retention(Arc::new(Times));
     build(&state);

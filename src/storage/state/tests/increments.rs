@@ -23,7 +23,7 @@ pub(super) fn open_with(disk: &SimDisk, options: StateOptions) -> Result<State, 
 
 pub(super) fn incremental(disk: &SimDisk) -> State {
     let state = open(disk);
-    state.allow_increments();
+    state.allow_current_formats();
     state
 }
 
@@ -155,7 +155,7 @@ fn rows_without_space_stay_in_memory_up_to_its_limit() {
         };
         let state = open_with(&disk, options).unwrap();
         if is_incremental {
-            state.allow_increments();
+            state.allow_current_formats();
         }
         let status = || (state.0.inner.pressure(), state.stats().index_rows);
         disk.set_budget(Some(50_000));
@@ -183,7 +183,7 @@ fn files_are_whole_checkpoints_until_increments_are_allowed() {
     let disk = SimDisk::new();
     let state = prepare(&disk);
     state.checkpoint(1).unwrap();
-    state.allow_increments();
+    state.allow_current_formats();
     put(&state, 0, 1, "catalog", Some("1"));
     state.checkpoint(0).unwrap();
     for dir in ["checkpoints/g0", "checkpoints/g1"] {
@@ -196,7 +196,7 @@ fn files_are_whole_checkpoints_until_increments_are_allowed() {
 fn rows_of_one_moment_need_no_disk_space() {
     let disk = SimDisk::new();
     let state = open_with(&disk, StateOptions::default()).unwrap();
-    state.allow_increments();
+    state.allow_current_formats();
     write(&state, 3..12, Some(100));
     state.checkpoint(1).unwrap();
     disk.set_budget(Some(0));
@@ -220,7 +220,7 @@ async fn reserve_has_space_to_compact_after_a_small_deletion() {
     let disk = SimDisk::new();
     let state =
         open_with(&disk, StateOptions { memtable_bytes: 1 << 20, ..Default::default() }).unwrap();
-    state.allow_increments();
+    state.allow_current_formats();
     disk.set_capacity(Some(8 << 20));
     let mut keys = 0;
     while state.0.inner.pressure() < DiskPressure::Full {

@@ -46,7 +46,7 @@ pub(super) fn open_with_clock(disk: &SimDisk, options: StateOptions) -> (State, 
 
 fn open(disk: &SimDisk) -> State {
     let (state, _) = open_with_clock(disk, options());
-    state.allow_history_times();
+    state.allow_current_formats();
     state
 }
 
@@ -197,7 +197,7 @@ fn searches_by_key_and_time_agree_with_a_model() {
 fn floors_keep_their_times_across_a_crash_and_an_install() {
     let disk = SimDisk::new();
     let (state, _) = open_with_clock(&disk, StateOptions { history_files_max: 3, ..options() });
-    state.allow_history_times();
+    state.allow_current_formats();
     for (partition, at_ms) in [(LONG, 10), (LONG, 900), (SHORT, 30), (SHORT, 40), (SHORT, 50)] {
         if write(&state, &[(key(partition, 0), true)], at_ms) > 1 {
             state.checkpoint(1).unwrap();
@@ -280,11 +280,14 @@ fn removal_has_the_time_of_a_mark_some_blocks_later() {
 }
 
 #[test]
-fn reader_of_marks_skips_only_files_with_nothing_but_times() {
+fn reader_of_marks_skips_only_files_with_nothing_but_times_and_ttls() {
     let state = open(&SimDisk::new());
-    for (index, change_kind) in
-        [(1, TIME_CONTROL_KIND), (2, CONTROL_KIND_MIN), (3, TIME_CONTROL_KIND + 1)]
-    {
+    for (index, change_kind) in [
+        (1, TIME_CONTROL_KIND),
+        (2, CONTROL_KIND_MIN),
+        (3, TIME_CONTROL_KIND + 1),
+        (4, CONTROL_KIND_MIN),
+    ] {
         let done = state.apply(1, |applying| {
             let history = Some(Recorded { before: Some("content".into()), change_kind });
             applying.put_effects(index, [Effect { key: LONG.into(), value: None, history }]);
@@ -295,7 +298,7 @@ fn reader_of_marks_skips_only_files_with_nothing_but_times() {
         state.checkpoint(1).unwrap();
     }
     let end = format!("{LONG}\0");
-    for (after, index) in [(0, 2), (2, 3)] {
+    for (after, index) in [(0, 2), (2, 4)] {
         let read = state.changes_within(1, after, (LONG.as_bytes(), Some(end.as_bytes())), 1);
         assert_eq!(read.unwrap().unwrap().changes[0].index, index);
     }

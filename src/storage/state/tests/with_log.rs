@@ -139,7 +139,7 @@ impl Node {
             _ if self.state.applied(group).is_some() => {
                 // The first checkpoints are whole, as before an upgrade is finalized.
                 if self.state.applied_index(group) > 25 {
-                    self.state.allow_increments();
+                    self.state.allow_current_formats();
                 }
                 self.state.checkpoint(group)?;
                 if rng.bool() {

@@ -3,27 +3,8 @@
 
 use super::*;
 use crate::maintenance::limits::{LEASE_RECORD_MAX, LEASE_RECORD_MIN};
-use tetrarch_placement::CATALOG_FORMAT;
 
 impl Group {
-    /// Creates a group whose catalog allows records of the lease clock.
-    fn finalized() -> Self {
-        let mut group = Self::new();
-        group.finalize();
-        group
-    }
-
-    fn finalize(&mut self) {
-        self.catalog = Catalog::unfounded();
-        self.catalog.apply(&CatalogCommand::FoundInFormat {
-            format: CATALOG_FORMAT,
-            cluster: ClusterId(1),
-            nodes: vec![(NodeId(1), "h:1".to_owned(), Incarnation(1))],
-            groups: 1,
-            replicas: 1,
-        });
-    }
-
     /// Applies the proposed records, also those of an earlier term: a proposal may wait in a queue
     /// until its node leads again.
     pub(super) fn deliver_records(&mut self) {
@@ -70,7 +51,7 @@ fn restart_all(group: &mut Group, leader: usize) {
 
 #[test]
 fn ttl_survives_repeated_changes_of_leader() {
-    let mut group = Group::finalized();
+    let mut group = Group::new();
     group.renew(1, 20_000);
     let lived = group.time_to_end(35, Group::elect);
     assert!(lived < Duration::from_secs(21), "{lived:?}");
@@ -78,7 +59,7 @@ fn ttl_survives_repeated_changes_of_leader() {
 
 #[test]
 fn ttl_survives_repeated_restarts_of_all_nodes() {
-    let mut group = Group::finalized();
+    let mut group = Group::new();
     group.renew(1, 20_000);
     let lived = group.time_to_end(50, restart_all);
     let restarts = u32::try_from(lived.as_secs() / 5).unwrap();
@@ -88,7 +69,7 @@ fn ttl_survives_repeated_restarts_of_all_nodes() {
 
 #[test]
 fn long_ttl_ends_although_no_leader_lasts_a_whole_interval() {
-    let mut group = Group::finalized();
+    let mut group = Group::new();
     group.renew(1, 600_000);
     let lived = group.time_to_end(100, restart_all);
     assert!(lived < Duration::from_secs(800), "{lived:?}");
@@ -96,7 +77,7 @@ fn long_ttl_ends_although_no_leader_lasts_a_whole_interval() {
 
 #[test]
 fn time_without_a_leader_costs_a_holder_little() {
-    let mut group = Group::finalized();
+    let mut group = Group::new();
     group.renew(1, 10_000);
     group.pass(30).unwrap();
     group.elect(usize::MAX);
@@ -107,22 +88,9 @@ fn time_without_a_leader_costs_a_holder_little() {
 }
 
 #[test]
-fn lease_from_before_the_upgrade_keeps_its_remaining_time() {
-    let mut group = Group::new();
-    group.renew(1, 20_000);
-    group.pass(100).unwrap();
-    assert_eq!(group.world.clock, StoredClock::default(), "an older node could not apply a record");
-    group.finalize();
-    group.pass(1).unwrap();
-    restart_all(&mut group, 1);
-    let lived = group.time_to_end(200, |_, _| ());
-    assert!(lived < Duration::from_secs(11), "{lived:?}");
-}
-
-#[test]
 fn ttl_of_a_year_is_recorded_rarely_and_ends_after_a_restart() {
     const YEAR_MS: u64 = 366 * 24 * 3_600_000;
-    let mut group = Group::finalized();
+    let mut group = Group::new();
     group.renew(1, YEAR_MS);
     group.pass(1300).unwrap();
     let index = group.world.index;
@@ -137,7 +105,7 @@ fn ttl_of_a_year_is_recorded_rarely_and_ends_after_a_restart() {
 
 #[test]
 fn marks_do_not_outlive_their_leases() {
-    let mut group = Group::finalized();
+    let mut group = Group::new();
     group.renew(1, 60_000);
     for _ in 0..100 {
         group.renew(2, 2_000);
@@ -181,9 +149,8 @@ proptest! {
     #[test]
     fn no_lease_ends_early_and_every_lease_ends(
         acts in prop::collection::vec(any_act(), 1..80),
-        is_finalized in prop::bool::weighted(0.9),
     ) {
-        let mut group = if is_finalized { Group::finalized() } else { Group::new() };
+        let mut group = Group::new();
         for act in acts {
             match act {
                 Act::Pass(ticks) => group.pass(ticks)?,
