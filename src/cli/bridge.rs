@@ -225,13 +225,13 @@ impl Bridge {
         self.open_target.permit(&danger, &remedy).map_err(BridgeError::Open)
     }
 
-    /// Fails if a merge would drop or double writes, which a node of release 0.3.0 would not refuse.
+    /// Fails if a merge would drop or double writes whose ids a release before 0.4.0 has reused.
     async fn check_names(&mut self, ours: &Vector, theirs: &Vector) -> Result<(), BridgeError> {
         if let Some(doubling) = would_double(ours, theirs) {
             return Err(BridgeError::Doubling(doubling));
         }
         if !self.has_compared && !ambiguous_actors(ours, theirs).is_empty() {
-            // The side with the newer release compares first, and needs all writes for that.
+            // The side that has unique ids compares first, and needs all writes for that.
             let is_newer = |vector: &Vector| vector.0.keys().any(|actor| actor.is_random());
             match (is_newer(ours), is_newer(theirs)) {
                 (true, false) => self.send(Direction::Here, None).await?,
