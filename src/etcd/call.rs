@@ -106,9 +106,7 @@ fn move_token(request: &mut Request) {
     let names = ["token", "grpc-metadata-token", "authorization"];
     let Some(token) = names.into_iter().find_map(|name| headers.get(name)) else { return };
     let token = token.as_bytes();
-    let bearer = HeaderValue::from_bytes(
-        &[b"Bearer ", token.strip_prefix(b"Bearer ").unwrap_or(token)].concat(),
-    );
+    let bearer = HeaderValue::from_bytes(&[b"Bearer ", token.trim_prefix(b"Bearer ")].concat());
     if let Ok(bearer) = bearer {
         headers.insert(AUTHORIZATION, bearer);
     }

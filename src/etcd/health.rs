@@ -54,7 +54,7 @@ const READY: &[Check] = &[
 pub(crate) struct Probe {
     checks: Vec<Check>,
     is_verbose: bool,
-    /// Release 0.3.0 answers `/livez` and `/readyz` like `/health`.
+    /// Whether the response has the form of `/health`, as a plain `/livez` or `/readyz` has too.
     is_json: bool,
 }
 
@@ -123,6 +123,9 @@ impl Test {
                 obstacles.map_or(Ok(()), |all| Err(Failure::new(Code::UNAVAILABLE, all.join("; "))))
             }
             Self::SerializableRead | Self::LinearizableRead => {
+                if let Some(reason) = listener.store.admin.gate_refusal() {
+                    return Err(Failure::new(Code::UNAVAILABLE, reason));
+                }
                 let namespace =
                     listener.store.namespace(&listener.options.namespace, &context).await?;
                 Ok(namespace.probe(self == Self::SerializableRead, &context).await?)

@@ -101,7 +101,7 @@ pub(crate) async fn handle(listener: Arc<Listener>, mut request: Request) -> Res
     let kind = request.headers().get("content-type");
     let (protocol, method) = match (below, uri.path()) {
         _ if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) => {
-            (Protocol::Grpc, uri.path().strip_prefix("/etcdserverpb.").or(Some(uri.path())))
+            (Protocol::Grpc, Some(uri.path().trim_prefix("/etcdserverpb.")))
         }
         (Some(below), _) => (
             Protocol::Gateway,

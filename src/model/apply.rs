@@ -409,4 +409,4 @@ fn owns_all(owned: &Ownership, action: &Action) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

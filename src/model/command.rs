@@ -7,6 +7,7 @@
 //! [`Request`] holds what a client requested, [`Maintenance`] the background work of the leader.
 //! New variants go to the end.
 
+mod proposal;
 mod rules;
 mod size;
 
@@ -30,6 +31,7 @@ use super::transaction::{Commit, Prepare, Settle};
 use super::ttl_index::IndexTtls;
 use tetrarch_runtime::planted::{self, Bug};
 
+pub use proposal::RequestFacts;
 pub use rules::{RequestRules, UnknownRules};
 
 /// One log entry of a group.
@@ -44,32 +46,31 @@ pub enum Command<B = Bytes> {
     },
     /// Changes the catalog (group 0 only). Opaque here: `placement` encodes and applies it.
     Catalog(B),
-    /// A client's request.
+    /// A client's request, version 1. It is only replayed: [`Command::for_request`] builds today's.
     Request(Request<B>),
     /// Background work of the leader.
     Maintenance(Maintenance),
-    /// Records the lease clock. Needs catalog format 3.
+    /// Records the lease clock.
     LeaseClock(ClockRecord),
-    /// A client's request, version 2. Needs catalog format 3.
+    /// A client's request, version 2.
     RequestV2(RequestV2<B>),
-    /// Changes the idempotency records from before a mode switch (group 0 only). Needs catalog
-    /// format 3.
+    /// Changes the idempotency records from before a mode switch (group 0 only).
     Inherited(InheritedChange),
-    /// Records the last backup (group 0 only). Needs catalog format 3.
+    /// Records the last backup (group 0 only).
     LastBackup(LastBackup),
-    /// Brings transactions across groups to their end. Needs catalog format 3.
+    /// Brings transactions across groups to their end.
     Settle(Settle),
-    /// A step of a resharding. Needs catalog format 3.
+    /// A step of a resharding.
     Reshard(Reshard),
-    /// Records the lease clock, and adds keys to the TTL index. Needs catalog format 4.
+    /// Records the lease clock, and adds keys to the TTL index.
     IndexTtls(IndexTtls),
-    /// Notes that the history before this entry lacks restored keys. Needs catalog format 4.
+    /// Notes that the history before this entry lacks restored keys.
     HistoryGap,
-    /// Background work, with the wall clock in milliseconds for the keys that expire. Needs catalog format 4.
+    /// Background work, with the wall clock in milliseconds for the keys that expire.
     TimedMaintenance(Maintenance, u64),
-    /// Changes the lineage of the backups (group 0 only). Needs catalog format 5.
+    /// Changes the lineage of the backups (group 0 only).
     Lineage(LineageChange),
-    /// Begins the [lease log](crate::lease_log) of a group that has leases already. Needs catalog format 6.
+    /// Begins the [lease log](crate::lease_log) of a group that has leases already.
     StartLeaseLog,
 }
 
@@ -159,14 +160,13 @@ pub enum Action<B = Bytes> {
     /// Writes to a partition with the semantics of etcd. Only in version 2.
     Etcd(Box<EtcdRequest>),
     /// Changes nothing, and returns its bytes. With an idempotency key every repetition so gets the bytes of the
-    /// first one, by which a request of many entries remembers a decision. Needs catalog format 4.
+    /// first one, by which a request of many entries remembers a decision.
     Note(Slot, B),
-    /// Prepares or decides several transactions across groups. Only in version 2, and needs catalog format 4.
+    /// Prepares or decides several transactions across groups. Only in version 2.
     Batch(NamespaceSpec, Box<Batch>),
-    /// Puts the keys of a restore. It has no idempotency key, and needs catalog format 4.
+    /// Puts the keys of a restore. It has no idempotency key.
     Load(NamespaceSpec, Load<B>),
-    /// As [`Self::Many`], but each write has the idempotency key at its position. Only in version 2, and needs
-    /// catalog format 4.
+    /// As [`Self::Many`], but each write has the idempotency key at its position. Only in version 2.
     KeyedMany(NamespaceSpec, Vec<KeyOp<B>>, Vec<WriteKey<B>>),
 }
 

@@ -7,7 +7,7 @@
 //! The current keys are ordinary data rows. The history is rows too, unlike the change history of `storage`,
 //! since a transaction may read the past and all replicas must get the same result.
 //!
-//! Promises: enums grow at the end only. Everything here needs catalog format 3, and a [`Deletion`] format 4.
+//! Promises: enums grow at the end only.
 
 mod deletion;
 mod partitions;
@@ -150,7 +150,7 @@ pub enum GrantKind {
     Any,
     /// Only the one that has the id. The time to live 0 ends it.
     Existing,
-    /// As `Existing`, but the lease has only this much of its time to live left. Needs catalog format 6.
+    /// As `Existing`, but the lease has only this much of its time to live left.
     Resumed {
         /// The time left, in milliseconds.
         left_ms: u64,

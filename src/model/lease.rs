@@ -152,7 +152,7 @@ const RESUMED: u64 = 1 << 56;
 
 impl LeaseRow {
     /// Returns the row of a *resumed* lease: a copy that has only some time left, until a renewal gives it the full TTL
-    /// of this one. Needs catalog format 6. Older backup tools read it as a lease whose TTL is the time left.
+    /// of this one.
     #[must_use]
     pub const fn resumed(self, left_ms: u64) -> Self {
         Self { ttl_ms: left_ms, granted: RESUMED.saturating_add(self.full_ttl_ms()), ..self }

@@ -35,8 +35,7 @@ use super::rows::{
 /// No log index is this high.
 const STATED_TIME: u64 = 1 << 55;
 
-/// Returns the value that stands for a time of the clock in place of the log index of a renewal. Needs catalog
-/// format 4. The backup tools of earlier releases read such a lease as one without a checkpoint.
+/// Returns the value that stands for a time of the clock in place of the log index of a renewal.
 pub const fn renewed_at(start_ms: u64) -> u64 {
     STATED_TIME.saturating_add(start_ms)
 }

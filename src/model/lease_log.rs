@@ -20,7 +20,7 @@
 //!
 //! Invariant: once the row [`LeaseLogStart`] exists, every entry records its changes. Only the copies that fill a
 //! restored namespace or a new group of a split or merge do not: after these, a backup reads all rows again. The end of
-//! a single-key lease is not recorded, since the same entry changes its key. All of it needs catalog format 6.
+//! a single-key lease is not recorded, since the same entry changes its key.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,6 @@ mod backup_lineage;
 pub mod change_time;
 pub mod codec;
 pub mod command;
-pub mod compat;
 pub mod control_record;
 pub mod etcd;
 pub mod eventual;
@@ -24,6 +23,7 @@ mod last_backup;
 pub mod lease;
 pub mod lease_clock;
 pub mod lease_log;
+mod legacy;
 pub mod limits;
 pub mod load;
 pub mod lock;
@@ -52,7 +52,7 @@ pub use apply::{
 pub use backup_lineage::{BackupLineage, LineageChange};
 pub use codec::CodecError;
 pub use command::{
-    Action, Command, Maintenance, Ownership, Request, RequestRules, RequestV2,
+    Action, Command, Maintenance, Ownership, Request, RequestFacts, RequestRules, RequestV2,
     ScopedIdempotencyKey, WriteKey,
 };
 pub use id::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};

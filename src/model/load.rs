@@ -35,7 +35,7 @@ pub struct BlockRow<'a> {
     pub content_type: &'a str,
     /// The time to live in milliseconds; 0 for none.
     pub ttl_ms: u64,
-    /// The time to live that a renewal gives, if that is longer. Needs catalog format 6.
+    /// The time to live that a renewal gives, if that is longer.
     #[serde(skip)]
     pub full_ttl_ms: Option<u64>,
 }
@@ -152,11 +152,6 @@ impl Load {
         let missing =
             || CodecError::Malformed { what: WHAT, reason: "a row has no slot".to_owned() };
         BlockRows::of(&self.block).map(move |row| Ok((*slots.next().ok_or_else(missing)?, row?)))
-    }
-
-    /// Returns whether a row has a full TTL.
-    pub(crate) fn has_resumed_ttls(&self) -> bool {
-        BlockRows::of(&self.block).flatten().any(|row| row.full_ttl_ms.is_some())
     }
 
     /// Returns the rows as puts.

@@ -106,7 +106,7 @@ pub enum WriteOp<B = Bytes> {
         /// The patch.
         patch: Patch<B>,
     },
-    /// Patches the value, and changes the expiry. Needs catalog format 4.
+    /// Patches the value, and changes the expiry.
     PatchWithExpiry {
         /// The patch.
         patch: Patch<B>,
@@ -168,11 +168,11 @@ pub enum KeyExpiry {
     Lease(LeaseId),
     /// The key has a time to live of its own, in milliseconds.
     Ttl(u64),
-    /// The key keeps its TTL or its lease, if it has one. Needs catalog format 4.
+    /// The key keeps its TTL or its lease, if it has one.
     Keep,
-    /// As `Keep`, but a key without either gets this TTL. Needs catalog format 4.
+    /// As `Keep`, but a key without either gets this TTL.
     KeepOrTtl(u64),
-    /// The key is a copy, and has a time to live of its own of which a part has passed. Needs catalog format 6.
+    /// The key is a copy, and has a time to live of its own of which a part has passed.
     Resumed {
         /// The time to live that a renewal gives, in milliseconds.
         ttl_ms: u64,
@@ -306,10 +306,10 @@ pub enum RowTest<B = Bytes> {
     Created(Cmp, u64),
     /// The number of writes since the key was created.
     Version(Cmp, u64),
-    /// The value as a decimal number; another value passes no test. Needs catalog format 3.
+    /// The value as a decimal number; another value passes no test.
     Number(Cmp, Decimal),
     /// The holder of the lock of this name has this lease and fencing token. The token alone can recur in a later
-    /// namespace of the same name. Needs catalog format 4.
+    /// namespace of the same name.
     LockHeld(LeaseId, u64),
 }
 
@@ -394,7 +394,7 @@ pub enum LeaseOp {
         /// The lease.
         id: LeaseId,
     },
-    /// Creates the lease as `Grant` does, and stores the user who owns it. Needs catalog format 3.
+    /// Creates the lease as `Grant` does, and stores the user who owns it.
     GrantTo {
         /// Chosen by the requester; its slot determines the owner group.
         id: LeaseId,
@@ -403,7 +403,7 @@ pub enum LeaseOp {
         /// The user.
         user: LeaseUser,
     },
-    /// Ends the lease as `Revoke` does, and counts the keys of other groups in its reply. Needs catalog format 4.
+    /// Ends the lease as `Revoke` does, and counts the keys of other groups in its reply.
     RevokeCounted {
         /// The lease.
         id: LeaseId,
@@ -478,6 +478,6 @@ pub enum HolderProof {
     Token(u64),
     /// By its lease.
     Lease(LeaseId),
-    /// By its lease, and only while it waits: the holder stays. Needs catalog format 4.
+    /// By its lease, and only while it waits: the holder stays.
     Waiter(LeaseId),
 }

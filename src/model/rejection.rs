@@ -100,7 +100,7 @@ pub enum WriteRejection {
         /// The limit in bytes.
         limit: u64,
     },
-    /// The namespace has all the [overhead](super::usage) that its quota allows. Needs catalog format 6.
+    /// The namespace has all the [overhead](super::usage) that its quota allows.
     #[error(
         "the locks of the namespace and the metadata of its keys have used up its quota or ceiling: release locks, \
          delete keys, shorten the history, or raise the limit that `tetrarch cluster health` names"

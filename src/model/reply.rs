@@ -84,7 +84,7 @@ pub enum Reply {
     TxnParts(Vec<(crate::Slot, TxnReply)>),
     /// Result of a write to a partition with the semantics of etcd.
     Etcd(EtcdReply),
-    /// The request was done before, and a resharding has dropped its result. Needs catalog format 4.
+    /// The request was done before, and a resharding has dropped its result.
     ResultDropped {
         /// The log index at which it was done.
         index: u64,

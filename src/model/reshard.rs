@@ -46,7 +46,7 @@ pub enum Reshard {
     },
     /// Stores rows of a parent in a child.
     Import(Box<Import>),
-    /// Removes some rows of a namespace from a parent. Only a commit in the catalog permits this. Needs catalog format 4.
+    /// Removes some rows of a namespace from a parent. Only a commit in the catalog permits this.
     Purge(NamespaceId),
 }
 
@@ -81,16 +81,15 @@ pub enum MovedRow {
     Lease(LeaseId, Option<MovedLease>),
     /// An idempotency record of version 2, with its row key.
     Record(Bytes, Bytes),
-    /// An idempotency record of version 3, with its row key. Needs catalog format 4.
+    /// An idempotency record of version 3, with its row key.
     RecordV3(Bytes, Bytes),
     /// A lease that the parent owns, and at most how many milliseconds after the start of the copy it had its age.
-    /// Needs catalog format 4.
     TimedLease(LeaseId, MovedLease, u64),
-    /// In the last import: at least how many milliseconds the copy has taken. Needs catalog format 4.
+    /// In the last import: at least how many milliseconds the copy has taken.
     CopyTime(u64),
-    /// After a lease that is [resumed](super::LeaseRow::resumed): its full TTL. Needs catalog format 6.
+    /// After a lease that is [resumed](super::LeaseRow::resumed): its full TTL.
     FullTtl(LeaseId, u64),
-    /// The first row of an import whose keys and locks count as [overhead](super::usage). Needs catalog format 6.
+    /// The first row of an import whose keys and locks count as [overhead](super::usage).
     CountsOverhead,
 }
 

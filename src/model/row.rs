@@ -58,7 +58,7 @@ const OVERWRITTEN: u8 = 2;
 const LEASED: u8 = 4;
 /// Flag: a content type follows.
 const TYPED: u8 = 8;
-/// Flag: an [`EtcdLease`] follows. Needs catalog format 3.
+/// Flag: an [`EtcdLease`] follows.
 const ETCD_LEASED: u8 = 16;
 
 impl Row {

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Invariants: the index has exactly one row for each single-key lease whose own row states a start time, and a summary
-//! row counts them. All of it needs catalog format 4.
+//! row counts them.
 
 use std::collections::BTreeMap;
 

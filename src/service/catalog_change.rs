@@ -17,8 +17,7 @@ use super::{Service, internal};
 use crate::routing::route::restoring;
 use tetrarch_model::{Action, NamespaceId, Reply};
 use tetrarch_placement::{
-    CatalogCommand, CatalogReply, Feature, NO_EVENTUAL_QUOTA, NamespaceEntry, RejectionCode,
-    not_finalized,
+    CatalogCommand, CatalogReply, NamespaceEntry, RejectionCode, not_finalized,
 };
 use tetrarch_runtime::boxed;
 
@@ -77,10 +76,10 @@ impl Service {
     ) -> Result<CatalogChange, ServiceError> {
         let coordinator = &self.coordinator;
         let context = &coordinator.with_strict_deadline(context)?;
-        self.require_format(command.min_format().max(command.history_format()), context).await?;
+        self.require_format(command.min_format(), context).await?;
         let key = coordinator.idempotency_key(context);
         let router = |routes: &RoutingTable| {
-            let action = Action::Catalog(context.authorized(routes, command).encode());
+            let action = Action::Catalog(context.authorized(command).encode());
             coordinator.proposal(routes, Target::System, SCOPE, action, Some(&key))
         };
         let result = execute_with_retry(coordinator, context, &router).await?.proposal_result()?;
@@ -185,10 +184,6 @@ impl Service {
                     ErrorKind::NamespaceNotFound { name: name.to_owned() }
                 }
                 RejectionCode::Restoring => restoring(name),
-                RejectionCode::Invalid if reason == NO_EVENTUAL_QUOTA => {
-                    let reason = not_finalized(Feature::SharedQuotas.min_format());
-                    ErrorKind::Refused { code: RejectionCode::Invalid, reason }
-                }
                 _ => return error,
             };
             ServiceError { kind, ..error }

@@ -130,8 +130,8 @@ pub enum ErrorKind {
     },
     /// The keys of a transaction belong to several groups.
     #[error(
-        "the keys belong to {} groups, which needs a finalized upgrade (`tetrarch cluster finalize`) and no \
-         single_group=1; a common {{tag}} or an ordered namespace keeps keys in one group",
+        "the keys belong to {} groups, which single_group=1 forbids; a \
+         common {{tag}} or an ordered namespace keeps keys in one group",
         groups.len()
     )]
     CrossGroup {

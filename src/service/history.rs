@@ -29,7 +29,7 @@ use crate::{
 use deadlines::Deadlines;
 use limits::{PARENT_MARGIN_MS, RETRY_MARGIN_MS_MAX};
 use tetrarch_model::{GroupId, NamespaceId, Row, Slot, data_key};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_storage::state::TimeIndex;
 use walk::{KeyLog, Source};
@@ -97,9 +97,7 @@ impl VersionPage {
             }
             newer_id = *id;
         }
-        if deadlines.are_served().await?
-            && deadlines.query_context.env.cluster_time().known_ms().is_some()
-        {
+        if deadlines.query_context.env.cluster_time().known_ms().is_some() {
             for (field, expiry) in fields.into_iter().zip(deadlines.read(&asked).await?) {
                 *field = expiry.deadline_ms();
             }
@@ -113,7 +111,7 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// When the namespace is eventual or keeps no history, an upgrade is not finalized, or a group does not respond.
+    /// When the namespace is eventual or keeps no history, or a group does not respond.
     #[boxed]
     pub async fn key_history(
         &self,
@@ -206,7 +204,6 @@ impl Service {
         name: &str,
         context: &Context,
     ) -> Result<(NamespaceGroups, Arc<Catalog>, u64), ServiceError> {
-        self.require_format(Feature::KeyHistory.min_format(), context).await?;
         let mut catalog = Arc::clone(&Homes(self).routes_of(name, context).await?.catalog);
         loop {
             let namespace = NamespaceGroups::of(&catalog, name)?;

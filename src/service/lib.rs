@@ -32,7 +32,6 @@ pub mod access;
 mod catalog_change;
 pub mod causal_cut;
 pub mod cluster_time;
-mod compat;
 mod current_routes;
 pub mod cursor;
 pub mod cut;

@@ -372,9 +372,6 @@ pub const LEASE_APPROVAL_KEEP: Duration = Duration::from_secs(1);
 /// The most such approvals of a node; beyond them each request is checked anew.
 pub const LEASE_APPROVALS_MAX: usize = 1024;
 
-/// The longest ttl until an upgrade is finalized: that of release 0.2.0.
-pub const UNFINALIZED_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// Most leases or locks on a page of their list, and most rows of one read for it.
 pub const LIST_ITEMS_MAX: usize = 1_000;
 
@@ -392,3 +389,9 @@ pub const CUT_READINGS_MAX: u32 = 20;
 
 /// How long a planned stop waits for the writes of other nodes.
 pub const STOP_FORWARDED_WRITES_MAX: Duration = Duration::from_secs(2);
+
+const _: () = assert!(
+    tetrarch_model::limits::RESULT_BYTES_MAX + TXN_OPS_MAX * 400
+        < tetrarch_peer::limits::PEER_FRAME_BYTES_MAX,
+    "the longest reply fits into a frame, with the metadata and the content type of each row"
+);

@@ -23,9 +23,7 @@ use crate::routing::route::missing_namespace;
 use crate::shared_permits::has_share;
 use tetrarch_model::NamespaceId;
 use tetrarch_placement::limits::{NAMESPACES_MAX, NAMESPACES_RESERVE};
-use tetrarch_placement::{
-    Catalog, CatalogCommand, Feature, HomeChange, Mode, NamespaceEntry, Right,
-};
+use tetrarch_placement::{Catalog, CatalogCommand, HomeChange, Mode, NamespaceEntry, Right};
 use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The namespaces of the cluster, as one node reaches them.
@@ -278,10 +276,11 @@ impl Namespaces<'_> {
             history_bytes: self.0.coordinator.usage.history_bytes(entry.id),
             overhead_bytes: charge.map(|charge| charge.overhead),
             is_quota_reached: is_limited.then(|| self.is_quota_reached(&routes.catalog, entry)),
-            // Backups with this number get short floors. One that may have got a long floor before must not.
-            revision_floor: (entry.layout.is_unpartitioned_etcd()
-                && routes.catalog.allows(Feature::ShortFloors))
-            .then(|| routes.catalog.floor_of(entry.id)),
+            // Backups with this number get short floors.
+            revision_floor: entry
+                .layout
+                .is_unpartitioned_etcd()
+                .then(|| routes.catalog.floor_of(entry.id)),
             groups,
             data_type: entry.data_type,
             topology: (entry.mode == Mode::Eventual).then(|| entry.topology.clone()),

@@ -17,7 +17,7 @@ use crate::error::{ErrorCode, ErrorKind};
 use crate::limits::HISTORY_FREE_BYTES;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::usage::overhead_limit;
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 
 /// What one or more namespaces store, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,8 +55,6 @@ struct Limit<'a> {
     pattern: Option<&'a str>,
     bytes: u64,
     charge: Charge,
-    /// False until the upgrade is finalized: the overhead is then only shown.
-    limits_overhead: bool,
 }
 
 impl Limit<'_> {
@@ -65,7 +63,7 @@ impl Limit<'_> {
     }
 
     fn is_full_of_overhead(&self) -> bool {
-        self.limits_overhead && self.charge.overhead >= overhead_limit(self.bytes)
+        self.charge.overhead >= overhead_limit(self.bytes)
     }
 
     fn is_reached(&self) -> bool {
@@ -232,8 +230,8 @@ impl Charges {
         namespace: &'a ChargedNamespace,
     ) -> impl Iterator<Item = Limit<'a>> {
         let quota = catalog.namespaces.get(&namespace.name).and_then(|entry| entry.quota);
-        let (charge, limits_overhead) = (namespace.charge, catalog.allows(Feature::SharedQuotas));
-        let quota = quota.map(|bytes| Limit { pattern: None, bytes, charge, limits_overhead });
+        let charge = namespace.charge;
+        let quota = quota.map(|bytes| Limit { pattern: None, bytes, charge });
         let is_restoring = catalog.restore_of(&namespace.name).is_some();
         let patterns = namespace.ceilings.iter().filter(move |_| !is_restoring);
         let ceilings = patterns.filter_map(move |pattern| {
@@ -241,7 +239,7 @@ impl Charges {
             let mut charge = self.of_ceiling(pattern);
             charge.data = charge.data.max(namespace.charge.data);
             charge.overhead = charge.overhead.max(namespace.charge.overhead);
-            Some(Limit { pattern: Some(pattern), bytes, charge, limits_overhead })
+            Some(Limit { pattern: Some(pattern), bytes, charge })
         });
         quota.into_iter().chain(ceilings)
     }
@@ -258,13 +256,15 @@ fn look_up(catalog: &Catalog, id: NamespaceId, charge: Charge) -> Option<Charged
 mod tests {
     use super::*;
     use tetrarch_model::limits::OVERHEAD_LIMIT_MIN;
-    use tetrarch_placement::{ModeSwitch, ModeSwitchPhase, NamespaceEntry, PlacementState};
+    use tetrarch_placement::{
+        CATALOG_FORMAT, ModeSwitch, ModeSwitchPhase, NamespaceEntry, PlacementState,
+    };
 
     /// Returns a catalog with namespaces from the id 1 on, and a ceiling of 100 bytes over `team-*`.
     fn catalog(names: &[&str]) -> Catalog {
         let mut catalog =
             Catalog { placement: Some(PlacementState::default()), ..Catalog::default() };
-        catalog.finalized_format = Feature::SharedQuotas.min_format().try_into().unwrap();
+        catalog.finalized_format = CATALOG_FORMAT.try_into().unwrap();
         for (id, name) in (1..).zip(names) {
             let entry = NamespaceEntry { id: NamespaceId(id), ..NamespaceEntry::default_at(1) };
             catalog.namespaces.insert((*name).to_owned(), entry);
@@ -322,15 +322,6 @@ mod tests {
         let mut switched = switching.clone();
         switched.namespaces.insert("team-a".to_owned(), target.clone());
         assert_eq!(reached.allowance(&switched, target.id).quota_for_writes(), Some(0));
-    }
-
-    #[test]
-    fn overhead_refuses_nothing_before_the_upgrade_is_finalized() {
-        let mut catalog = catalog(&["team-a"]);
-        catalog.finalized_format -= 1;
-        let of_locks = charges(&catalog, &[Charge { overhead: OVERHEAD_LIMIT_MIN, ..data(0) }]);
-        let allowance = of_locks.allowance(&catalog, NamespaceId(1));
-        assert_eq!(allowance, Allowance { limit: Some(100), ..Allowance::default() });
     }
 
     #[test]

@@ -16,7 +16,7 @@ use tetrarch_model::{
     Cmp, GroupId, LeaseId, NamespaceSpec, Precondition, ReturnRow, WriteIndex, WriteOp,
 };
 use tetrarch_placement::{
-    Catalog, Feature, HomeChange, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology,
+    Catalog, HomeChange, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology,
 };
 use tetrarch_runtime::Instant;
 
@@ -106,7 +106,7 @@ pub struct IdempotencyKey {
     /// The same without `ack` and the escapes in the path, which do not change a write. Eventual namespaces store this one,
     /// since two nodes cannot reject a mismatch.
     pub lenient_fingerprint: [u8; 16],
-    /// The key with the quotes in which it was sent: earlier releases remember it in this form.
+    /// The key with the quotes in which it was sent: records of version 1 may have it in this form.
     pub quoted: Option<Bytes>,
     /// The user to whom the key belongs. The service sets it from the context of the request.
     pub(crate) user: Option<Bytes>,
@@ -359,7 +359,7 @@ pub struct NamespaceChange {
 /// Returns the specification of a namespace that groups take in commands.
 pub fn namespace_spec(catalog: &Catalog, entry: &NamespaceEntry) -> NamespaceSpec {
     // A backup needs the changes to have whole transactions across groups, also without a history.
-    let has_transactions = entry.layout == Layout::Spread && catalog.allows(Feature::Transactions);
+    let has_transactions = entry.layout == Layout::Spread;
     NamespaceSpec {
         id: entry.id,
         ordered: entry.layout.is_ordered(),

@@ -1,6 +1,6 @@
 //! The channels of the service, each with the types of its messages.
 //!
-//! `docs/internals/peer-protocol.md` says what older releases do with each.
+//! `docs/internals/peer-protocol.md` describes each.
 
 use crate::replica_read::first_pages::{FirstPages, FirstPagesRequest, decode_pages, encode_pages};
 use crate::replica_read::messages::{ReplicaRequest, ReplicaResponse};
@@ -27,13 +27,13 @@ pub(crate) const FORWARD: CallChannel<Forwarded, Result<GroupResponse, ForwardEr
 /// A request of a scan or a watch to a replica.
 pub(crate) const REPLICA_READ: CallChannel<ReplicaRequest, ReplicaResponse> =
     CallChannel::new(18, Data, Encoding::POSTCARD_EXACT, Encoding::POSTCARD_EXACT);
-/// A request of a scan for a short page of each of several groups. Needs catalog format 4.
+/// A request of a scan for a short page of each of several groups.
 pub(crate) const FIRST_PAGES: CallChannel<FirstPagesRequest, FirstPages> = CallChannel::new(
     41,
     Data,
     Encoding::POSTCARD,
     Encoding::new(|pages| encode_pages(pages), decode_pages),
 );
-/// Short writes, forwarded together to the leader of their group. Needs catalog format 4.
+/// Short writes, forwarded together to the leader of their group.
 pub(crate) const FORWARD_BATCH: CallChannel<WriteBatch, Vec<Answer>> =
     CallChannel::new(45, Data, forward_batch::BATCH, forward_batch::ANSWERS);

@@ -27,13 +27,13 @@ use tetrarch_model::{
     ClusterId, GroupId, Incarnation, NodeId, OWNED_KEY, Ownership, Slot, SlotRange,
 };
 use tetrarch_peer::{Dispatcher, PeerRequestHandler};
-use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
+use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, SERVING_FORMAT_MIN};
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Env, Rng, Tasks};
 use tetrarch_storage::state::Change;
 use transport::FakeTransport;
 
-pub use requests::{finalize, get, is_put, put, value, within};
+pub use requests::{get, is_put, put, value, within};
 pub use transport::encoded_request;
 
 /// The state of the connection to a node.
@@ -262,9 +262,10 @@ impl World {
         self.catalog.send_replace(Some(Arc::new(catalog)));
     }
 
-    /// Turns the cluster into one of release 0.1.0 whose nodes are being upgraded.
+    /// Turns the cluster into one of the last release, whose nodes are being upgraded.
     pub fn begin_upgrade(&self, pending: PendingUpgrade) {
-        self.edit_catalog(|catalog| catalog.placement = None);
+        let format = u8::try_from(SERVING_FORMAT_MIN).unwrap();
+        self.edit_catalog(|catalog| catalog.finalized_format = format);
         self.state.lock().pending_upgrade = pending;
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::testing::{LinkState, World, finalize, get, is_put, put, value, within};
+use super::testing::{LinkState, World, get, is_put, put, value, within};
 use super::*;
 use tetrarch_consensus::ProposeError;
 use tetrarch_model::{KeyExpiry, KeyReply, Slot, WriteOp};
@@ -14,6 +14,7 @@ mod failover;
 mod forward_batches;
 mod idempotency;
 mod lease_access;
+mod legacy;
 mod locks;
 mod memory;
 mod multi_key;
@@ -220,4 +221,16 @@ async fn invalid_requests_are_never_proposed() {
         assert_eq!(write(namespace, key, value).await.unwrap_err().code(), code);
     }
     assert_eq!(world.proposals(), 0);
+}
+
+/// Returns the context with a user who has all rights.
+fn by(user: &str, context: Context) -> Context {
+    use tetrarch_placement::{AccessState, Right, Rule};
+
+    let rights = [Right::Read, Right::Write, Right::Lock, Right::Admin].into_iter().collect();
+    let rule = Rule { namespace: "*".to_owned(), prefix: Default::default(), rights };
+    let mut state = AccessState::default();
+    state.roles.insert("all".to_owned(), vec![rule]);
+    state.users.insert(user.to_owned(), ["all".to_owned()].into());
+    Context { access: Access::Of(Arc::new(state.grant(user).unwrap())), ..context }
 }

@@ -4,6 +4,10 @@
 //! of commands, and any change of behaviour appears as a diff of it. Every file under `model/` and
 //! `placement/` beside this one is run. After an intended change, `UPDATE_GOLDENFILES=1 cargo test
 //! --test sim golden::` writes the traces again: read the diff.
+//!
+//! Some scripts are also run with the commands of release 0.1.0, whose logs are still replayed. Those
+//! runs never write a trace. If today's trace of such a script must change, first copy the script to
+//! `legacy/`, and replay the copy.
 
 mod model;
 mod patches;
@@ -31,6 +35,15 @@ fn run_all<R: goldenscript::Runner>(directory: &str, runner: impl Fn() -> R) {
             panic!("{}: {error}", script.display());
         }
     }
+}
+
+/// Checks that a runner gives the trace that a script has.
+fn check_replay(script: &str, mut runner: impl goldenscript::Runner) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(script);
+    let expected = std::fs::read_to_string(path).expect("the script is part of the repository");
+    let replayed = goldenscript::generate(&mut runner, &expected)
+        .unwrap_or_else(|error| panic!("{script}: {error}"));
+    assert!(replayed == expected, "the replay of {script} gives another trace:\n{replayed}");
 }
 
 /// Returns the value of `key=` in a command.
@@ -77,4 +90,25 @@ fn model_scripts_match_their_output() {
 #[test]
 fn placement_scripts_match_their_output() {
     run_all("placement", placement::CatalogRunner::default);
+}
+
+#[test]
+fn requests_of_version_1_are_replayed_as_they_were_applied() {
+    for script in ["model/conditions", "model/leases", "model/own", "model/refuse", "model/write"] {
+        check_replay(script, model::GroupRunner::in_version_1());
+    }
+}
+
+#[test]
+fn catalogs_of_format_1_are_replayed_as_they_were_applied() {
+    for script in [
+        "placement/five",
+        "placement/found",
+        "placement/refuse",
+        "legacy/namespaces",
+        "legacy/replace",
+        "legacy/replace_lost",
+    ] {
+        check_replay(script, placement::CatalogRunner::in_format_1());
+    }
 }

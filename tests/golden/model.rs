@@ -1,7 +1,7 @@
 //! Runs `model/` scripts: one group, its log index, its rows.
 //!
 //! Every command goes through its bytes, as on its way through a log, and the trace shows the reply
-//! and each changed row.
+//! and each changed row. The commands are those that a node proposes, or else those of release 0.1.0.
 //!
 //! * `own FIRST..LAST... epoch=N`: the group owns these slots
 //! * `put KEY VALUE`, `delete KEY`, `append KEY TEXT`, `add KEY NUMBER`, `merge KEY JSON`, each with
@@ -22,8 +22,9 @@ use tetrarch::model::rows::{split_lease_key, split_lock_key, split_usage_key};
 use tetrarch::model::{
     Action, Command, Effect, HolderProof, KeyExpiry, KeyOp, LeaseId, LeaseOp, LeaseRow, LockOp,
     LockRow, Maintenance, MetadataCache, NamespaceId, NamespaceSpec, NamespaceUsage, NumberOp,
-    OWNED_KEY, Ownership, Patch, Precondition, Request, ReturnRow, Row, ScopedIdempotencyKey, Slot,
-    SlotRange, View, ViewError, WriteIndex, WriteOp, apply, split_data_key,
+    OWNED_KEY, Ownership, Patch, Precondition, Request, RequestFacts, ReturnRow, Row,
+    ScopedIdempotencyKey, Slot, SlotRange, View, ViewError, WriteIndex, WriteOp, apply,
+    split_data_key,
 };
 
 use super::{ScriptError, named, next, optional, positionals};
@@ -33,6 +34,8 @@ pub(crate) struct GroupRunner {
     /// The commands so far; the first has index 1.
     log: Vec<Bytes>,
     rows: Rows,
+    /// Whether the log gets the commands as release 0.1.0 has written them.
+    is_version_1: bool,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -87,6 +90,31 @@ impl Rows {
 }
 
 impl GroupRunner {
+    /// Creates a runner that replays a log of release 0.1.0.
+    pub(crate) fn in_version_1() -> Self {
+        Self { is_version_1: true, ..Self::default() }
+    }
+
+    fn request(
+        &self,
+        args: &mut ArgumentConsumer<'_>,
+        slot: Slot,
+        action: Action,
+    ) -> Result<Command, ScriptError> {
+        let idempotency_key = optional::<String>(args, "once")?.map(|key| ScopedIdempotencyKey {
+            space: NamespaceId(1),
+            key: key.into(),
+            fingerprint: [0; 16],
+        });
+        let request = Request { epoch: u64::MAX, at_ms: 0, idempotency_key, action };
+        if self.is_version_1 {
+            return Ok(Command::Request(request));
+        }
+        let known_index = u64::try_from(self.log.len())?;
+        let facts = RequestFacts { known_index, ..RequestFacts::default() };
+        Ok(Command::for_request(request, slot, facts))
+    }
+
     fn propose(&mut self, command: &Command) -> Result<String, ScriptError> {
         let entry = command.encode();
         let index = u64::try_from(self.log.len())? + 1;
@@ -117,13 +145,13 @@ impl Runner for GroupRunner {
                 Command::SetOwnership { ranges, epoch }
             }
             "grant" | "renew" | "revoke" => {
-                let id = next(&mut args, "a lease")?;
+                let id: LeaseId = next(&mut args, "a lease")?;
                 let op = match command.name.as_str() {
                     "grant" => LeaseOp::Grant { id, ttl_ms: named(&mut args, "ttl")? },
                     "renew" => LeaseOp::Renew { id },
                     _ => LeaseOp::Revoke { id },
                 };
-                request(&mut args, Action::Lease(op))?
+                self.request(&mut args, id.slot(), Action::Lease(op))?
             }
             "lock" | "unlock" => {
                 let (slot, lease) = (slot(&mut args)?, named::<LeaseId>(&mut args, "lease")?);
@@ -134,10 +162,15 @@ impl Runner for GroupRunner {
                     LockOp::Release { slot, name, by: HolderProof::Lease(lease) }
                 };
                 let spec = namespace_spec(&mut args)?;
-                request(&mut args, Action::Lock(spec, op))?
+                self.request(&mut args, slot, Action::Lock(spec, op))?
             }
-            "tend" => Command::Maintenance(maintenance(&mut args)?),
-            "put" | "delete" | "append" | "add" | "merge" => write(&command.name, &mut args)?,
+            "tend" if self.is_version_1 => Command::Maintenance(maintenance(&mut args)?),
+            "tend" => Command::for_maintenance(maintenance(&mut args)?, 0),
+            "put" | "delete" | "append" | "add" | "merge" => {
+                let spec = namespace_spec(&mut args)?;
+                let op = write(&command.name, &mut args)?;
+                self.request(&mut args, op.slot, Action::Key(spec, op))?
+            }
             "catalog" => Command::Catalog(Bytes::from(next::<String>(&mut args, "a text")?)),
             "replay" => return self.replay(),
             "rows" => {
@@ -170,15 +203,6 @@ fn namespace_spec(args: &mut ArgumentConsumer<'_>) -> Result<NamespaceSpec, Scri
     })
 }
 
-fn request(args: &mut ArgumentConsumer<'_>, action: Action) -> Result<Command, ScriptError> {
-    let idempotency_key = optional::<String>(args, "once")?.map(|key| ScopedIdempotencyKey {
-        space: NamespaceId(1),
-        key: key.into(),
-        fingerprint: [0; 16],
-    });
-    Ok(Command::Request(Request { epoch: u64::MAX, at_ms: 0, idempotency_key, action }))
-}
-
 fn maintenance(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, ScriptError> {
     let expire = match optional(args, "expire")? {
         Some(id) => vec![(id, named(args, "renewed")?)],
@@ -194,7 +218,7 @@ fn maintenance(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, ScriptErr
     })
 }
 
-fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptError> {
+fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<KeyOp, ScriptError> {
     let expiry = match (optional(args, "ttl")?, optional(args, "lease")?) {
         (Some(ttl_ms), _) => KeyExpiry::Ttl(ttl_ms),
         (None, Some(lease)) => KeyExpiry::Lease(lease),
@@ -205,7 +229,7 @@ fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptE
         (None, Some(_)) => Precondition::Missing,
         (None, None) => Precondition::None,
     };
-    let (slot, spec) = (slot(args)?, namespace_spec(args)?);
+    let slot = slot(args)?;
     let key = Bytes::from(next::<String>(args, "a key")?);
     let op = match name {
         "delete" => WriteOp::Delete,
@@ -220,8 +244,7 @@ fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptE
             WriteOp::Patch { patch }
         }
     };
-    let op = KeyOp { slot, key, precondition, op, return_row: ReturnRow::Nothing };
-    request(args, Action::Key(spec, op))
+    Ok(KeyOp { slot, key, precondition, op, return_row: ReturnRow::Nothing })
 }
 
 fn range(text: &str) -> Result<SlotRange, ScriptError> {

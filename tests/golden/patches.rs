@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 use tetrarch::model::{
     Action, Command, KeyExpiry, KeyOp, KeyReply, MetadataCache, NamespaceId, NamespaceSpec, Patch,
-    Precondition, Reply, Request, ReturnRow, Slot, SlotRange, WriteOp, apply,
+    Precondition, Reply, Request, RequestFacts, ReturnRow, Slot, SlotRange, WriteOp, apply,
 };
 
 use super::model::Rows;
@@ -36,7 +36,8 @@ fn patched(old: &str, patch: Patch) -> Option<Value> {
         let op =
             KeyOp { slot, key, precondition: Precondition::None, op, return_row: ReturnRow::After };
         let action = Action::Key(spec, op);
-        Command::Request(Request { epoch: 1, at_ms: 0, idempotency_key: None, action })
+        let request = Request { epoch: 1, at_ms: 0, idempotency_key: None, action };
+        Command::for_request(request, slot, RequestFacts::default())
     };
     let own =
         Command::SetOwnership { ranges: vec![SlotRange { first: slot, last: slot }], epoch: 1 };

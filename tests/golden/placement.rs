@@ -1,13 +1,15 @@
-//! Runs `placement/` scripts: one catalog and the plans that are made from it.
+//! Runs `placement/` scripts: one catalog of today's format, or else of format 1.
 //!
 //! Every command goes through its bytes, and so does the catalog after it; what the catalog must keep
 //! is checked each time.
 //!
 //! * `found NODE... groups=N replicas=N [cluster=N]`, `add NODE`, `address NODE HOST:PORT`: a node is
 //!   written `ID` or `ID@DIRECTORY`, its directory being its id where none is named
-//! * `replace OLD NEW`, `moved GROUP FROM TO`
-//! * `plan`: the next move; `follow [COUNT]`: does the next moves, all of them without a count
-//! * `step GROUP FROM TO voters=1,2 [learners=3] [joint=true] [caught_up=true]`: the next step of a move
+//! * `replace OLD NEW`, `removed NODE`: the start and the end of a replacement
+//! * `begin GROUP [add=N] [remove=N]`, `count GROUP NODE index=N`, `cancel GROUP`,
+//!   `finish GROUP [add=N] [remove=N] [cancelled=true]`: a change of a group's replicas
+//! * for format 1: `moved GROUP FROM TO`; `plan`: the next move; `follow [COUNT]`: does the next moves, all of
+//!   them without a count
 //! * `transfers GROUP:TO:FACTS... in_flight=N`: which of the groups led here are handed back; facts are
 //!   `m` (matched), `c` (connected) and the milliseconds for which the target was fit
 //! * `slot KEY... [ns=N] [layout=ordered]`: slots and groups of keys
@@ -15,14 +17,13 @@
 //!   `change NAME [if=EPOCH] [quota=N|none] [history=MS] [key=N value=N]`, `delete NAME`, `purged ID`
 //! * `nodes`, `groups`, `namespaces`: the catalog
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use goldenscript::{ArgumentConsumer, Context, Runner};
 use tetrarch::model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId};
 use tetrarch::placement::{
-    Catalog, CatalogCommand, CatalogReply, Layout, MisplacedLeader, Mode, MoveFacts,
-    NamespaceLimits, ReplicaMove, Topology, TransferLimits, move_step, next_move, slot_of,
+    CATALOG_FORMAT, Catalog, CatalogCommand, CatalogReply, Layout, MisplacedLeader, Mode,
+    NamespaceLimits, NodeState, PlacementCommand, ReplicaChange, Topology, TransferLimits, slot_of,
     transfers,
 };
 
@@ -31,11 +32,55 @@ use super::{ScriptError, named, next, optional, positionals};
 #[derive(Debug, Default)]
 pub(crate) struct CatalogRunner {
     catalog: Catalog,
+    /// Whether the cluster is founded as by release 0.1.0.
+    is_format_1: bool,
+}
+
+/// The move of one replica from a replaced node to its replacement, in format 1.
+struct ReplicaMove {
+    group: GroupId,
+    from: NodeId,
+    to: NodeId,
 }
 
 const LIMITS: TransferLimits = TransferLimits { stable_ms: 3000, in_flight_max: 2 };
 
 impl CatalogRunner {
+    /// Creates a runner that replays a log of release 0.1.0.
+    pub(crate) fn in_format_1() -> Self {
+        Self { is_format_1: true, ..Self::default() }
+    }
+
+    fn found(&self, args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
+        let groups = named(args, "groups")?;
+        let replicas = named(args, "replicas")?;
+        let cluster = ClusterId(optional(args, "cluster")?.unwrap_or(1));
+        let nodes = positionals(args).map(node).collect::<Result<_, _>>()?;
+        Ok(if self.is_format_1 {
+            CatalogCommand::Found { cluster, nodes, groups, replicas }
+        } else {
+            CatalogCommand::FoundInFormat {
+                format: CATALOG_FORMAT,
+                cluster,
+                nodes,
+                groups,
+                replicas,
+            }
+        })
+    }
+
+    /// Returns the move that release 0.1.0 has made next.
+    fn next_move(&self) -> Option<ReplicaMove> {
+        for (&group, entry) in &self.catalog.groups {
+            for &from in &entry.replicas {
+                if let NodeState::Replaced { by: to } = self.catalog.nodes.get(&from)?.state {
+                    return Some(ReplicaMove { group, from, to });
+                }
+            }
+        }
+        None
+    }
+
     fn propose(&mut self, command: &CatalogCommand) -> Result<String, ScriptError> {
         let command = CatalogCommand::decode(&command.encode())?;
         let reply = self.catalog.apply(&command);
@@ -52,7 +97,7 @@ impl CatalogRunner {
     fn follow(&mut self, count: Option<usize>) -> Result<String, ScriptError> {
         let mut trace = String::new();
         for _ in 0..count.unwrap_or(usize::MAX) {
-            let Some(ReplicaMove { group, from, to }) = next_move(&self.catalog) else { break };
+            let Some(ReplicaMove { group, from, to }) = self.next_move() else { break };
             let reply = self.propose(&CatalogCommand::Moved { group, from, to })?;
             write!(trace, "group {group}: {from} -> {to}: {reply}")?;
         }
@@ -60,29 +105,10 @@ impl CatalogRunner {
     }
 
     fn plan(&self) -> String {
-        next_move(&self.catalog).map_or_else(
+        self.next_move().map_or_else(
             || "nothing moves\n".to_owned(),
             |ReplicaMove { group, from, to }| format!("group {group}: {from} -> {to}\n"),
         )
-    }
-
-    fn step(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, ScriptError> {
-        let set = |list: Option<String>| -> Result<BTreeSet<NodeId>, ScriptError> {
-            let list = list.unwrap_or_default();
-            list.split(',').filter(|id| !id.is_empty()).map(|id| Ok(NodeId(id.parse()?))).collect()
-        };
-        let facts = MoveFacts {
-            voters: set(optional(args, "voters")?)?,
-            learners: set(optional(args, "learners")?)?,
-            joint: optional(args, "joint")?.unwrap_or(false),
-            target_caught_up: optional(args, "caught_up")?.unwrap_or(false),
-        };
-        let replica_move = ReplicaMove {
-            group: GroupId(next(args, "a group")?),
-            from: NodeId(next(args, "a node")?),
-            to: NodeId(next(args, "a node")?),
-        };
-        Ok(format!("{:?}\n", move_step(&self.catalog, &replica_move, &facts)))
     }
 
     fn slots(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, ScriptError> {
@@ -160,7 +186,10 @@ impl Runner for CatalogRunner {
     fn run(&mut self, command: &Self::Command, _context: &Context) -> Result<String, ScriptError> {
         let mut args = command.consume_args();
         let proposal = match command.name.as_str() {
-            "found" => found(&mut args)?,
+            "found" => self.found(&mut args)?,
+            "begin" | "count" | "cancel" | "finish" | "removed" => {
+                CatalogCommand::Placement(placement(&command.name, &mut args)?)
+            }
             "add" => {
                 let (node, address, incarnation) = node(&next::<String>(&mut args, "a node")?)?;
                 CatalogCommand::AddNode { node, address, incarnation }
@@ -190,7 +219,6 @@ impl Runner for CatalogRunner {
                 let count = args.next_pos().map(str::parse).transpose()?;
                 return self.follow(count);
             }
-            "step" => return self.step(&mut args),
             "transfers" => return handed_back(&mut args),
             "slot" => return self.slots(&mut args),
             "nodes" => return self.nodes(),
@@ -203,11 +231,25 @@ impl Runner for CatalogRunner {
     }
 }
 
-fn found(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
-    let (groups, replicas) = (named(args, "groups")?, named(args, "replicas")?);
-    let cluster = ClusterId(optional(args, "cluster")?.unwrap_or(1));
-    let nodes = positionals(args).map(node).collect::<Result<_, _>>()?;
-    Ok(CatalogCommand::Found { cluster, nodes, groups, replicas })
+fn placement(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<PlacementCommand, ScriptError> {
+    if name == "removed" {
+        return Ok(PlacementCommand::FinishRemoval { node: NodeId(next(args, "a node")?) });
+    }
+    let change = ReplicaChange {
+        add: optional(args, "add")?.map(NodeId),
+        remove: optional(args, "remove")?.map(NodeId),
+        is_cancelled: optional(args, "cancelled")?.unwrap_or(false),
+    };
+    let group = GroupId(next(args, "a group")?);
+    Ok(match name {
+        "begin" => PlacementCommand::PlanChange { group, change },
+        "cancel" => PlacementCommand::CancelChange { group },
+        "finish" => PlacementCommand::FinishChange { group, change },
+        _ => {
+            let index = named(args, "index")?;
+            PlacementCommand::CountReplica { group, node: NodeId(next(args, "a node")?), index }
+        }
+    })
 }
 
 fn node(text: &str) -> Result<(NodeId, String, Incarnation), ScriptError> {

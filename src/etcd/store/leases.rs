@@ -226,7 +226,8 @@ impl EtcdNamespace {
         let router = |routes: &RoutingTable| {
             routes.group_entry(target).ok_or(ErrorKind::Resharded)?;
             let work = Maintenance { remote_expired: vec![lease], ..Maintenance::default() };
-            let command = routes.catalog.maintenance_command(work, service.env().cluster_time().ms);
+            let command =
+                tetrarch_model::Command::for_maintenance(work, service.env().cluster_time().ms);
             let request = GroupRequest::Propose(command.encode());
             Ok(RoutedRequest::idempotent(target, request))
         };

@@ -42,7 +42,7 @@ impl EtcdNamespace {
         );
         let mut seen = BTreeSet::new();
         for KeyValue { key, value, .. } in &keys {
-            self.check_large_value(value.len())?;
+            super::write::check_value_length(value)?;
             let refusal = match key.len() {
                 0 => Refusal::EmptyKey,
                 length if length > KEY_BYTES_MAX => Refusal::KeyTooLong(KEY_BYTES_MAX as u64),

@@ -11,7 +11,7 @@ use crate::store::limits::{ETCD_STATUS_CONFIRM_MAX, ETCD_STEP_MAX};
 use crate::store::query::Freshness;
 use tetrarch_model::NodeId;
 use tetrarch_model::etcd::Wanted;
-use tetrarch_placement::{CatalogCommand, EtcdUrls, Feature};
+use tetrarch_placement::{CatalogCommand, EtcdUrls};
 use tetrarch_runtime::boxed;
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorKind, ServiceError};
@@ -141,9 +141,8 @@ impl EtcdStore {
         let node = self.service().node();
         loop {
             wait_until(self.service().coordinator.groups.catalog(), |catalog| {
-                let catalog = catalog.as_ref().filter(|catalog| catalog.allows(Feature::Etcd));
-                catalog.is_some_and(|it| {
-                    it.etcd_listeners.get(&node).map_or(&[][..], Vec::as_slice) != urls
+                catalog.as_ref().is_some_and(|catalog| {
+                    catalog.etcd_listeners.get(&node).map_or(&[][..], Vec::as_slice) != urls
                 })
             })
             .await;

@@ -16,15 +16,23 @@ use super::{EtcdError, EtcdNamespace};
 use tetrarch_model::etcd::{
     Delete, Done, EtcdOp, EtcdReply, EtcdRequest, Put, Range, Refusal, Step, Txn, TxnResult,
 };
-use tetrarch_model::limits::{ETCD_REQUEST_BYTES_DEFAULT, ETCD_REQUEST_BYTES_MAX};
+use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::{Action, GroupId, LeaseId, Reply, Slot};
-use tetrarch_placement::{Feature, NamespaceLimits, RejectionCode, not_finalized};
+use tetrarch_placement::NamespaceLimits;
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::Reservation;
 use tetrarch_service::routing::full_disk::is_etcd_read;
 use tetrarch_service::routing::retry::{RoutedRequest, execute_with_retry};
 use tetrarch_service::routing::route::{RoutingTable, Target};
 use tetrarch_service::{Context, ErrorKind, internal};
+
+/// Refuses a value that is too long for any namespace.
+pub(super) fn check_value_length(value: &[u8]) -> Result<(), EtcdError> {
+    if value.len() > ETCD_REQUEST_BYTES_MAX {
+        return Err(Refusal::TooLarge.into());
+    }
+    Ok(())
+}
 
 /// The result of a transaction, with the revision afterwards, and its memory.
 pub type Written = (u64, TxnResult, Option<Reservation>);
@@ -93,22 +101,7 @@ impl EtcdNamespace {
         if is_lowered && put.value.len() as u64 > limits.value_bytes_max {
             return Err(Refusal::TooLarge.into());
         }
-        self.check_large_value(put.value.len())
-    }
-
-    /// Refuses a value that some node of the cluster could not handle.
-    pub(super) fn check_large_value(&self, bytes: usize) -> Result<(), EtcdError> {
-        let feature = Feature::EtcdLargeWrites;
-        if bytes > ETCD_REQUEST_BYTES_MAX {
-            return Err(Refusal::TooLarge.into());
-        }
-        if bytes > ETCD_REQUEST_BYTES_DEFAULT
-            && self.service.with_catalog(|catalog| catalog.allows(feature)) != Some(true)
-        {
-            let (code, reason) = (RejectionCode::NotFinalized, not_finalized(feature.min_format()));
-            return Err(ErrorKind::Refused { code, reason }.into());
-        }
-        Ok(())
+        check_value_length(&put.value)
     }
 
     fn limits(&self) -> Result<NamespaceLimits, EtcdError> {

@@ -8,7 +8,6 @@
 //! The rows are in group 0, so every node has them before its catalog shows the end of the switch.
 //! A hash has 16 bytes if the record is from a group, and 8 if it is from an eventual namespace. A part of a
 //! transaction that has changed nothing has a second record, whose hash has a further byte with its [`Evidence`].
-//! Release 0.3.0 stores and removes that one like any other, and never reads it.
 //!
 //! Promises: a change that is repeated has no further effect. Relies on the service to add the
 //! records, to consult them and to remove them.
@@ -22,8 +21,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::{ApplyError, Outcome, View, records};
 use crate::codec::{self, CodecError};
-use crate::compat::idempotency_v1;
 use crate::id::NamespaceId;
+use crate::legacy::idempotency_v1;
 use crate::reply::Reply;
 use crate::rows::{IDEMPOTENCY, INHERITED, RECORD, numbered, split_numbered};
 use crate::txn_outcome::{Evidence, StoredPart};

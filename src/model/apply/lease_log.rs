@@ -1,11 +1,11 @@
 //! Adds the changes of leases that a log entry has made to the [lease log](crate::lease_log), and begins that log.
 //!
 //! The lease log is the part of a group's change history that records grants, renewals and ends of leases, so that a
-//! backup can replay them. It needs version 6 of the cluster's data format, the *catalog format*.
+//! backup can replay them. Entries have it from version 6 of the cluster's data format on, the *catalog format*.
 //!
 //! The first request of catalog format 6 that changes a lease begins the log, or else a command of the leader. That
-//! stores a row with its start. From then on every entry is recorded, whatever the format of its command, since a node
-//! with an older catalog still sends the older one.
+//! stores a row with its start. From then on every entry is recorded, whatever the format of its command, since old
+//! logs mix the formats.
 
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, Outcome};

@@ -19,6 +19,7 @@ use super::write_batch::EntryWriteBatch;
 use crate::codec;
 use crate::id::NamespaceId;
 use crate::lease::{LeaseId, LeaseUser};
+use crate::legacy::lease_limit;
 use crate::limits::{GRANTED_LEASES_MAX, GRANTED_LEASES_RESERVE};
 use crate::rejection::WriteRejection;
 use crate::rows::LEASE_RESERVE;
@@ -35,7 +36,7 @@ pub(super) fn admit(
     namespace: Option<NamespaceId>,
 ) -> Result<Result<(), WriteRejection>, ApplyError> {
     if !batch.rules.has_lease_reserve {
-        return batch.check_lease_limit();
+        return lease_limit::check(batch);
     }
     if !batch.limits_leases || batch.leases_in_memory()? < GRANTED_LEASES_MAX {
         return Ok(Ok(()));

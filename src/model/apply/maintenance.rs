@@ -15,11 +15,11 @@ use super::transaction::postpones_expiry;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, View, lease, records};
 use crate::command::Maintenance;
-use crate::compat::idempotency_v1;
 use crate::etcd::deleting_partitions;
 use crate::etcd::rows::named_lease;
 use crate::id::NamespaceId;
 use crate::lease::{LeaseRow, LeaseState};
+use crate::legacy::idempotency_v1;
 use crate::limits::{
     ETCD_PAGE_EVENTS, MAINTENANCE_BYTES_MAX, MAINTENANCE_KEYS_MAX, PURGE_ROWS_MAX,
 };

@@ -4,7 +4,7 @@
 //! limit of its own, which follows from the quota.
 //!
 //! Promises: a change that adds nothing is never refused. Overhead is added only by entries of catalog format 6, so
-//! during an upgrade, old (0.5.0) and new replicas store the same rows. It is subtracted by all entries, and never
+//! the replay of older ones gives the rows that they gave at first. It is subtracted by all entries, and never
 //! falls below zero.
 
 use super::ApplyError;

@@ -33,8 +33,8 @@ use self::format::{
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, MetadataCache, Outcome, View};
 use crate::command::{Command, Ownership, Request, RequestV2, ScopedIdempotencyKey};
-use crate::compat::idempotency_v1;
 use crate::id::Slot;
+use crate::legacy::idempotency_v1;
 use crate::limits::{
     NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, RECORD_LIST_INDEXES, RECORD_REPLY_BYTES_MAX,
     RECORD_USERS_MAX, REJECTION_REASON_BYTES_MAX,
@@ -48,7 +48,7 @@ pub(super) use format::{CountsCache, displaced_hash};
 pub use format::{GROUP_COUNTS_KEY, stored_count};
 pub(super) use many::write_many;
 pub(super) use moved::{convert, expired, export, import, raise_expired};
-pub(crate) use removal::{expire, oldest, purge};
+pub(crate) use removal::{expire, purge};
 
 /// Returns the reply to a request that must not be applied because of its idempotency key: it was
 /// applied before, or the group cannot promise that it is applied once.
@@ -66,7 +66,7 @@ pub fn check(
     };
     let Command::RequestV2(asked) = command else {
         if metadata.records.group(view)?.has_records() {
-            // The upgrade is finalized, and the sender will learn that from a newer catalog.
+            // Its sender had not learned of the finalization, and has routed it again by a newer catalog.
             return Ok(Some(Reply::NotOwner { epoch: epoch.saturating_add(1) }));
         }
         return idempotency_v1::lookup(view, key);
@@ -91,7 +91,7 @@ pub fn check_key(
         return Ok(Some(reply));
     }
     if metadata.totals(view)?.once_records > 0
-        && let Some(reply) = find_version_1(view, quoted, key)?
+        && let Some(reply) = idempotency_v1::lookup_in_either_form(view, quoted, key)?
     {
         return Ok(Some(reply));
     }
@@ -135,7 +135,7 @@ fn find(
         (None, Some(row)) => return replay(view, key, &row).map(Some),
         (None, None) => {}
     }
-    // A record of version 1 has no user. Release 0.3.0 does not look here, and has no such row.
+    // A record of version 1 has no user.
     if id.user.is_some()
         && let Some(row) = displaced(RecordId { user: None, ..id })?
         && matches!(Record::decode(&row)?.0.reply, StoredReply::Everywhere)
@@ -168,20 +168,6 @@ fn find(
         Some(row) => replay(view, key, row).map(Some),
         None => Ok(own.map(|_| Reply::IdempotencyMismatch)),
     }
-}
-
-fn find_version_1(
-    view: &dyn View,
-    quoted: Option<&Bytes>,
-    key: &ScopedIdempotencyKey,
-) -> Result<Option<Reply>, ApplyError> {
-    if let Some(quoted) = quoted.cloned()
-        && let Some(reply) =
-            idempotency_v1::lookup(view, &ScopedIdempotencyKey { key: quoted, ..*key })?
-    {
-        return Ok(Some(reply));
-    }
-    idempotency_v1::lookup(view, key)
 }
 
 /// Returns the reply to a repetition of the request in a record.
@@ -376,9 +362,23 @@ pub(super) fn shorten_reasons(reply: &mut Reply) {
     }
 }
 
-/// Returns the number of records that have not expired.
-pub(crate) fn count(view: &dyn View) -> Result<u64, ApplyError> {
-    Ok(CountsCache::default().group(view)?.records)
+/// Returns the number of records of any version that have not expired.
+///
+/// # Errors
+///
+/// When the rows cannot be read.
+pub fn count(view: &dyn View) -> Result<u64, ApplyError> {
+    Ok(idempotency_v1::count(view)? + CountsCache::default().group(view)?.records)
+}
+
+/// Returns the log index of the oldest record of any version.
+///
+/// # Errors
+///
+/// When the rows cannot be read.
+pub fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
+    let of_version_1 = idempotency_v1::oldest(view)?;
+    Ok(of_version_1.into_iter().chain(removal::oldest(view)?).min())
 }
 
 #[cfg(test)]

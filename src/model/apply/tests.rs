@@ -10,6 +10,7 @@ mod load;
 mod model;
 mod prefetch;
 mod quota;
+mod replay;
 mod scenarios;
 mod time_control_records;
 pub(super) mod ttl_index;
@@ -28,7 +29,9 @@ use crate::rejection::WriteRejection;
 use crate::reply::KeyReply;
 use crate::row::Row;
 use crate::rows::data_key;
-use crate::{NamespaceId, ScopedIdempotencyKey, SlotRange};
+use crate::{Maintenance, NamespaceId, RequestFacts, ScopedIdempotencyKey, SlotRange};
+
+pub(crate) use replay::in_format;
 
 /// Rows in memory whose reads can be made to fail.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -156,15 +159,31 @@ pub(super) fn ordered() -> NamespaceSpec {
     NamespaceSpec { id: NamespaceId(2), ordered: true, recorded: false, ..spread() }
 }
 
+/// Returns the command that a node proposes for a request, which no expired idempotency record holds up.
+pub(super) fn proposal(request: Request) -> Command {
+    let facts = RequestFacts { known_index: u64::MAX, ..RequestFacts::default() };
+    Command::for_request(request, slot(3), facts)
+}
+
 pub(super) fn request(action: Action) -> Command {
-    Command::Request(Request { epoch: 1, at_ms: 7, idempotency_key: None, action })
+    proposal(Request { epoch: 1, at_ms: 7, idempotency_key: None, action })
+}
+
+pub(super) fn request_with(facts: RequestFacts, action: Action) -> Command {
+    let request = Request { epoch: 1, at_ms: 7, idempotency_key: None, action };
+    Command::for_request(request, slot(3), facts)
 }
 
 pub(super) fn request_once(key: &str, fingerprint: u8, action: Action) -> Command {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let idempotency_key =
         Some(ScopedIdempotencyKey { space: NamespaceId(1), key, fingerprint: [fingerprint; 16] });
-    Command::Request(Request { epoch: 1, at_ms: 7, idempotency_key, action })
+    proposal(Request { epoch: 1, at_ms: 7, idempotency_key, action })
+}
+
+/// Returns the command that a leader proposes for background work.
+pub(super) fn background(work: Maintenance) -> Command {
+    Command::for_maintenance(work, 9)
 }
 
 pub(super) fn on(key: &str, op: WriteOp) -> KeyOp {

@@ -17,6 +17,7 @@ use crate::command::{Ownership, RequestRules};
 use crate::floor::{FLOOR_MIN, IndexOffset, etag_floor};
 use crate::id::{NamespaceId, Slot};
 use crate::lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
+use crate::legacy::lease_limit;
 use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX};
 use crate::op::NamespaceSpec;
 use crate::patch::Budget;
@@ -40,9 +41,9 @@ pub(crate) struct EntryWriteBatch<'a> {
     floor: u64,
     /// Wall clock of the node that accepted the request.
     pub(super) at_ms: u64,
-    pub(super) rules: RequestRules,
+    pub(crate) rules: RequestRules,
     /// Whether the limits of leases and of their keys apply.
-    pub(super) limits_leases: bool,
+    pub(crate) limits_leases: bool,
     /// The budget for the entry's patches. Undone changes are not refunded, since they took their
     /// time.
     pub(super) patching: Budget,
@@ -203,7 +204,7 @@ impl<'a> EntryWriteBatch<'a> {
     }
 
     /// Returns the group's ownership.
-    pub(super) fn owned(&mut self) -> Result<&Ownership, ApplyError> {
+    pub(crate) fn owned(&mut self) -> Result<&Ownership, ApplyError> {
         self.metadata.owned(self.view)
     }
 
@@ -311,7 +312,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns the number of leases that count for the limits, or more if these are far away: all but those in the
     /// TTL index.
-    pub(super) fn leases_in_memory(&mut self) -> Result<u64, ApplyError> {
+    pub(crate) fn leases_in_memory(&mut self) -> Result<u64, ApplyError> {
         let all = self.totals()?.leases;
         Ok(all.saturating_sub(match &self.changes.ttl_summary {
             Some(summary) => summary.keys(),
@@ -320,18 +321,9 @@ impl<'a> EntryWriteBatch<'a> {
         }))
     }
 
-    /// Checks that the group may have one more lease of any kind. From catalog format 4 on, only grants are limited
-    /// (`lease_reserve`): a remote lease has passed that in its owner group, and a key's TTL soon leaves the memory.
-    pub(super) fn check_lease_limit(&mut self) -> Result<Result<(), WriteRejection>, ApplyError> {
-        if self.rules.has_lease_reserve {
-            return Ok(Ok(()));
-        }
-        let (leases, mut limit) = (self.leases_in_memory()?, LEASES_MAX);
-        if leases >= limit && !self.metadata.imports.get(self.view)?.0.is_empty() {
-            limit = self.owned()?.leases_max();
-        }
-        let full = self.limits_leases && leases >= limit;
-        Ok(if full { Err(WriteRejection::TooManyLeases { limit }) } else { Ok(()) })
+    /// Returns whether a resharding has made the group.
+    pub(crate) fn has_imports(&mut self) -> Result<bool, ApplyError> {
+        Ok(!self.metadata.imports.get(self.view)?.0.is_empty())
     }
 
     /// Checks that a key or lock may depend on a granted lease. A remote lease is accepted without
@@ -361,7 +353,7 @@ impl<'a> EntryWriteBatch<'a> {
         }
         let index = self.index;
         let row = LeaseRow { ttl_ms: 0, granted: index, renewed: index, remote: true, keys: 0 };
-        Ok(self.check_lease_limit()?.map(|()| LeaseReference { id, row }))
+        Ok(lease_limit::check(self)?.map(|()| LeaseReference { id, row }))
     }
 
     /// Creates the lease of one key, which has `left_ms` of its time to live left. `at_once` means that the key gives up
@@ -377,7 +369,7 @@ impl<'a> EntryWriteBatch<'a> {
             let reason = "a time to live of nothing".to_owned();
             return Ok(Err(WriteRejection::Invalid { reason }));
         }
-        if !at_once && let Err(rejection) = self.check_lease_limit()? {
+        if !at_once && let Err(rejection) = lease_limit::check(self)? {
             return Ok(Err(rejection));
         }
         let number = self.next_key_lease()?;

@@ -1,7 +1,7 @@
 //! The rules by which a request is applied, as the last byte of a [`RequestV2`](super::RequestV2).
 //!
-//! They are part of the log entry, so that all replicas decide alike, whichever catalog they have. Commands 2 have
-//! a boolean in this byte.
+//! They are part of the log entry, so that all replicas decide alike, whichever catalog they have. Entries of format 3
+//! have a boolean in this byte.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +15,10 @@ pub struct RequestRules {
     /// overhead that its quota allows.
     pub is_quota_used_up: bool,
     /// Whether only grants count against the limit of leases, and that limit and the one of idempotency records
-    /// have reserves. This is commands 3, and needs catalog format 4.
+    /// have reserves. Every request from catalog format 4 on has it.
     pub has_lease_reserve: bool,
     /// Whether the request begins the lease log, records the full TTL of a value that it replaces, and counts overhead.
-    /// This is commands 5, and needs catalog format 6.
+    /// Every request from catalog format 6 on has it.
     pub has_lease_log: bool,
     /// Whether the node did not know the cluster time, so that no deadline follows from the time of the request. It is
     /// set only with `has_lease_log`.
@@ -59,7 +59,7 @@ mod tests {
     use crate::codec::encode;
 
     #[test]
-    fn rules_of_commands_2_are_a_boolean() {
+    fn rules_of_format_3_are_a_boolean() {
         for is_quota_used_up in [false, true] {
             let rules = RequestRules { is_quota_used_up, ..RequestRules::default() };
             assert_eq!(encode(&rules, &[]), encode(&is_quota_used_up, &[]));

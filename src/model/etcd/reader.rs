@@ -115,7 +115,7 @@ impl PartitionReader<'_> {
         }
         // Such a chunk begins at a deleted key or right after one. A search for a later one would pass the tombstones
         // of all compacted versions instead.
-        let before = span.from.strip_suffix(&[0]).unwrap_or(&span.from);
+        let before = span.from.trim_suffix(&[0]);
         let (from, to) = (self.id.past_key(before, 0), self.id.past_key(&span.from, u64::MAX));
         let (rows, _) = self.view.scan_keys(&from, &to, 1)?;
         let Some((first, _)) = rows.first().and_then(|row| split_past_key(row)) else {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use tetrarch_placement::{CatalogCommand, Feature, Grant, Proof, TokenHash};
+use tetrarch_placement::{CatalogCommand, Grant, Proof, TokenHash};
 
 use super::limits::ACCESS_CATALOG_WAIT_MAX;
 use super::table::AccessTable;
@@ -149,17 +149,11 @@ impl Service {
 
 impl Context {
     /// Returns a change of the catalog in the form in which the system group checks the client's rights.
-    pub(crate) fn authorized(
-        &self,
-        routes: &RoutingTable,
-        command: &CatalogCommand,
-    ) -> CatalogCommand {
+    pub(crate) fn authorized(&self, command: &CatalogCommand) -> CatalogCommand {
         let by = match &self.admission.0 {
-            Basis::Anybody(_) if routes.catalog.allows(Feature::CheckedRights) => Proof::None,
-            Basis::User(identity) if routes.catalog.allows(Feature::CheckedRights) => {
-                identity.proof.clone()
-            }
-            _ => return command.clone(),
+            Basis::Anybody(_) => Proof::None,
+            Basis::User(identity) => identity.proof.clone(),
+            Basis::Unchecked => return command.clone(),
         };
         CatalogCommand::Authorized { by, command: Box::new(command.clone()) }
     }

@@ -39,17 +39,13 @@ async fn node_retries_a_change_whose_response_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn change_that_reaches_the_leader_late_expires_there() {
-    // Format 3 shows that the change would be executed.
-    for (format, name) in [(4, "second"), (3, "first")] {
-        let world = World::new();
-        world.edit_catalog(|catalog| catalog.finalized_format = format);
-        let (leader, other) = (world.service(1, true), world.service(2, true));
-        world.delay_proposals(TIMEOUT * 10);
-        assert_eq!(rename(&other, "first", &context(&other)).await, Err(Outcome::Unknown));
-        assert_eq!(rename(&leader, "second", &context(&leader)).await, Ok(false));
-        tokio::time::sleep(TIMEOUT * 20).await;
-        assert_eq!(leader.catalog().unwrap().name, name);
-    }
+    let world = World::new();
+    let (leader, other) = (world.service(1, true), world.service(2, true));
+    world.delay_proposals(TIMEOUT * 10);
+    assert_eq!(rename(&other, "first", &context(&other)).await, Err(Outcome::Unknown));
+    assert_eq!(rename(&leader, "second", &context(&leader)).await, Ok(false));
+    tokio::time::sleep(TIMEOUT * 20).await;
+    assert_eq!(leader.catalog().unwrap().name, "second");
 }
 
 #[tokio::test(start_paused = true)]

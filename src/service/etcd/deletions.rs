@@ -16,7 +16,7 @@ use tetrarch_model::etcd::rows::partition_of_row;
 use tetrarch_model::etcd::{Deletion, Partition, PartitionId};
 use tetrarch_model::rows::{ETCD_PARTITION, namespace_rows};
 use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::boxed;
 
 type States = BTreeMap<PartitionId, Partition>;
@@ -167,6 +167,5 @@ impl EtcdDeletions<'_> {
 
 /// Returns whether the cluster may have large deletions.
 pub fn may_have_deletions(catalog: &Catalog) -> bool {
-    catalog.allows(Feature::EtcdLargeWrites)
-        && catalog.namespaces.values().any(|entry| entry.layout.is_etcd())
+    catalog.namespaces.values().any(|entry| entry.layout.is_etcd())
 }

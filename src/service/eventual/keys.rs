@@ -318,8 +318,8 @@ impl EventualNamespace {
         Ok((hash, found.unwrap_or(if is_finalized { lenient } else { strict })))
     }
 
-    /// Returns the hash of the idempotency key of a request with one of these hashes. An earlier release kept its quotes,
-    /// and not its user.
+    /// Returns the hash of the idempotency key of a request with one of these hashes. An old record may have it with
+    /// its quotes, or without its user.
     fn hash_of_key(
         &self,
         idempotency_key: &IdempotencyKey,
@@ -338,13 +338,7 @@ impl EventualNamespace {
         if let Some(of_user) = self.hash_before_open(idempotency_key, request)? {
             return Ok(of_user);
         }
-        // Until the upgrade is finalized, release 0.2.0 may have to find the record. Another node may
-        // have learned of the finalization before this one.
-        let routes = self.coordinator.routing_table();
-        let of_user = idempotency_key.number_of_user();
-        let is_of_user = routes.is_some_and(|routes| routes.catalog.allows(Feature::RequestsV2))
-            || self.shard.remembered(of_user).map_err(read_failed)?.is_some();
-        Ok(if is_of_user { of_user } else { idempotency_key.number() })
+        Ok(idempotency_key.number_of_user())
     }
 
     /// Returns the hash under which a user has made the same request, if this one has no user because

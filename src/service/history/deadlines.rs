@@ -22,28 +22,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::limits::{DEADLINES_PER_QUERY_MAX, ENDED_TTL_PAGE_BYTES};
+use super::limits::DEADLINES_PER_QUERY_MAX;
 use super::sources;
 use super::walk::Source;
 use crate::cluster_time::known_time_ms;
 use crate::cursor::SnapshotPosition;
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::ttl_states::{TtlState, TtlVersion, recorded_ttls};
+use crate::replica_read::ttl_states::{TtlState, TtlVersion};
 use crate::replica_read::{
-    ChangesQuery, DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, read_changes,
-    read_index, scan_error, unexpected_response,
+    DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, read_index, scan_error,
+    unexpected_response,
 };
 use crate::{Item, ServiceError};
-use tetrarch_model::control_record::control_key;
-use tetrarch_model::ttl_control_record::ttl_lease_of;
-use tetrarch_model::{CHANGE_EXPIRE, GroupId, LeaseId, data_key, split_data_key};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_model::{GroupId, LeaseId, data_key, split_data_key};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::{CollectBTree, Instant, boxed};
-use tetrarch_storage::state::{KeyChanges, KeyChangesQuery, KeyVersion};
 
 /// When a version expires, or would have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +48,7 @@ pub enum Expiry {
     At {
         /// The deadline in milliseconds since 1970. That of an expired version is past.
         deadline_ms: u64,
-        /// The time that a renewal gives, in milliseconds. It is known from catalog format 6 on, until the expiry.
+        /// The time that a renewal gives, in milliseconds. It is unknown after the expiry, and in old histories.
         ttl_ms: Option<u64>,
     },
     /// The history does not have the deadline.
@@ -128,21 +124,18 @@ pub struct Deadlines<'a> {
 impl Deadlines<'_> {
     /// Adds their deadlines and TTLs to the items of a scan.
     pub(crate) async fn add_to(&self, items: &mut [Item]) -> Result<(), ServiceError> {
-        let catalog = self.query_context.catalog_at(0, self.until).await?;
-        let has_lease_log = catalog.allows(Feature::LeaseLog);
         let mut versions = Vec::new();
         let mut fields = Vec::new();
         for item in items {
             if let Item::Key { key, row: Some(row), expiry, .. } = item
                 && let Some(version) =
                     TtlVersion::with_any_lease(|| data_key(self.namespace.id, key), row)
-                && (version.lease.is_own() || has_lease_log)
             {
                 versions.push(version);
                 fields.push(expiry);
             }
         }
-        if versions.is_empty() || !self.are_served().await? {
+        if versions.is_empty() {
             return Ok(());
         }
         known_time_ms(&self.query_context.env, self.until).await?;
@@ -150,11 +143,6 @@ impl Deadlines<'_> {
             *field = Some(expiry);
         }
         Ok(())
-    }
-
-    /// Returns whether all replicas tell the deadlines of running TTLs, which those of release 0.4.0 do not.
-    pub(super) async fn are_served(&self) -> Result<bool, ServiceError> {
-        Ok(self.query_context.catalog_at(0, self.until).await?.allows(Feature::VersionDetails))
     }
 
     /// Returns the expiry of each version.
@@ -234,7 +222,7 @@ impl Deadlines<'_> {
             }
             for (replica, mut of_group) in by_group {
                 for portion in of_group.chunks_mut(DEADLINES_PER_QUERY_MAX) {
-                    self.look_up(catalog, replica, portion, depth > 0).await?;
+                    self.look_up(replica, portion, depth > 0).await?;
                 }
             }
         }
@@ -259,19 +247,13 @@ impl Deadlines<'_> {
     /// Asks a replica of one group, once it has applied an index.
     async fn look_up(
         &self,
-        catalog: &Catalog,
         replica: Replica,
         lookups: &mut [&mut Lookup<'_>],
         is_parent: bool,
     ) -> Result<(), ServiceError> {
         let versions: Vec<TtlVersion> =
             lookups.iter().map(|lookup| lookup.version.clone()).collect();
-        let states = if catalog.allows(Feature::VersionDetails) {
-            self.states(replica, versions, catalog.allows(Feature::LeaseLog)).await?
-        } else {
-            let reads = versions.iter().map(|version| self.state_in_format_4(replica, version));
-            try_join_all(Vec::from_iter(reads)).await?
-        };
+        let states = self.states(replica, &versions).await?;
         let now_ms = self.query_context.env.cluster_time().ms;
         for (lookup, state) in lookups.iter_mut().zip(states) {
             let is_running = matches!(state, TtlState::Running(_) | TtlState::RunningOf { .. });
@@ -283,118 +265,26 @@ impl Deadlines<'_> {
         Ok(())
     }
 
+    /// Asks a replica whose history is long enough, or else the one with the longest. A dropped group has no states.
     async fn states(
         &self,
         replica: Replica,
-        versions: Vec<TtlVersion>,
-        has_lease_log: bool,
+        versions: &[TtlVersion],
     ) -> Result<Vec<TtlState>, ServiceError> {
         let Replica { group, at_least } = replica;
-        let query = |complete_from_ms| {
-            let versions = versions.clone();
-            match has_lease_log {
-                true => ReplicaQuery::FullTtlStates { versions, at_least, complete_from_ms },
-                false => ReplicaQuery::TtlStates { versions, at_least, complete_from_ms },
-            }
-        };
-        match self.ask(group, query).await? {
-            Some(ReplicaResponse::TtlStates(states)) => Ok(states),
-            Some(other) => Err(scan_error(unexpected_response(group, &other))),
-            None => Ok(Vec::new()),
-        }
-    }
-
-    /// Finds the end of a TTL with queries that release 0.4.0 knows. A running one is not found.
-    async fn state_in_format_4(
-        &self,
-        replica: Replica,
-        version: &TtlVersion,
-    ) -> Result<TtlState, ServiceError> {
-        let Replica { group, at_least } = replica;
-        let mut next = Some(u64::MAX);
-        let mut limit = 1;
-        while let Some(below) = next {
-            let query = KeyChangesQuery {
-                key: version.key.clone(),
-                below,
-                limit,
-                bytes_max: ENDED_TTL_PAGE_BYTES,
-                until_ms: None,
-            };
-            let query = |complete_from_ms| ReplicaQuery::KeyChanges {
-                query: query.clone(),
-                at_least,
-                complete_from_ms,
-            };
-            let Some(ReplicaResponse::KeyChanges(page)) = self.ask(group, query).await? else {
-                break;
-            };
-            match newest_change_of_lease(&page, version.lease) {
-                Some(change) if has_lease(change.row.as_ref(), version.lease) => break,
-                Some(end) if end.kind == CHANGE_EXPIRE => return Ok(TtlState::Expired(end.at_ms)),
-                Some(end) => return self.recorded_state(group, end.index, version.lease).await,
-                None => {
-                    next = page.next;
-                    limit += page.versions.len();
-                }
-            }
-        }
-        Ok(TtlState::NotFound(0))
-    }
-
-    /// Returns what the control record of the log entry that has ended a lease says of it.
-    async fn recorded_state(
-        &self,
-        group: GroupId,
-        index: u64,
-        lease: LeaseId,
-    ) -> Result<TtlState, ServiceError> {
-        let query = ChangesQuery {
-            after: index - 1,
-            from: control_key(self.namespace.id),
-            to: data_key(self.namespace.id, &[0, 0]),
-            bytes_max: 1,
-            at_least: index,
-            wait_ms: 0,
-        };
-        let found = read_changes(&*self.query_context.reader, group, query, self.until).await;
-        let ttls = recorded_ttls(&found.map_err(scan_error)?.changes);
-        Ok(TtlState::of_record(ttls.get(&lease)))
-    }
-
-    /// Asks a replica whose history is long enough, or else the one with the longest; `None` if the group is dropped.
-    async fn ask(
-        &self,
-        group: GroupId,
-        query: impl Fn(u64) -> ReplicaQuery,
-    ) -> Result<Option<ReplicaResponse>, ServiceError> {
         let mut complete_from_ms = 0;
         loop {
-            match self.query_context.reader.query(group, query(complete_from_ms), self.until).await
-            {
-                Err(ReplicaReadError::Gone { floor: DROPPED_FLOOR, .. }) => return Ok(None),
+            let versions = versions.to_vec();
+            let query = ReplicaQuery::TtlStates { versions, at_least, complete_from_ms };
+            match self.query_context.reader.query(group, query, self.until).await {
+                Ok(ReplicaResponse::TtlStates(states)) => return Ok(states),
+                Ok(other) => return Err(scan_error(unexpected_response(group, &other))),
+                Err(ReplicaReadError::Gone { floor: DROPPED_FLOOR, .. }) => return Ok(Vec::new()),
                 Err(ReplicaReadError::Gone { floor, .. }) => {
                     complete_from_ms = if complete_from_ms == 0 { floor } else { u64::MAX };
                 }
-                response => return response.map(Some).map_err(scan_error),
+                Err(error) => return Err(scan_error(error)),
             }
         }
     }
-}
-
-/// Returns the newest change in a page that has replaced a row with this lease.
-fn newest_change_of_lease(page: &KeyChanges, lease: LeaseId) -> Option<&KeyVersion> {
-    // Each change has replaced the row of the next older one. The page also has the row that its oldest one replaced.
-    let older_rows = page.versions.iter().skip(1).map(|older| &older.row);
-    let rows_before = older_rows.chain(page.replaced.iter().map(|(_, row)| row));
-    for (change, row_before) in page.versions.iter().zip(rows_before) {
-        if has_lease(row_before.as_ref(), lease) {
-            return Some(change);
-        }
-    }
-    None
-}
-
-fn has_lease(row: Option<&Bytes>, lease: LeaseId) -> bool {
-    row.and_then(ttl_lease_of) == Some(lease)
 }

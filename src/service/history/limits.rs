@@ -22,6 +22,3 @@ pub(super) const RETRY_MARGIN_MS_MAX: u64 = 60_000;
 
 /// The most versions whose deadlines one query asks a replica for.
 pub const DEADLINES_PER_QUERY_MAX: usize = 256;
-
-/// The bytes of a page of versions in which such a deadline is searched before catalog format 5.
-pub(super) const ENDED_TTL_PAGE_BYTES: usize = 16 * 1024;

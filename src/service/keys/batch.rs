@@ -38,7 +38,7 @@ use tetrarch_model::{
     Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
     Slot, WriteOp,
 };
-use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
+use tetrarch_placement::{NamespaceEntry, slot_of};
 use tetrarch_runtime::{CollectBTree, boxed};
 
 pub use self::blocked_keys::BlockedKeys;
@@ -214,8 +214,7 @@ impl Batch {
         for IndexedOp { at, op: BatchOp { number, step, earlier }, .. } in stage {
             match step.step {
                 Step::Write(request) => {
-                    let is_single =
-                        context.idempotency_key.is_some() && needs_own_entry(routes, &request);
+                    let is_single = context.idempotency_key.is_some() && needs_own_entry(&request);
                     let list = if is_single { &mut singles } else { &mut writes };
                     list.push(IndexedWrite { at, number, key: step.key, request, earlier });
                 }
@@ -313,10 +312,8 @@ impl Batch {
 
 /// Returns whether a write with an idempotency key cannot share its log entry. An entry stores one large reply and
 /// has one budget for patches, and the check of a lease may have to read the record of the write.
-fn needs_own_entry(routes: &RoutingTable, request: &KeyRequest) -> bool {
-    !routes.catalog.allows(Feature::KeyedBatches)
-        || returns_value(request)
-        || matches!(request.op.expiry(), KeyExpiry::Lease(_))
+fn needs_own_entry(request: &KeyRequest) -> bool {
+    returns_value(request) || matches!(request.op.expiry(), KeyExpiry::Lease(_))
 }
 
 /// Adds results to others. The first ones, which often are all, are not copied.
@@ -362,7 +359,8 @@ fn content(write: &IndexedWrite) -> Bytes {
     content_of(&write.key, &write.request, write.earlier.as_ref())
 }
 
-/// Returns the same for the parts of an operation.
+/// Returns the same for the parts of an operation. Idempotency records have a hash of these bytes, so they must never
+/// change: the command is not proposed, and stays in version 1.
 pub(crate) fn content_of(key: &Bytes, request: &KeyRequest, earlier: Option<&WriteOp>) -> Bytes {
     let op = KeyOp {
         slot: Slot::of_hash(0),

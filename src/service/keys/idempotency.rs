@@ -4,9 +4,8 @@
 //! Promises: a key derived from a client's key depends on nothing else, so a repetition by the
 //! client, at any node, finds the results of the first attempt. Derived and generated keys begin
 //! with a zero byte and never equal a client's key, which is printable. A key in quotes equals the
-//! key without them, also when an earlier release remembers it with quotes. Once the upgrade is
-//! finalized, a key belongs to its user, also while the cluster requires no tokens. Relies on the
-//! groups to remember the results.
+//! key without them, also when a record of version 1 has it with quotes. A key belongs to its user,
+//! also while the cluster requires no tokens. Relies on the groups to remember the results.
 
 pub(crate) mod inherited;
 pub(crate) mod repeats;
@@ -17,12 +16,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use tetrarch_model::limits::RECORD_USERS_MAX;
 use tetrarch_model::{
-    Action, Command, GroupId, NamespaceId, Request, RequestRules, RequestV2, ScopedIdempotencyKey,
-    Slot, end_of_prefix, idempotency_row_key, records,
+    Action, Command, GroupId, NamespaceId, Request, RequestFacts, ScopedIdempotencyKey, Slot,
+    end_of_prefix, idempotency_row_key, records,
 };
-use tetrarch_placement::{Feature, RejectionCode, not_finalized};
 
-use self::repeats::Version1Write;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::replica_read::{PageQuery, Pages, RowFields};
@@ -39,7 +36,7 @@ const KEY_BYTES_MAX: usize = 255;
 const DERIVED: u8 = 0;
 
 impl IdempotencyKey {
-    /// Creates a key that every release remembers by these bytes.
+    /// Creates a key that was sent without quotes, and has no user yet.
     pub fn new(key: Bytes, fingerprint: [u8; 16]) -> Self {
         Self { key, fingerprint, lenient_fingerprint: fingerprint, quoted: None, user: None }
     }
@@ -124,7 +121,7 @@ impl Coordinator {
     }
 
     /// Returns the request for a proposal, routed by this catalog. With an idempotency key it may
-    /// be repeated, once the upgrade is finalized.
+    /// be repeated.
     pub fn proposal(
         &self,
         routes: &RoutingTable,
@@ -141,22 +138,7 @@ impl Coordinator {
         let is_lock = matches!(action, Action::Lock(..));
         let is_quota_used_up =
             if is_lock { allowance.refuses_locks } else { allowance.refuses_values };
-        let has_lease_reserve = routes.catalog.allows(Feature::LeaseReserve);
-        let has_lease_log = routes.catalog.allows(Feature::LeaseLog);
-        // A leader of release 0.5.0 would not refuse what it cannot decode.
-        if !has_lease_log && action.min_format() >= Feature::LeaseLog.min_format() {
-            let (code, reason) = (RejectionCode::NotFinalized, not_finalized(action.min_format()));
-            return Err(ErrorKind::Refused { code, reason }.into());
-        }
         let time = self.env.cluster_time();
-        let is_time_unknown = has_lease_log && time.known_ms().is_none();
-        // Such a write is shorter in version 1, and means the same. Only the rules of version 2 lift the limit of TTLs,
-        // and record the time of a deletion and the deadline of a replaced value.
-        let is_plain = idempotency_key.is_none()
-            && floor == 0
-            && !is_quota_used_up
-            && !has_lease_reserve
-            && matches!(&action, Action::Key(..));
         // Such writes have keys of their own, and take only the user from this one.
         let own_key = idempotency_key.filter(|_| !matches!(action, Action::KeyedMany(..)));
         let work = action.work().map(|(_, work)| work);
@@ -167,34 +149,18 @@ impl Coordinator {
             idempotency_key: own_key.map(|key| key.scoped(scope)),
             action,
         };
-        if is_plain || !routes.catalog.allows(Feature::RequestsV2) {
-            let earlier = idempotency_key.map(|key| Version1Write::new(scope, key, &request));
-            let request = GroupRequest::Propose(Command::Request(request).encode());
-            return Ok(RoutedRequest { target, request, repeatable: false, earlier, queued_for });
-        }
         let group = idempotency_key.and_then(|_| routes.group_entry(target));
-        let command = Command::RequestV2(RequestV2 {
-            request,
+        let facts = RequestFacts {
             user: idempotency_key.and_then(|key| key.user.clone()),
-            slot: slot_of_target(target),
             known_index: group.map_or(0, |(group, _)| self.known_index(group)),
             quoted_key: own_key.and_then(|key| key.quoted.clone()),
             floor,
-            rules: RequestRules {
-                is_quota_used_up,
-                has_lease_reserve,
-                has_lease_log,
-                is_time_unknown,
-            },
-        });
+            is_quota_used_up,
+            is_time_unknown: time.known_ms().is_none(),
+        };
+        let command = Command::for_request(request, slot_of_target(target), facts);
         let request = GroupRequest::Propose(command.encode());
-        Ok(RoutedRequest {
-            target,
-            request,
-            repeatable: idempotency_key.is_some(),
-            earlier: None,
-            queued_for,
-        })
+        Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), queued_for })
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! Promises: every rejection has its own kind or keeps its own code; none of them changed anything.
 
-use crate::compat::large_replies::RESULT_LIMIT;
 use crate::error::{ErrorCode, ErrorKind};
 use crate::request::EntityTag;
 use tetrarch_model::{GroupId, PatchError, WriteRejection};
@@ -19,9 +18,6 @@ pub(crate) fn rejection_kind(
         }
         WriteRejection::Overhead => {
             ErrorKind::Rejected { code: ErrorCode::QuotaExceeded, reason: rejection.to_string() }
-        }
-        WriteRejection::TooLarge { limit: limit @ RESULT_LIMIT } => {
-            rejection_kind(namespace, group, WriteRejection::ResultTooLarge { limit })
         }
         WriteRejection::TooLarge { limit } => ErrorKind::TooLarge { limit },
         WriteRejection::Patch { fault, reason } => {

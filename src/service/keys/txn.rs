@@ -1,7 +1,7 @@
 //! Executes transactions: as one log entry if all keys belong to one group, or else through `transactions`.
 //!
 //! Promises: a transaction that writes a key twice, or is too large, is rejected before anything is proposed.
-//! So is one across groups until an upgrade is finalized, or if its request forbids that; the error names the
+//! So is one across groups if its request forbids that; the error names the
 //! groups. A repetition gets the outcome of the first execution, even if the groups or the mode no longer permit
 //! the transaction. One that cannot write stores no result, and has no unknown outcome. Relies on the groups to
 //! compare, to execute all steps or none, and to limit the size of the result.
@@ -25,7 +25,7 @@ use crate::{Coordinator, Service, across_resharding, check_key, internal};
 use tetrarch_model::txn_outcome::{StepKind, TxnShape};
 use tetrarch_model::work::Work;
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp, WriteOp};
-use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
+use tetrarch_placement::{NamespaceEntry, slot_of};
 use tetrarch_runtime::boxed;
 
 impl Service {
@@ -62,11 +62,7 @@ impl Service {
             TxnCall { coordinator, routes: &routes, name: namespace, entry, request, context };
         let parts = plan::parts(&routes, entry, request)?;
         let (primary, others) = match parts.split_first() {
-            Some((primary, others))
-                if !others.is_empty() && routes.catalog.allows(Feature::Transactions) =>
-            {
-                (primary, others)
-            }
+            Some((primary, others)) if !others.is_empty() => (primary, others),
             _ => return self.txn_in_one_entry(call).await,
         };
         let key = context.key_of_user().filter(|_| !request.only_reads());
@@ -91,9 +87,6 @@ impl Service {
         context: &Context,
     ) -> Result<Arc<RoutingTable>, ServiceError> {
         let coordinator = &self.coordinator;
-        if request.compare.iter().any(Comparison::is_of_lock) {
-            Box::pin(self.require_format(Feature::LockConditions.min_format(), context)).await?;
-        }
         let found = coordinator.linearizable_routing_table(namespace, context).await;
         // An eventual namespace refuses only new transactions.
         let routes = found.as_ref().ok().cloned().or_else(|| coordinator.routing_table());
@@ -253,11 +246,6 @@ impl Coordinator {
         request: &TxnRequest,
     ) -> Result<Txn, ServiceError> {
         let entry = routes.namespace(namespace)?;
-        if !routes.catalog.allows(Feature::Transactions) && compares_number(request) {
-            let reason = "a number as the value of a condition needs all nodes of the cluster to run this \
-                          release, and the upgrade to be finalized: see `tetrarch cluster status`";
-            return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
-        }
         let compare = request.compare.iter().map(|test| compare_of(routes, entry, test)).collect();
         Ok(Txn {
             compare,
@@ -297,10 +285,6 @@ fn kind_of(step: &Step) -> StepKind {
         Step::Write(write) if write.op == WriteOp::Delete => StepKind::Delete,
         Step::Write(_) => StepKind::Set,
     }
-}
-
-fn compares_number(request: &TxnRequest) -> bool {
-    request.compare.iter().any(|comparison| matches!(comparison.test, KeyTest::Number(..)))
 }
 
 /// Returns a comparison as a group takes it.

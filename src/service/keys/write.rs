@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 
 use super::rejection::rejection_kind;
 use crate::error::{ErrorKind, ServiceError};
-use crate::locks::lease::{NamespaceSlot, check_ttl_is_known};
+use crate::locks::lease::NamespaceSlot;
 use crate::quota::Charge;
 use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
 use crate::response::WriteResult;
@@ -23,7 +23,7 @@ use tetrarch_model::txn_outcome::Evidence;
 use tetrarch_model::{
     Action, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceSpec, NodeId, Reply, WriteOp,
 };
-use tetrarch_placement::{Feature, NamespaceEntry, NamespaceLimits, slot_of};
+use tetrarch_placement::{NamespaceEntry, NamespaceLimits, slot_of};
 
 /// The result of a proposal.
 #[derive(Debug)]
@@ -169,13 +169,6 @@ impl Coordinator {
         let entry = routes.writable(namespace)?;
         check_key(key, entry.limits)?;
         check_op(&request.op, entry.limits)?;
-        if request.op.min_format() > 1 && !routes.catalog.allows(Feature::TtlIndex) {
-            let reason = "`keep` as a ttl, and a ttl on a patch, need a finalized upgrade: run `tetrarch cluster finalize`";
-            return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
-        }
-        if let WriteOp::Put { expiry: KeyExpiry::Ttl(ttl_ms), .. } = request.op {
-            check_ttl_is_known(routes, ttl_ms)?;
-        }
         let slot = slot_of(entry.id, entry.layout, key);
         let group = routes.tag_group(slot).ok_or_else(crate::no_catalog)?;
         let op = KeyOp {

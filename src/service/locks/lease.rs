@@ -16,7 +16,6 @@ use super::switched_ttls::switched_namespaces;
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
-use crate::limits::UNFINALIZED_TTL_MAX;
 use crate::request::{Context, IdempotencyKey};
 use crate::response::{LeaseGranted, LeaseRevoked, LeaseView};
 use crate::routing::forward::{GroupRequest, GroupResponse};
@@ -26,22 +25,12 @@ use crate::{Service, ceil_ms, check_key, internal};
 use tetrarch_model::{
     Action, GroupId, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot,
 };
-use tetrarch_placement::{Feature, Home, slot_of};
+use tetrarch_placement::{Home, slot_of};
 use tetrarch_runtime::boxed;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 /// Leases belong to no namespace: their idempotency keys share one scope.
 const SCOPE: NamespaceId = NamespaceId(0);
-
-/// Refuses a ttl that release 0.2.0 could not restore from a backup, while nodes can go back to it.
-pub(crate) fn check_ttl_is_known(routes: &RoutingTable, ttl_ms: u64) -> Result<(), ServiceError> {
-    if routes.catalog.allows(Feature::LeaseClock) || ttl_ms <= ceil_ms(UNFINALIZED_TTL_MAX) {
-        return Ok(());
-    }
-    let reason = "a ttl is at most 24h until the upgrade is finalized: choose a shorter one, or run \
-                  `tetrarch cluster finalize`";
-    Err(ErrorKind::Invalid { reason: reason.to_owned() }.into())
-}
 
 /// The keys and locks that the revocation of a lease counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +72,7 @@ impl Service {
                 }
                 slot_of(entry.id, entry.layout, &key)
             }
-            // Not by the user: a repetition must reach the group in which an older release has its record.
+            // Not by the user: a repetition must reach the group that has its record, which may be without a user.
             None => Slot::of_hash(idempotency_key.part("lease slot", 0).number()),
         };
         self.grant(ttl, slot, &idempotency_key.part("lease", 0), &context).await
@@ -104,15 +93,12 @@ impl Service {
             return Err(ErrorKind::Invalid { reason }.into());
         }
         let id = LeaseId::new(slot, idempotency_key.number_of_user());
-        let routes = self.coordinator.wait_for_catalog(context).await?;
+        self.coordinator.wait_for_catalog(context).await?;
         let ttl_ms = ceil_ms(ttl);
-        check_ttl_is_known(&routes, ttl_ms)?;
-        let op =
-            match context.access.identity().filter(|_| routes.catalog.allows(Feature::LeaseOwners))
-            {
-                Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(&user) },
-                None => LeaseOp::Grant { id, ttl_ms },
-            };
+        let op = match context.access.identity() {
+            Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(&user) },
+            None => LeaseOp::Grant { id, ttl_ms },
+        };
         let result = self.lease_op(id, op, Some(idempotency_key), context).await?;
         let (group, index) = (result.group, result.index);
         match &result.reply {
@@ -180,9 +166,7 @@ impl Service {
         let idempotency_key = self.coordinator.idempotency_key(&context);
         let routes = self.coordinator.wait_for_catalog(&context).await?;
         let op = match self.check_lease_use(id, LeaseUse::End, &context).boxed().await? {
-            LeaseCheck::Allowed
-                if count == KeyCount::AllGroups && routes.catalog.allows(Feature::TtlIndex) =>
-            {
+            LeaseCheck::Allowed if count == KeyCount::AllGroups => {
                 let remote_keys = self.remote_dependents(&routes, id, &context).boxed().await;
                 let owner = routes.group(id.slot()).and_then(|it| routes.catalog.groups.get(&it));
                 let ranges = owner.map(|owner| owner.ranges.clone()).unwrap_or_default();

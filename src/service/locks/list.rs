@@ -25,7 +25,7 @@ use tetrarch_model::rows::{
     split_lock_key,
 };
 use tetrarch_model::{GroupId, LeaseId, LeaseRow, LockRow, Slot, end_of_prefix, lease_key};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::{CollectBTree, boxed};
 
 /// A lease that a client was granted.
@@ -97,8 +97,8 @@ impl Service {
         limit: usize,
         context: &Context,
     ) -> Result<LeasePage, ServiceError> {
-        let routes = self.coordinator.wait_for_catalog(context).await?;
-        if !from.is_of_home() && routes.catalog.allows(Feature::Homes) {
+        self.coordinator.wait_for_catalog(context).await?;
+        if !from.is_of_home() {
             // This node's catalog may lack a home that has leases already.
             self.newest_routes(context).await?;
         }

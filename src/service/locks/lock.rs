@@ -32,7 +32,7 @@ use tetrarch_model::{
     Action, GroupId, HolderProof, LeaseId, LockOp, LockReply, LockRow, NamespaceSpec, Reply, Slot,
     lock_key,
 };
-use tetrarch_placement::{Feature, slot_of};
+use tetrarch_placement::slot_of;
 use tetrarch_runtime::boxed;
 
 impl Service {
@@ -137,19 +137,7 @@ impl Service {
         lease: LeaseId,
         context: &Context,
     ) -> Result<Dequeued, ServiceError> {
-        let mut by = HolderProof::Waiter(lease);
-        // Older nodes cannot check and remove in one log entry.
-        if self.with_catalog(|it| it.allows(Feature::LockConditions)) != Some(true) {
-            let LockView { holder, queue, group, index, .. } =
-                Box::pin(self.lock_get(namespace, name.clone(), context.clone())).await?;
-            if let Some(holder) = holder.filter(|it| it.lease == lease) {
-                return Ok(Dequeued::Held { token: holder.token, group, index });
-            }
-            let Some(entry) = queue.iter().find(|it| it.lease == lease) else {
-                return Ok(Dequeued::Absent);
-            };
-            by = HolderProof::Token(entry.token);
-        }
+        let by = HolderProof::Waiter(lease);
         let idempotency_key = self.coordinator.idempotency_key(context);
         let op = |slot, name| LockOp::Release { slot, name, by };
         let result = self.lock_op(namespace, name, &op, &idempotency_key, context).await?;

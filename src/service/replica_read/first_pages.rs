@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{CodecError, GroupId, NodeId, codec, split_data_key};
 use tetrarch_peer::PeerError;
-use tetrarch_placement::Feature;
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -90,7 +89,7 @@ impl Coordinator {
 
     /// Assigns groups to few reachable nodes. A group with a near replica is not read at a distant one.
     fn nodes_for(&self, groups: Vec<GroupAt>) -> Vec<(NodeId, Vec<GroupAt>)> {
-        let routes = self.routing_table().filter(|it| it.catalog.allows(Feature::FirstPages));
+        let routes = self.routing_table();
         let Some(catalog) = routes.as_ref().map(|it| &it.catalog) else { return Vec::new() };
         let mut known = BTreeMap::new();
         let mut remoteness = |node: NodeId| {

@@ -28,15 +28,15 @@ pub enum ReplicaQuery {
     /// [`ReplicaResponse::ChangesPart`].
     ChangesAfter(ChangesQuery, usize),
     /// Returns changes of one key, once the index `at_least` is applied. A replica whose history begins after
-    /// `complete_from_ms` rejects the query for its oldest ones. Needs catalog format 4.
+    /// `complete_from_ms` rejects the query for its oldest ones.
     KeyChanges { query: KeyChangesQuery, at_least: u64, complete_from_ms: u64 },
-    /// Returns where a time falls in the history, once the index `at_least` is applied. Needs catalog format 4.
+    /// Returns where a time falls in the history, once the index `at_least` is applied.
     IndexAt { partition: Bytes, at_ms: u64, at_least: u64 },
-    /// Returns the state of each version's TTL, once the index `at_least` is applied. A replica whose history begins
-    /// after `complete_from_ms` rejects the query if it does not find one. Releases up to 0.4.0 cannot decode it.
+    /// Keeps the numbers of the later variants. No node sends it.
+    Unused,
+    /// Returns the state of each version's TTL or granted lease, once the index `at_least` is applied. A replica whose
+    /// history begins after `complete_from_ms` rejects the query if it does not find one.
     TtlStates { versions: Vec<TtlVersion>, at_least: u64, complete_from_ms: u64 },
-    /// Does the same, also for granted leases, and the states have their full TTLs. Needs catalog format 6.
-    FullTtlStates { versions: Vec<TtlVersion>, at_least: u64, complete_from_ms: u64 },
     /// Does what `Page` does, with the writes of these later entries on top of the view. Needs catalog format 7.
     PageWithFinishes(PageQuery, Vec<u64>),
     /// Does the same for `Count`. Needs catalog format 7.
@@ -133,8 +133,7 @@ pub enum ReplicaResponse {
     Changes(ChangesResponse),
     /// The reason why the replica does not execute the query.
     Rejected(ReplicaRejection),
-    /// The first changes of a response that is too long for one frame. Sent only if the catalog
-    /// allows commands 2.
+    /// The first changes of a response that is too long for one frame.
     ChangesPart(#[serde(with = "changes")] Vec<Change>),
     /// Changes of one key.
     KeyChanges(KeyChanges),
@@ -200,7 +199,7 @@ pub enum ReplicaRejection {
     },
     /// Another failure.
     Failed(String),
-    /// The group is a sealed parent, or a child that does not serve yet. Needs catalog format 3.
+    /// The group is a sealed parent, or a child that does not serve yet.
     NotOwner,
 }
 

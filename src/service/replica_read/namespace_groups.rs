@@ -8,7 +8,7 @@ use crate::resharding::TagGroups;
 use crate::routing::route::{eventual, missing_namespace};
 use crate::scan::KeyRange;
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
-use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of};
+use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, slot_of};
 use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -27,7 +27,7 @@ pub struct NamespaceGroups {
     pub recorded: bool,
     /// The epoch since which all changes are recorded, if they are.
     pub recorded_since: u64,
-    /// Whether the layout and the catalog allow transactions across groups. Their changes are always recorded.
+    /// Whether the layout allows transactions across groups. Their changes are always recorded.
     pub has_txns_across_groups: bool,
     /// Whether a transaction may have keys of several of the groups.
     pub has_intents: bool,
@@ -57,12 +57,11 @@ impl NamespaceGroups {
         if planted::active(Bug::ScanIncludesHomes) && !entry.layout.has_one_slot() {
             groups = catalog.groups_with_keys();
         }
-        let has_intents = groups.len() > 1 && catalog.allows(Feature::Transactions);
+        let has_intents = groups.len() > 1;
         let restored =
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {
-            has_txns_across_groups: entry.layout == Layout::Spread
-                && catalog.allows(Feature::Transactions),
+            has_txns_across_groups: entry.layout == Layout::Spread,
             has_intents,
             slot: entry.layout.has_one_slot().then(|| slot_of(entry.id, entry.layout, b"")),
             tags: TagGroups::of(catalog, entry),

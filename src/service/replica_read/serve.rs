@@ -71,17 +71,11 @@ pub(crate) async fn serve_query(
             let read = move || index_at(&*local, group, &partition, at_ms);
             when_applied(groups, env, (group, at_least), deadline, read).await
         }
-        ReplicaQuery::TtlStates { versions, at_least, complete_from_ms } => {
-            let local = Arc::clone(groups);
-            let read = move || {
-                let states = ttl_states(&*local, group, &versions, complete_from_ms)?;
-                Ok(ReplicaResponse::TtlStates(
-                    states.into_iter().map(TtlState::in_format_5).collect(),
-                ))
-            };
-            when_applied(groups, env, (group, at_least), deadline, read).await
+        ReplicaQuery::Unused => {
+            let reason = "the query is unknown: upgrade the node that has sent it".to_owned();
+            return ReplicaResponse::Rejected(ReplicaRejection::Failed(reason));
         }
-        ReplicaQuery::FullTtlStates { versions, at_least, complete_from_ms } => {
+        ReplicaQuery::TtlStates { versions, at_least, complete_from_ms } => {
             let local = Arc::clone(groups);
             let read = move || {
                 ttl_states(&*local, group, &versions, complete_from_ms)

@@ -102,15 +102,15 @@ pub enum TtlState {
     Expired(Option<u64>),
     /// A write has ended the lease before this deadline.
     Replaced(u64),
-    /// A write has ended the lease without a control record, as releases up to 0.4.0 do.
+    /// A write has ended the lease without a control record, as in log entries up to release 0.4.0.
     Unrecorded,
     /// The history, which is complete from this time on, does not have the end of the lease.
     NotFound(u64),
-    /// As `Running`, with the full TTL. Needs catalog format 6.
+    /// As `Running`, with the full TTL.
     RunningOf { left_ms: u64, ttl_ms: u64 },
-    /// As `Replaced`, with the full TTL; or a granted lease was revoked before this deadline. Needs catalog format 6.
+    /// As `Replaced`, with the full TTL; or a granted lease was revoked before this deadline.
     EndedEarly { deadline_ms: u64, ttl_ms: u64 },
-    /// The lease has ended early, at a node that did not know the cluster time. Needs catalog format 6.
+    /// The lease has ended early, at a node that did not know the cluster time.
     EndedAtUnknownTime,
 }
 
@@ -124,16 +124,6 @@ impl TtlState {
             (None, _) => Self::EndedAtUnknownTime,
             (Some(deadline_ms), None) => Self::Replaced(deadline_ms),
             (Some(deadline_ms), Some(ttl_ms)) => Self::EndedEarly { deadline_ms, ttl_ms },
-        }
-    }
-
-    /// Returns the state as release 0.5.0 can decode it.
-    pub(super) const fn in_format_5(self) -> Self {
-        match self {
-            Self::RunningOf { left_ms, .. } => Self::Running(left_ms),
-            Self::EndedEarly { deadline_ms, .. } => Self::Replaced(deadline_ms),
-            Self::EndedAtUnknownTime => Self::Unrecorded,
-            known => known,
         }
     }
 }

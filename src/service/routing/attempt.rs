@@ -11,14 +11,12 @@ use super::leaders::RemoteAttempt;
 use super::local::{LocalExecution, execute_local};
 use super::retry::RoutedRequest;
 use super::route::RoutingTable;
-use crate::compat::large_replies;
 use crate::error::ErrorKind;
 use crate::limits::{IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
 use crate::overload::Sample;
 use crate::strict_deadline::ProcessTime;
 use crate::{Context, Coordinator, Lateness};
 use tetrarch_model::{GroupId, NodeId, Reply};
-use tetrarch_placement::Feature;
 
 /// The result of one attempt.
 pub(super) enum AttemptResult {
@@ -44,8 +42,6 @@ pub(super) struct Attempt {
     /// The factor of the attempt's time limit. It doubles after each attempt that took long, since a slow
     /// link may need more time for a long value.
     pub(super) timeout_factor: u32,
-    /// Whether all nodes take batches of forwarded writes.
-    pub(super) may_batch: bool,
 }
 
 impl Attempt {
@@ -91,7 +87,7 @@ impl Attempt {
         context: &Context,
         routed: &RoutedRequest,
     ) -> Result<GroupResponse, ForwardError> {
-        let Self { node, group, epoch, leader, remaining: mut timeout, timeout_factor, .. } = *self;
+        let Self { node, group, epoch, leader, remaining: mut timeout, timeout_factor } = *self;
         let is_read =
             !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_));
         if is_read && node != coordinator.node {
@@ -116,7 +112,6 @@ impl Attempt {
         let mut attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
         let _under_way = routed.request.is_write().then(|| coordinator.forward_queue.begin());
         if let GroupRequest::Propose(command) = &routed.request
-            && self.may_batch
             && context.lateness != Lateness::Refused
             && coordinator.transport.distance(node).is_none()
             && let Some(answered) = coordinator.forward_queue.push(attempt, deadline, command)
@@ -148,7 +143,7 @@ impl Attempt {
     ) -> Result<GroupResponse, ForwardError> {
         let mut expires = None;
         if context.lateness == Lateness::Refused && request.is_write() {
-            expires = Box::pin(self.expiry(coordinator, context, attempt.timeout)).await?;
+            expires = Some(Box::pin(self.expiry(coordinator, context, attempt.timeout)).await?);
             attempt.timeout =
                 attempt.timeout.min(context.deadline.since(coordinator.env.clock.now()));
         }
@@ -168,27 +163,20 @@ impl Attempt {
         }
     }
 
-    /// Returns a time of the other node's clock that is not after the deadline; `None` while that node may
-    /// run release 0.3.0.
+    /// Returns a time of the other node's clock that is not after the deadline.
     async fn expiry(
         self,
         coordinator: &Coordinator,
         context: &Context,
         timeout: Duration,
-    ) -> Result<Option<ProcessTime>, ForwardError> {
+    ) -> Result<ProcessTime, ForwardError> {
         let Self { node, group, leader, .. } = self;
-        if !coordinator
-            .routing_table()
-            .is_some_and(|it| it.catalog.allows(Feature::StrictDeadlines))
-        {
-            return Ok(None);
-        }
         let question = Forwarded { request: GroupRequest::Clock, ..Forwarded::read_index(group) };
         let attempt = RemoteAttempt { node, group, leader, is_repeatable: true, timeout };
         match coordinator.forward(attempt, question.encoded()).await {
             // That clock has gone on since it was read, so the sum is early rather than late.
             Ok(GroupResponse::Clock(time)) => {
-                Ok(Some(time.plus(context.deadline.since(coordinator.env.clock.now()))))
+                Ok(time.plus(context.deadline.since(coordinator.env.clock.now())))
             }
             Ok(_) => Err(ForwardError::Malformed { reason: "no time in the response".to_owned() }),
             // Nothing was proposed yet.
@@ -198,8 +186,7 @@ impl Attempt {
     }
 }
 
-/// Begins the reason for a command that does not fit into the log; the limit follows. Older releases could
-/// not decode another variant.
+/// Begins the reason for a command that does not fit into the log; the limit follows. Other nodes parse this text.
 const TOO_LARGE: &str = "the command is too long for the log, whose limit in bytes is ";
 
 impl ForwardError {
@@ -235,7 +222,7 @@ pub(super) fn classify(
             AttemptResult::Final(ErrorKind::OutcomeUnknown { reason })
         }
         Err(ForwardError::Internal { reason }) => {
-            AttemptResult::Final(large_replies::internal_error(reason))
+            AttemptResult::Final(ErrorKind::Internal { reason })
         }
         Err(rejection) => match rejection.exceeded_limit() {
             Some(limit) => AttemptResult::Final(ErrorKind::RequestTooLarge { limit }),

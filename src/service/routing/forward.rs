@@ -41,13 +41,13 @@ pub enum GroupRequest {
     Lease(LeaseId),
     /// Asks a node whether it still coordinates a transaction across groups.
     IsCoordinated(TxnId),
-    /// As `ReadIndex`, with the vote of the follower that asks. Needs catalog format 3.
+    /// As `ReadIndex`, with the vote of the follower that asks.
     ReadIndexByVote(FollowerVote),
-    /// Reads a partition with the semantics of etcd. Needs catalog format 3.
+    /// Reads a partition with the semantics of etcd.
     Etcd(Box<EtcdRead>),
-    /// Reads the monotonic clock of the node. Needs catalog format 4.
+    /// Reads the monotonic clock of the node.
     Clock,
-    /// Proposes these commands in their order. Only the leader can. Needs catalog format 4.
+    /// Proposes these commands in their order. Only the leader can.
     Settle(Vec<Settle>),
 }
 
@@ -120,7 +120,7 @@ pub(crate) struct Forwarded {
     pub(crate) epoch: u64,
     /// The time for which the client still waits.
     pub(crate) remaining: Duration,
-    /// When a proposal with a strict deadline expires, by the clock of the receiver. Needs catalog format 4.
+    /// When a proposal with a strict deadline expires, by the clock of the receiver.
     pub(crate) expires: Option<ProcessTime>,
     /// Set for a proposal to a distant leader.
     pub(crate) shortcut: Option<Shortcut>,
@@ -137,8 +137,7 @@ pub(crate) struct Forwarded {
 pub enum GroupResponse {
     /// The command is applied, with this encoded reply.
     Applied { index: u64, reply: Bytes },
-    /// The encoded row, the index that it reflects, its greatest possible age, and from catalog format 4 on
-    /// the remaining time of a key with a TTL.
+    /// The encoded row, the index that it reflects, its greatest possible age, and the remaining time of its TTL.
     Read { index: u64, row: Option<Bytes>, age: Option<Duration>, expires_in_ms: Option<u64> },
     /// The index that a linearizable read must reflect.
     ReadIndex { index: u64 },
@@ -181,10 +180,9 @@ pub enum ForwardError {
     NotCaughtUp,
     /// The replica may be older than the staleness bound.
     TooStale,
-    /// The deadline passed while a transaction across groups had locked a key. Sent only if the catalog allows
-    /// commands 2.
+    /// The deadline passed while a transaction across groups had locked a key.
     Locked,
-    /// The disk of the leader has no room, or those of too many followers. Sent only from catalog format 4 on.
+    /// The disk of the leader has no room, or those of too many followers.
     DiskFull,
 }
 

@@ -19,7 +19,6 @@ use crate::limits::{FULL_DISK_WAIT_MAX, UNLOGGED_READ_TRIES};
 use tetrarch_consensus::ProposeError;
 use tetrarch_model::etcd::{EtcdOp, Step};
 use tetrarch_model::{Action, Command, GroupId, MetadataCache, OWNED_KEY, Reply, apply};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::Instant;
 
 /// Until when the log entries of one request wait for each group with a full disk. If each waited until its own
@@ -56,25 +55,13 @@ impl LocalExecution<'_> {
         if leader.is_some_and(|leader| leader != coordinator.node) {
             return Err(ForwardError::NotLeader { leader });
         }
-        let refusal = if coordinator.names_full_disks() {
-            ForwardError::DiskFull
-        } else {
-            ForwardError::Overloaded
-        };
         let Some(command) = Command::decode(command).ok().filter(only_reads) else {
-            return Err(refusal);
+            return Err(ForwardError::DiskFull);
         };
         self.barrier().await?;
         let groups = Arc::clone(&coordinator.groups);
         let execute = move || read(&ReplicaRows { groups: &*groups, group }, &command);
-        coordinator.env.tasks.blocking(execute).await?.ok_or(refusal)
-    }
-}
-
-impl crate::Coordinator {
-    /// Returns whether all nodes know [`ForwardError::DiskFull`].
-    pub(super) fn names_full_disks(&self) -> bool {
-        self.routing_table().is_some_and(|routes| routes.catalog.allows(Feature::DiskFullRejection))
+        coordinator.env.tasks.blocking(execute).await?.ok_or(ForwardError::DiskFull)
     }
 }
 

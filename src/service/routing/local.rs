@@ -17,13 +17,11 @@ use super::forward::{
 };
 use super::peer_memory::PeerMemory;
 use crate::Coordinator;
-use crate::compat::large_replies;
 use crate::limits::{LOCK_WAIT_STEP, SESSION_WAIT_MAX, TTL_LOOKUPS_MAX};
 use crate::local_groups::LocalRow;
 use tetrarch_consensus::{CommandBytes, ProposeError, ReadError, Ticket};
 use tetrarch_model::ttl_control_record::ttl_lease_of;
 use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Slot, lease_key, split_data_key};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -85,7 +83,7 @@ impl LocalExecution<'_> {
     ) -> Result<GroupResponse, ForwardError> {
         // When the client disconnects, this future is dropped and a submitted write is still executed.
         let (reply, index) = self.propose_behind_locks(command, memory).await?;
-        Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
+        Ok(GroupResponse::Applied { index, reply })
     }
 
     /// Proposes the request's command once. The follower that has forwarded it may answer with any reply but `Locked`.
@@ -176,12 +174,9 @@ impl LocalExecution<'_> {
     ) -> Result<(LocalRow, Option<u64>), ForwardError> {
         let groups = &self.coordinator.groups;
         let mut row = groups.get(self.group, row_key).map_err(read_rejection)?;
-        let has_index = || {
-            self.coordinator.routing_table().is_some_and(|it| it.catalog.allows(Feature::TtlIndex))
-        };
         for _ in 0..TTL_LOOKUPS_MAX {
             let lease = split_data_key(row_key).and(row.value.as_ref()).and_then(ttl_lease_of);
-            let Some(id) = lease.filter(|_| has_index()) else { break };
+            let Some(id) = lease else { break };
             if let Some(remaining) = groups.lease_remaining(self.group, id) {
                 return Ok((row, Some(ceil_ms(remaining))));
             }

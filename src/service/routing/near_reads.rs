@@ -14,7 +14,7 @@ use super::read_index::{catch_up_as_follower, read_as_follower};
 use crate::limits::FOLLOWER_LAG_WAIT_MAX;
 use crate::{Context, Coordinator};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{Catalog, Feature};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::Instant;
 
 impl Coordinator {
@@ -31,7 +31,6 @@ impl Coordinator {
             && other != self.node
             && catalog.zone(other) == zone
             && catalog.zone(leader) != zone
-            && catalog.allows(Feature::NearReplicas)
     }
 
     /// Returns a node in this node's zone that can execute a read.

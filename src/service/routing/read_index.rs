@@ -19,7 +19,6 @@ use crate::limits::{
     READ_INDEX_ROUNDS_MAX, READ_INDEX_ROUNDS_PER_ROUND_TRIP, READ_INDEX_WAIT_MAX,
 };
 use tetrarch_model::GroupId;
-use tetrarch_placement::Feature;
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -179,10 +178,7 @@ async fn run_round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
     let attempt =
         RemoteAttempt { node: leader, group, leader: Some(leader), is_repeatable: true, timeout };
     // The vote is read after all reads of this round have arrived.
-    let is_known = coordinator
-        .routing_table()
-        .is_some_and(|routes| routes.catalog.allows(Feature::ReadIndexByVote));
-    let vote = coordinator.groups.vote(group).filter(|_| is_known);
+    let vote = coordinator.groups.vote(group);
     let request = vote.map_or(GroupRequest::ReadIndex, GroupRequest::ReadIndexByVote);
     match coordinator
         .forward(attempt, Forwarded { request, ..Forwarded::read_index(group) }.encoded())

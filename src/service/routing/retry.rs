@@ -23,7 +23,6 @@ mod wait;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::attempt::{Attempt, AttemptResult, classify};
@@ -37,7 +36,6 @@ use crate::limits::{
 use crate::overload::{Permit, Resource};
 use crate::{Context, Coordinator};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::{Backoff, boxed};
 
 pub use routed::{GroupResult, RequestRouter, Routed, RoutedRequest};
@@ -88,16 +86,8 @@ pub(crate) async fn execute_routed(
     mut first: Option<Routed>,
 ) -> Result<GroupResult, ServiceError> {
     let mut retries = RetryLoop::new(coordinator, context, router);
-    let error = match retries.run(&mut first).await {
-        Ok(result) => return Ok(result),
-        Err(error) => retries.mark_uncertain(error),
-    };
-    match (&error.kind, &first) {
-        (ErrorKind::OutcomeUnknown { .. }, Some((_, routed))) => {
-            coordinator.find_result(routed, context).await.ok_or(error)
-        }
-        _ => Err(error),
-    }
+    let result = retries.run(&mut first).await;
+    result.map_err(|error| retries.mark_uncertain(error))
 }
 
 impl<'a> RetryLoop<'a> {
@@ -130,8 +120,9 @@ impl<'a> RetryLoop<'a> {
             let routed_by = current.as_ref().map(|(routes, _)| routes.catalog.epoch);
             if routed_by != Some(newest.catalog.epoch) {
                 self.start_over(&newest, current.as_ref());
-                if let Some(routing) = self.route(newest, current) {
-                    *current = routing.await?;
+                if let Err(error) = self.route(&newest, current) {
+                    // Boxed, because it is rare.
+                    Box::pin(self.confirm_missing_namespace(&newest, error)).await?;
                 }
             }
             let Some((routes, routed)) = current else { continue };
@@ -162,30 +153,19 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
-    /// Routes the request by a catalog. If a group has to be asked first, returns a future for
-    /// that; its result is `None` when there is a newer catalog to try.
+    /// Replaces `current` by the request as this catalog routes it; by `None` if that fails.
     fn route(
         &self,
-        routes: Arc<RoutingTable>,
+        routes: &Arc<RoutingTable>,
         current: &mut Option<Routed>,
-    ) -> Option<BoxFuture<'_, Result<Option<Routed>, ServiceError>>> {
-        match (self.router)(&routes) {
-            Ok(mut routed) if !routed.has_quoted_key() => {
-                if let Some(index) = self.known_index {
-                    routed.set_known_index(index);
-                }
-                *current = Some((routes, routed));
-                None
-            }
-            Ok(routed) => Some(Box::pin(async move {
-                let routed = self.coordinator.choose_key_form(routed, self.context).await?;
-                Ok(Some((routes, routed)))
-            })),
-            Err(error) => Some(Box::pin(async move {
-                self.confirm_missing_namespace(&routes, error).await?;
-                Ok(None)
-            })),
+    ) -> Result<(), ServiceError> {
+        *current = None;
+        let mut routed = (self.router)(routes)?;
+        if let Some(index) = self.known_index {
+            routed.set_known_index(index);
         }
+        *current = Some((Arc::clone(routes), routed));
+        Ok(())
     }
 
     /// Succeeds when a newer catalog may contain the namespace that this one lacks, also as the home of a lease;
@@ -239,7 +219,6 @@ impl<'a> RetryLoop<'a> {
             leader,
             remaining: self.remaining(),
             timeout_factor: self.timeout_factor,
-            may_batch: routes.catalog.allows(Feature::ForwardBatches),
         };
         let result = attempt.run(self.coordinator, self.context, routed).await;
         if let Some(permit) = permit {

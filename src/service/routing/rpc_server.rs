@@ -22,7 +22,6 @@ use crate::replica_read::serve::serve_query;
 use crate::rpc_channels::{self, FIRST_PAGES, FORWARD, FORWARD_BATCH, REPLICA_READ};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, Rejected, serve_calls};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::boxed;
 
 /// The most hops that a request may have when it arrives.
@@ -204,14 +203,7 @@ impl ServiceRpcServer {
             deadline,
         );
         let response = match response.await {
-            ReplicaResponse::Changes(changes)
-                if self
-                    .service
-                    .catalog()
-                    .is_some_and(|catalog| catalog.allows(Feature::BackupRelay)) =>
-            {
-                first_part(changes)
-            }
+            ReplicaResponse::Changes(changes) => first_part(changes),
             response => response,
         };
         memory.hold(REPLICA_READ.encode_reply(&response))

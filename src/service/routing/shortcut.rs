@@ -14,19 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::leaders::RemoteAttempt;
-use super::peer_memory::request_size;
 use crate::Coordinator;
-use crate::compat::large_replies;
-use crate::limits::{
-    MEMORY_UNRESERVED_BYTES, RELAY_DISTANCE_DIVISOR, RELAY_SLOW_AFTER, RELAY_SLOW_ROUND_TRIPS,
-};
+use crate::limits::{RELAY_DISTANCE_DIVISOR, RELAY_SLOW_AFTER, RELAY_SLOW_ROUND_TRIPS};
 use crate::metrics::ForwardOutcome;
 use tetrarch_consensus::Ticket;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::planted::{self, Bug};
 
-/// What a forwarded write asks of its receiver. Needs catalog format 4.
+/// What a forwarded write asks of its receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Shortcut {
     /// Name the write's entry in a flush notice.
@@ -55,11 +50,7 @@ impl Coordinator {
         if !matches!(write.request, GroupRequest::Propose(_)) {
             return self.forward(attempt, write.encoded()).await;
         }
-        let takes_large =
-            || self.routing_table().is_some_and(|it| it.catalog.allows(Feature::NearReplicas));
-        if let Some(voter) = self.near_voter(attempt)
-            && (takes_large() || request_size(&write.request).bytes <= MEMORY_UNRESERVED_BYTES)
-        {
+        if let Some(voter) = self.near_voter(attempt) {
             let RemoteAttempt { node: to, is_repeatable, timeout, .. } = attempt;
             let relay =
                 Relay { to, is_repeatable, margin: timeout.saturating_sub(write.remaining) };
@@ -138,7 +129,7 @@ impl Coordinator {
             biased;
             Some((reply, index)) = local.wait() => {
                 self.metrics.count_forwards(ForwardOutcome::Answered, 1);
-                Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
+                Ok(GroupResponse::Applied { index, reply })
             }
             result = self.forward(attempt, write.encoded()) => result,
         }
@@ -146,8 +137,7 @@ impl Coordinator {
 
     /// Returns a voter that is much nearer than the leader and a quorum with it, unless this node is a voter.
     fn near_voter(&self, attempt: RemoteAttempt) -> Option<NodeId> {
-        let routes =
-            self.routing_table().filter(|it| it.catalog.allows(Feature::FollowerCommit))?;
+        let routes = self.routing_table()?;
         let voters = &routes.catalog.groups.get(&attempt.group)?.replicas;
         if attempt.group == GroupId::SYSTEM || voters.len() > 3 || voters.contains(&self.node) {
             return None;

@@ -186,7 +186,6 @@ impl Scan<'_> {
     /// Returns the groups that may have keys of the range.
     pub(super) fn groups(&self) -> Vec<GroupId> {
         let catalog = self.query_context.local_groups.catalog().borrow().clone();
-        let catalog = catalog.filter(|catalog| catalog.allows(Feature::FirstPages));
         let of_tag = catalog.and_then(|it| self.namespace.of_tag(&it, &self.request.range));
         // The catalog may be newer than the one of the namespace.
         let of_tag =

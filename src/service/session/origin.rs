@@ -3,8 +3,8 @@
 //! Why it exists: the positions of a session mean nothing in another cluster, and a namespace that was
 //! restored may lack what an earlier session has seen.
 //!
-//! The origin is stored as the position of a group that cannot exist. So nodes and clients of release
-//! 0.2.0 accept it, keep it and merge it like any other position:
+//! The origin is stored as the position of a group that cannot exist. So clients accept it,
+//! keep it and merge it like any other position:
 //!
 //! ```text
 //! group: 1 | the low 34 bits of the cluster's id
@@ -143,7 +143,7 @@ mod tests {
     fn release_0_2_accepts_an_origin_and_links_have_capacity_for_it() {
         for recoveries in [0, 1, RECOVERIES_MAX] {
             let origin = SessionOrigin::of(&catalog(u64::MAX, recoveries));
-            // This is all that release 0.2.0 asks of a position.
+            // This is all that a client asks of a position.
             assert_eq!(recoveries_before(origin.index), recoveries);
             let mut session = Session::default();
             session.note_vector(NamespaceId(1), &tetrarch_model::eventual::Vector::default());

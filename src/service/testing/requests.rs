@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::{Context, ReadMode, ReadResult, Service, ServiceError, WriteResult};
 use tetrarch_model::{KeyExpiry, KeyReply, WriteOp};
-use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
 
 pub fn within(service: &Service, ms: u64) -> Context {
     let deadline = service.env().clock.now() + Duration::from_millis(ms);
@@ -24,12 +23,6 @@ pub fn value(text: &'static str) -> WriteOp {
         content_type: None,
         expiry: KeyExpiry::None,
     }
-}
-
-/// Finalizes an upgrade, whatever it waits for.
-pub async fn finalize(service: &Service) {
-    let command = CatalogCommand::Finalize { format: CATALOG_FORMAT };
-    service.change(&command, &within(service, 5_000)).await.unwrap();
 }
 
 pub async fn get(service: &Service, read: ReadMode, ms: u64) -> Result<ReadResult, ServiceError> {

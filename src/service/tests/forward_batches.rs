@@ -5,7 +5,6 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::routing::limits::{FORWARD_BATCH_FROM, FORWARD_BATCH_WRITES_MAX};
-use tetrarch_consensus::PendingUpgrade;
 use tetrarch_model::ReturnRow;
 
 /// Returns a follower, and a world in which node 1 leads.
@@ -48,17 +47,12 @@ async fn writes_share_calls_within_the_limits_of_a_batch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_go_alone_during_an_upgrade_and_at_a_stopped_node() {
-    for is_stopped in [false, true] {
-        let (world, service) = follower();
-        match is_stopped {
-            true => service.env().tasks.stop(),
-            false => world.begin_upgrade(PendingUpgrade::default()),
-        }
-        let results = when_busy(&service, (0..3).map(|_| put(&service, 1_000))).await;
-        assert!(results.iter().all(Result::is_ok));
-        assert_eq!(world.forwards(), [1; 3]);
-    }
+async fn writes_go_alone_at_a_stopped_node() {
+    let (world, service) = follower();
+    service.env().tasks.stop();
+    let results = when_busy(&service, (0..3).map(|_| put(&service, 1_000))).await;
+    assert!(results.iter().all(Result::is_ok));
+    assert_eq!(world.forwards(), [1; 3]);
 }
 
 async fn outcome(service: &Service, ms: u64) -> Outcome {

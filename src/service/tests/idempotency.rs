@@ -3,8 +3,7 @@
 mod once;
 
 use super::*;
-use tetrarch_consensus::PendingUpgrade;
-use tetrarch_model::{NumberOp, Patch};
+use tetrarch_model::Patch;
 
 const DEFAULT_NAMESPACE: &str = "default";
 
@@ -60,29 +59,6 @@ async fn an_idempotency_key_of_another_request_is_refused() {
     let error = put_idempotent(&service, "a", 2).await.unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("idempotency_mismatch", Outcome::NotApplied));
     assert!(put_idempotent(&service, "b", 2).await.is_ok());
-}
-
-#[tokio::test(start_paused = true)]
-async fn quoted_key_finds_results_of_an_older_release() {
-    let world = World::new();
-    let service = world.service(1, true);
-    world.begin_upgrade(PendingUpgrade::default());
-    let add = async |idempotency_key: IdempotencyKey| {
-        let patch = Patch::Number(NumberOp::Add("1".parse().unwrap()));
-        let request = WriteOp::Patch { patch }.into();
-        let context = Context { idempotency_key: Some(idempotency_key), ..within(&service, 5_000) };
-        let written = service.write("default", Bytes::from_static(b"n"), request, context).await;
-        written.unwrap().replayed
-    };
-    let key = |key: &'static str| IdempotencyKey::new(Bytes::from_static(key.as_bytes()), [1; 16]);
-    let quoted =
-        |text, with| IdempotencyKey { quoted: Some(Bytes::from_static(with)), ..key(text) };
-    assert!(!add(key("\"a\"")).await, "with the result that an earlier release remembers");
-    assert!(add(quoted("a", b"\"a\"")).await);
-    assert!(!add(quoted("b", b"\"b\"")).await);
-    assert!(add(quoted("b", b"\"b\"")).await && add(key("b")).await);
-    finalize(&service).await;
-    assert!(add(quoted("a", b"\"a\"")).await && add(quoted("b", b"\"b\"")).await);
 }
 
 #[tokio::test(start_paused = true)]

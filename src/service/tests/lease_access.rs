@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::response::LeaseGranted;
-use tetrarch_model::{LeaseId, lease_key};
+use tetrarch_model::{Action, LeaseId, LeaseOp, lease_key};
 use tetrarch_placement::{AccessState, Right, Rule};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -205,20 +205,13 @@ async fn leases_of_a_ttl_and_of_a_lock_are_protected() {
 
 #[tokio::test(start_paused = true)]
 async fn lease_without_an_owner_serves_those_with_the_rights() {
-    use_leases_without_an_owner(false).await;
-    use_leases_without_an_owner(true).await;
-}
-
-async fn use_leases_without_an_owner(finalizes: bool) {
     let world = World::new();
-    world.begin_upgrade(tetrarch_consensus::PendingUpgrade::default());
     let service = world.service(1, true);
     let ann = User::new(&service, "ann", "ann/", WORKER);
     let bob = User::new(&service, "bob", "bob/", &Right::ALL);
-    let before_upgrade = ann.grant().await;
-    if finalizes {
-        finalize(&service).await;
-    }
+    let before_upgrade = LeaseId::new(Slot::of_hash(5), 7);
+    let grant = Action::Lease(LeaseOp::Grant { id: before_upgrade, ttl_ms: 10_000 });
+    legacy::replay(&service, before_upgrade.slot(), None, grant).await;
     let before_tokens = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap().id;
     for (id, name) in [(before_tokens, "ann/a"), (before_upgrade, "ann/b")] {
         assert_eq!([ann.renew(id).await, bob.renew(id).await], ["ok"; 2], "nothing is attached");
@@ -265,18 +258,9 @@ async fn new_user_does_not_own_the_leases_of_a_namesake() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ttl_above_a_day_needs_a_finalized_upgrade() {
-    let world = World::new();
-    let ann = User::new(&world.service(1, true), "ann", "", WORKER);
-    let day = limits::UNFINALIZED_TTL_MAX;
-    let ms = u64::try_from(day.as_millis()).unwrap();
-    for (format, longer) in [(2, "invalid"), (3, "ok")] {
-        world.edit_catalog(|catalog| {
-            catalog.finalized_format = format;
-            catalog.epoch += 1;
-        });
-        assert_eq!(ann.put("key", KeyExpiry::Ttl(ms)).await, "ok");
-        assert_eq!(ann.put("key", KeyExpiry::Ttl(ms + 1)).await, longer);
-        assert_eq!(code(ann.service.lease_grant(day * 2, None, ann.context()).await), longer);
-    }
+async fn ttl_may_be_longer_than_a_day() {
+    let ann = User::new(&World::new().service(1, true), "ann", "", WORKER);
+    assert_eq!(ann.put("key", KeyExpiry::Ttl(48 * 60 * 60 * 1_000)).await, "ok");
+    let granted = ann.service.lease_grant(Duration::from_hours(48), None, ann.context()).await;
+    assert_eq!(code(granted), "ok");
 }

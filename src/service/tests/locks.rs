@@ -226,11 +226,8 @@ async fn abandoned_attempt_does_not_release_the_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn frozen_wait_does_not_release_the_lock_that_its_retry_has_got() {
-    for (is_finalized, has_lease) in [(true, true), (true, false), (false, true), (false, false)] {
+    for has_lease in [true, false] {
         let world = World::new();
-        if !is_finalized {
-            world.begin_upgrade(tetrarch_consensus::PendingUpgrade::default());
-        }
         let service = world.service(1, true);
         let first = acquire(&service, lock_request("one", 0)).await.unwrap();
         let lease = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap().id;

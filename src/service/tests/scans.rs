@@ -4,7 +4,6 @@ use super::*;
 use crate::causal_cut::CausalCut;
 use crate::memory::Purpose;
 use crate::scan::{Scan, item};
-use tetrarch_consensus::PendingUpgrade;
 
 type Rows = std::collections::BTreeMap<Bytes, Bytes>;
 
@@ -95,18 +94,12 @@ async fn a_scan_bypasses_replicas_that_lag_or_hang() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tag_is_read_from_one_group_once_all_nodes_know_that() {
-    for is_finalized in [true, false] {
-        let world = World::new();
-        if !is_finalized {
-            world.begin_upgrade(PendingUpgrade::default());
-        }
-        let (leader, origin) = start(&world);
-        let keys = fill(&leader, "{a}", 1).await;
-        let (found, groups) = list(&origin, "{a}", false, 7).await;
-        assert_eq!(found, keys);
-        assert_eq!((groups == 1, world.replica_reads() == 0), (is_finalized, is_finalized));
-    }
+async fn a_tag_is_read_from_one_group() {
+    let world = World::new();
+    let (leader, origin) = start(&world);
+    let keys = fill(&leader, "{a}", 1).await;
+    assert_eq!(list(&origin, "{a}", false, 7).await, (keys, 1));
+    assert_eq!(world.replica_reads(), 0);
 }
 
 /// Makes some random writes, and returns the cut whose state is that after the first ones and some of the others.

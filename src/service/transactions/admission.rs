@@ -12,7 +12,6 @@ use tokio::sync::oneshot;
 
 use tetrarch_model::transaction::{Footprint, KeyHash};
 use tetrarch_model::{GroupId, KeyExpiry, NodeId, WriteOp};
-use tetrarch_placement::Feature;
 
 use super::batch::{Contender, Namespace, Stage};
 use super::coordinate::Transaction;
@@ -142,15 +141,14 @@ impl Transaction<'_> {
 
     /// Returns whether the transaction may be a member of a batch.
     fn may_join(&self) -> bool {
-        let TxnCall { coordinator, routes, request, context, .. } = self.call;
+        let TxnCall { coordinator, request, context, .. } = self.call;
         let writes = || {
             request.then.iter().chain(&request.or_else).filter_map(|step| match &step.step {
                 Step::Write(write) => Some(write),
                 Step::Get => None,
             })
         };
-        routes.catalog.allows(Feature::TxnBatches)
-            && context.lateness != Lateness::Refused
+        context.lateness != Lateness::Refused
             && self.key.is_none_or(|key| key.check().is_ok())
             && !self.parts().any(|part| coordinator.lacks_leader(part.group))
             // A full disk takes deletions, but no batch.

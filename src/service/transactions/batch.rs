@@ -380,7 +380,7 @@ impl Run<'_> {
             decide,
         };
         let writes = self.seats.iter().any(Seat::has_write);
-        let space = self.marking.route(routes, self.node.namespace_spec(routes, entry), writes);
+        let space = self.marking.route(self.node.namespace_spec(routes, entry), writes);
         let action = Action::Batch(space, Box::new(batch));
         self.node.proposal(routes, Target::Slot(group.slot), entry.id, action, None)
     }

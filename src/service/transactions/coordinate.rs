@@ -346,7 +346,7 @@ impl Transaction<'_> {
             let entry = routes.writable(name)?;
             let own = part.for_group(coordinator, routes, (name, self.call.entry.id), id)?;
             let space = coordinator.namespace_spec(routes, entry);
-            let space = marking.route(routes, space, !self.call.request.only_reads());
+            let space = marking.route(space, !self.call.request.only_reads());
             let target = Target::Slot(part.slot);
             let mut routed =
                 coordinator.proposal(routes, target, entry.id, action(space, own), self.key)?;

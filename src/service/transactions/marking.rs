@@ -5,13 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::routing::route::RoutingTable;
 use tetrarch_model::NamespaceSpec;
 use tetrarch_model::control_record::Committed;
-use tetrarch_placement::Feature;
-
-// The state machine recognizes the format by the rule `has_lease_reserve`.
-const _: () = assert!(Feature::ControlRecords.min_format() == Feature::LeaseReserve.min_format());
 
 /// Whether the last routed command leaves a mark.
 #[derive(Debug, Default)]
@@ -19,14 +14,9 @@ pub(super) struct Marking(AtomicBool);
 
 impl Marking {
     /// Notes a routing, and returns the namespace for its command. Transactions that only read leave no marks.
-    pub(super) fn route(
-        &self,
-        routes: &RoutingTable,
-        space: NamespaceSpec,
-        writes: bool,
-    ) -> NamespaceSpec {
+    pub(super) fn route(&self, space: NamespaceSpec, writes: bool) -> NamespaceSpec {
         let recorded = space.recorded && writes;
-        self.0.store(recorded && routes.catalog.allows(Feature::ControlRecords), Ordering::Relaxed);
+        self.0.store(recorded, Ordering::Relaxed);
         NamespaceSpec { recorded, ..space }
     }
 

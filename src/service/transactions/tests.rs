@@ -12,7 +12,6 @@ use crate::{
     Comparison, Context, IdempotencyKey, KeyStep, KeyTest, Outcome, ReadMode, ScanRequest, Service,
     ServiceError, Step, TxnRequest, TxnResult,
 };
-use tetrarch_consensus::PendingUpgrade;
 use tetrarch_model::rows::LOCKS_KEY;
 use tetrarch_model::{Cmp, KeyReply, NumberOp, Patch, Row, WriteOp};
 
@@ -172,16 +171,6 @@ async fn keys_of_a_dead_coordinator_are_free_in_two_seconds() {
         assert!(values.iter().all(|found| found.as_deref() == value), "{values:?}");
         assert!(world.rows_at(LOCKS_KEY).is_empty());
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn nothing_new_is_proposed_before_an_upgrade_is_finalized() {
-    let world = World::new();
-    world.begin_upgrade(PendingUpgrade::default());
-    let node = Node::start(&world, 1);
-    assert_eq!(node.txn(all([add("a", 1), add("b", 1)])).await.unwrap_err().code(), "cross_group");
-    assert_eq!(node.txn(transfer("{t}a", "{t}b", 1)).await.unwrap_err().code(), "invalid");
-    assert_eq!(world.proposals(), 0);
 }
 
 #[tokio::test(start_paused = true)]

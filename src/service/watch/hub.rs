@@ -65,15 +65,6 @@ pub struct WatchHub {
     ticking: AtomicBool,
 }
 
-/// Closes the hub when the tasks of the node stop, so that not every watch has to wait for that.
-struct CloseOnDrop(Arc<WatchHub>);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.close();
-    }
-}
-
 /// A followed group.
 #[derive(Debug)]
 pub(super) struct FollowedGroup {
@@ -250,9 +241,10 @@ impl WatchHub {
         if self.ticking.swap(true, Ordering::SeqCst) {
             return;
         }
-        let closer = CloseOnDrop(Arc::clone(self));
+        // Closes the hub when the tasks of the node stop, so that not every watch has to wait for that.
+        let closer = std::mem::DropGuard::new(Arc::clone(self), |hub| hub.close());
         self.env.tasks.spawn("watch ticks", async move {
-            let hub = &closer.0;
+            let hub = &*closer;
             let phases = u32::try_from(hub.ticks.len()).unwrap_or(1);
             let newest =
                 |catalog: &Option<Arc<Catalog>>| catalog.as_ref().map(|it| it.newest_group());

@@ -13,7 +13,6 @@ use crate::store::{EtcdError, EtcdNamespace, EtcdStore};
 use tetrarch_model::etcd::{Done, EtcdOp, PartitionId, StepResult, TxnResult, deleting_partitions};
 use tetrarch_model::rows::{ETCD_PARTITION, namespace_rows};
 use tetrarch_model::{Slot, View};
-use tetrarch_placement::Feature;
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::etcd::deletions::{EtcdDeletions, may_have_deletions};
 use tetrarch_service::etcd::replica::ReplicaRows;
@@ -42,7 +41,6 @@ impl EtcdNamespace {
         slot: Slot,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        self.service.require_format(Feature::EtcdLargeWrites.min_format(), context).await?;
         self.service.wait_for_usage(&[self.id], context).await;
         let (bytes, keys) = self.service.usage().of(self.id).unwrap_or_default();
         let needed = bytes + keys * DELETED_KEY_BYTES;

@@ -29,7 +29,7 @@ async fn put_megabytes(etcd: &TestEtcd, prefix: &str, count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_writes_need_a_finalized_upgrade() {
+async fn large_values_and_deletions_are_taken_up_to_their_limits() {
     let etcd = TestEtcd::new(Layout::Etcd).await;
     put_megabytes(&etcd, "a", 70).await;
     let put = async |bytes| {
@@ -41,20 +41,11 @@ async fn large_writes_need_a_finalized_upgrade() {
         Err(Refusal::TooLarge.into()),
         "the namespace has a lower limit"
     );
-    let set_format = |format| {
-        etcd.world.edit_catalog(|catalog| {
-            (catalog.finalized_format, catalog.epoch) = (format, catalog.epoch + 1);
-            catalog.namespaces.get_mut(TestEtcd::NAME).unwrap().limits =
-                NamespaceLimits::widest(Layout::Etcd);
-        });
-    };
-    set_format(3);
-    for error in
-        [put(2 << 20).await.unwrap_err(), delete(&etcd, of_prefix("a", false)).await.unwrap_err()]
-    {
-        assert!(error.to_string().contains("cluster finalize"), "{error}");
-    }
-    set_format(4);
+    etcd.world.edit_catalog(|catalog| {
+        catalog.epoch += 1;
+        catalog.namespaces.get_mut(TestEtcd::NAME).unwrap().limits =
+            NamespaceLimits::widest(Layout::Etcd);
+    });
     assert_eq!(delete(&etcd, of_prefix("a", false)).await, Ok((70, vec![])));
     assert_eq!(put(ETCD_REQUEST_BYTES_MAX).await, Ok(73), "the deletion is one revision");
     assert_eq!(put(ETCD_REQUEST_BYTES_MAX + 1).await, Err(Refusal::TooLarge.into()));

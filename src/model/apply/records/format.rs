@@ -89,15 +89,14 @@ pub(super) enum StoredReply {
     Here,
     /// In a row of its own, unless that was removed. `changed` tells whether a key was changed.
     Large { changed: bool },
-    /// Nowhere: a resharding has dropped it. Needs catalog format 4.
+    /// Nowhere: a resharding has dropped it.
     Dropped(Evidence),
     /// After the header, in a record that was of version 1. Its slot is unknown, so every child gets the record.
-    /// Needs catalog format 4.
     Everywhere,
 }
 
 impl StoredReply {
-    /// Returns whether a record needs catalog format 4.
+    /// Returns whether a record is of version 3.
     pub(super) const fn is_version_3(self) -> bool {
         matches!(self, Self::Dropped(_) | Self::Everywhere)
     }
@@ -129,7 +128,7 @@ pub(super) fn further_keys_key(index: u64) -> Bytes {
     numbered(RECORD_LIST, u64::MAX, &index.to_be_bytes())
 }
 
-/// The version of a list entry that has further keys. Needs catalog format 4.
+/// The version of a list entry that has further keys.
 const FURTHER_KEYS_VERSION: u8 = 2;
 
 /// A record in a list. The row of a list is its entries one after the other, oldest first.

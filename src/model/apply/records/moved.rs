@@ -5,7 +5,7 @@
 //! requests with one key all keep their records.
 //!
 //! Records of version 3 keep the [`Evidence`] of a reply that is dropped, and mark those that were of version 1.
-//! Records of version 2 are joined exactly as release 0.3.0 does it, since its replicas may apply the same log.
+//! Records of version 2 are joined exactly as release 0.3.0 does it, since its log entries are replayed.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ use crate::apply::write_batch::EntryWriteBatch;
 use crate::apply::{ApplyError, View};
 use crate::codec::CodecError;
 use crate::command::ScopedIdempotencyKey;
-use crate::compat::idempotency_v1;
 use crate::id::{NamespaceId, Slot};
+use crate::legacy::idempotency_v1;
 use crate::limits::MOVED_REPLY_BYTES_MAX;
 use crate::reply::Reply;
 use crate::reshard::MovedRow;
@@ -82,7 +82,7 @@ pub(in crate::apply) fn convert(
         (Some(Evidence { changed, .. }), false) => (StoredReply::Large { changed }, Bytes::new()),
     };
     let record = Record { index, slot, fingerprint, reply };
-    let unquoted = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
+    let unquoted = key.strip_circumfix(b"\"", b"\"");
     let of = |key: &[u8]| {
         let scoped = ScopedIdempotencyKey { space, key: Bytes::copy_from_slice(key), fingerprint };
         moved(RecordId::of(&scoped, None).row_key(), record, &tail)

@@ -134,7 +134,7 @@ pub(super) fn make_capacity(
 }
 
 /// Returns the log index of the oldest record.
-pub(crate) fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
+pub(super) fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
     let counts = *CountsCache::default().group(view)?;
     if !counts.has_records() {
         return Ok(None);

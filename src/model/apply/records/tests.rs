@@ -4,8 +4,9 @@ mod many;
 
 use super::*;
 use crate::apply::maintenance::namespace_has_rows;
-use crate::apply::tests::{Group, on, own, put, request, request_once, slot, spread};
-use crate::compat::idempotency_v1;
+use crate::apply::tests::{
+    Group, background, in_format, on, own, put, request, request_once, slot, spread,
+};
 use crate::limits::{
     IDEMPOTENCY_RECORDS_MAX, LARGE_REPLIES_BYTES_MAX, RECORD_LISTS_AT_ONCE, RESULT_BYTES_MAX,
 };
@@ -39,16 +40,8 @@ fn txn(then: Vec<TxnOp>) -> Action {
 }
 
 fn without_key(action: Action) -> RequestV2 {
-    let request = Request { epoch: 1, at_ms: 7, idempotency_key: None, action };
-    RequestV2 {
-        request,
-        user: None,
-        slot: slot(3),
-        known_index: u64::MAX,
-        quoted_key: None,
-        floor: 0,
-        rules: crate::RequestRules::default(),
-    }
+    let Command::RequestV2(asked) = request(action) else { panic!("another version") };
+    asked
 }
 
 fn keyed(key: &str, action: Action) -> RequestV2 {
@@ -96,7 +89,7 @@ impl Group {
     }
 
     fn maintain(&mut self, work: Maintenance) -> MaintenanceReply {
-        let Reply::Maintenance(reply) = self.run(&Command::Maintenance(work)) else { panic!() };
+        let Reply::Maintenance(reply) = self.run(&background(work)) else { panic!() };
         reply
     }
 
@@ -195,15 +188,21 @@ fn request_without_a_user_gets_no_result_of_several_users() {
 #[test]
 fn repetition_straddles_the_finalization_in_both_directions() {
     let mut group = Group::new();
-    group.run(&request_once("old", 1, add()));
-    group.run(&request_once("\"quoted\"", 1, add()));
+    group.run(&in_format(1, request_once("old", 1, add())));
+    group.run(&in_format(1, request_once("\"quoted\"", 1, add())));
     assert!(group.replays(by("ann", keyed("old", add()))));
     let quoted_key = Some(Bytes::from_static(b"\"quoted\""));
     assert!(group.replays(RequestV2 { quoted_key, ..keyed("quoted", add()) }));
     group.ask(by("ann", keyed("new", add())));
-    assert_eq!(group.run(&request_once("new", 1, add())), Reply::NotOwner { epoch: 2 });
-    assert_eq!((group.sum().as_str(), idempotency_v1::records(&group.rows)), ("3", Ok(3)));
-    assert!(matches!(group.run(&request(add())), Reply::Key(_)), "a write without a key passes");
+    assert_eq!(
+        group.run(&in_format(1, request_once("new", 1, add()))),
+        Reply::NotOwner { epoch: 2 }
+    );
+    assert_eq!((group.sum().as_str(), count(&group.rows)), ("3", Ok(3)));
+    assert!(
+        matches!(group.run(&in_format(1, request(add()))), Reply::Key(_)),
+        "a write without a key passes"
+    );
 }
 
 #[test]
@@ -264,12 +263,12 @@ fn expiry_removes_exactly_the_records_up_to_its_index() {
     let (first, second) = (group.expire(up_to), group.expire(up_to));
     assert_eq!((first.forgotten, first.more), (at_once - 2, true));
     assert_eq!((second.forgotten, second.more), (51, false));
-    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(up_to + 1)));
+    assert_eq!(oldest(&group.rows), Ok(Some(up_to + 1)));
     assert!((up_to + 1..=newest).all(|index| group.replays(keyed(&index.to_string(), add()))));
     assert!(!group.replays(keyed(&up_to.to_string(), add())));
     assert_eq!(group.expire(u64::MAX).forgotten, 51);
     assert_eq!([RECORD, RECORD_LIST, RECORD_COUNTS].map(|k| group.rows_of(k).count()), [0, 0, 1]);
-    assert_eq!((idempotency_v1::oldest(&group.rows), count(&group.rows)), (Ok(None), Ok(0)));
+    assert_eq!((oldest(&group.rows), count(&group.rows)), (Ok(None), Ok(0)));
 }
 
 #[test]
@@ -307,9 +306,7 @@ fn rows_do_not_depend_on_the_batches_of_entries() {
     let mut metadata = MetadataCache::default();
     for n in 0..200_u64 {
         let command = match n % 23 {
-            22 => {
-                Command::Maintenance(Maintenance { idempotency_up_to: n - 9, ..Default::default() })
-            }
+            22 => background(Maintenance { idempotency_up_to: n - 9, ..Default::default() }),
             _ => Command::RequestV2(by("ann", keyed(&(n % 17).to_string(), add()))),
         };
         let reply = single.run(&command);
@@ -331,7 +328,7 @@ fn transaction_with_too_large_a_result_changes_nothing() {
     assert_eq!((refused.failed, group.value(&space(1), "b")), (Some((8, rejection)), None));
     assert_eq!(group.ask(without_key(txn(steps(7)))).key_replies().len(), 8);
     assert_eq!(
-        group.run(&request(txn(steps(9)))).key_replies().len(),
+        group.run(&in_format(1, request(txn(steps(9))))).key_replies().len(),
         10,
         "version 1 has no limit"
     );

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::apply::tests::proposal;
 use crate::apply::tests::ttl_index::{check_index, index_all};
 use crate::command::{Action, Command, Maintenance, Request};
 use crate::id::{GroupId, NamespaceId, Slot, SlotRange};
@@ -81,7 +82,7 @@ impl Group {
 }
 
 fn request(action: Action) -> Command {
-    Command::Request(Request { epoch: 9, at_ms: 0, idempotency_key: None, action })
+    proposal(Request { epoch: 9, at_ms: 0, idempotency_key: None, action })
 }
 
 /// The first byte of a key is its slot.

@@ -5,7 +5,6 @@ mod fencing;
 
 use super::*;
 use crate::NodeId;
-use crate::command::RequestRules;
 use crate::op::{Cmp, Compare, NumberOp, RowTest, Txn, TxnOp};
 use crate::transaction::batch::{Batch, Candidate, Decide, Member, Verdict};
 use crate::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus};
@@ -27,17 +26,7 @@ fn key_of(position: usize) -> ScopedIdempotencyKey {
 }
 
 fn command(idempotency_key: Option<ScopedIdempotencyKey>, action: Action) -> Command {
-    let request = Request { epoch: 1, at_ms: 7, idempotency_key, action };
-    let rules = RequestRules { has_lease_reserve: true, ..RequestRules::default() };
-    Command::RequestV2(RequestV2 {
-        request,
-        user: None,
-        slot: slot(3),
-        known_index: 0,
-        quoted_key: None,
-        floor: 0,
-        rules,
-    })
+    proposal(Request { epoch: 1, at_ms: 7, idempotency_key, action })
 }
 
 fn part(position: usize, txn: Txn) -> TxnPart {

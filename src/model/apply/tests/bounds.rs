@@ -2,27 +2,21 @@
 
 use super::scenarios::{acquire, granted, lease, lock};
 use super::*;
-use crate::compat::idempotency_v1;
 use crate::limits::{
-    IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX, LEASE_KEYS_MAX, LEASES_MAX, LOCK_QUEUE_MAX,
-    MAINTENANCE_KEYS_MAX, PATCH_WORK_MAX, PURGE_ROWS_MAX,
+    LEASE_KEYS_MAX, LOCK_QUEUE_MAX, MAINTENANCE_KEYS_MAX, PATCH_WORK_MAX, PURGE_ROWS_MAX,
 };
 use crate::op::{LeaseOp, Patch};
 use crate::reply::{LeaseReply, LockReply, MaintenanceReply};
-use crate::rows::{DATA, IDEMPOTENCY_ORDER, TOTALS_KEY, kind_rows, lock_key, usage_key};
-use crate::{GroupTotals, Maintenance, NamespaceUsage};
+use crate::rows::{DATA, LOCK, RECORD, TOTALS_KEY, kind_rows, lock_key, usage_key};
+use crate::{GroupTotals, NamespaceUsage};
 
-fn totals(group: &Group) -> GroupTotals {
+pub(super) fn totals(group: &Group) -> GroupTotals {
     let row = group.rows.rows.get(TOTALS_KEY);
     row.map(|row| GroupTotals::decode(row).unwrap()).unwrap_or_default()
 }
 
-fn set_totals(group: &mut Group, totals: GroupTotals) {
-    group.rows.rows.insert(Bytes::from_static(TOTALS_KEY), totals.encode());
-}
-
-fn maintain(group: &mut Group, work: Maintenance) -> MaintenanceReply {
-    match group.run(&Command::Maintenance(work)) {
+pub(super) fn maintain(group: &mut Group, work: Maintenance) -> MaintenanceReply {
+    match group.run(&background(work)) {
         Reply::Maintenance(reply) => reply,
         other => panic!("{other:?}"),
     }
@@ -80,25 +74,6 @@ fn key_leases_ended_per_entry_are_limited() {
 }
 
 #[test]
-fn leases_per_group_are_limited() {
-    let mut group = Group::new();
-    group.key(&spread(), put_on("a", "1", KeyExpiry::Ttl(9)));
-    let nearly = GroupTotals { leases: LEASES_MAX - 1, ..totals(&group) };
-    set_totals(&mut group, nearly);
-    granted(&mut group, 1);
-    let full = WriteRejection::TooManyLeases { limit: LEASES_MAX };
-    let id = LeaseId::new(slot(3), 2);
-    let reply = lease(&mut group, LeaseOp::Grant { id, ttl_ms: 5 });
-    assert_eq!(reply, LeaseReply::Rejected(full.clone()));
-    for expiry in [KeyExpiry::Ttl(9), KeyExpiry::Lease(LeaseId::new(slot(7000), 1))] {
-        let reply = group.key(&spread(), put_on("b", "1", expiry));
-        assert_eq!(reply, KeyReply::Rejected(full.clone()));
-    }
-    let instead = group.key(&spread(), put_on("a", "2", KeyExpiry::Ttl(9)));
-    assert!(matches!(instead, KeyReply::Put { .. }), "one ends for it");
-}
-
-#[test]
 fn lock_queue_is_limited() {
     let mut group = Group::new();
     for number in 0..LOCK_QUEUE_MAX {
@@ -113,33 +88,10 @@ fn lock_queue_is_limited() {
 }
 
 #[test]
-fn oldest_results_are_evicted_at_the_limit() {
-    let over_records =
-        GroupTotals { once_records: IDEMPOTENCY_RECORDS_MAX, ..GroupTotals::default() };
-    let over_bytes =
-        GroupTotals { idempotency_bytes: IDEMPOTENCY_BYTES_MAX, ..GroupTotals::default() };
-    for over in [over_records, over_bytes] {
-        let mut group = Group::new();
-        let write = |key: &str| Action::Key(spread(), put(key, "1"));
-        group.run(&request_once("k", 1, write("a")));
-        group.run(&request_once("l", 1, write("b")));
-        let known = totals(&group);
-        let once_records = over.once_records.max(known.once_records);
-        let idempotency_bytes = over.idempotency_bytes.max(known.idempotency_bytes);
-        set_totals(&mut group, GroupTotals { once_records, idempotency_bytes, ..known });
-        group.run(&request_once("m", 1, write("c")));
-        assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(group.index)), "the newest stays");
-        assert!(matches!(group.run(&request_once("k", 1, write("a"))), Reply::Key(_)));
-    }
-}
-
-#[test]
-fn evicted_result_leaves_same_rows_in_any_batching() {
+fn purged_result_leaves_same_rows_in_any_batching() {
     let request = request_once("k", 1, Action::Key(spread(), put("a", "1")));
-    let purge = Command::Maintenance(Maintenance {
-        purge: Some((NamespaceId(1), 9)),
-        ..Maintenance::default()
-    });
+    let purge =
+        background(Maintenance { purge: Some((NamespaceId(1), 9)), ..Maintenance::default() });
     let mut apart = Group::new();
     let (mut rows, mut metadata) = (apart.rows.clone(), MetadataCache::default());
     for (index, command) in (2..).zip([&request, &purge]) {
@@ -148,24 +100,6 @@ fn evicted_result_leaves_same_rows_in_any_batching() {
     }
     rows.put(metadata.flush());
     assert_eq!(rows, apart.rows);
-}
-
-#[test]
-fn eviction_resumes_and_skips_no_later_result() {
-    let mut group = Group::new();
-    let write = || Action::Key(spread(), put("a", "1"));
-    group.run(&request_once("k", 1, write()));
-    let all = Maintenance { purge: Some((NamespaceId(1), 100)), ..Maintenance::default() };
-    maintain(&mut group, all.clone());
-    maintain(&mut group, all);
-    // A log index that no leader could know yet.
-    maintain(&mut group, Maintenance { idempotency_up_to: 1_000_000, ..Maintenance::default() });
-    assert_eq!(totals(&group).once_forgotten, group.index - 1);
-    group.run(&request_once("l", 1, write()));
-    group.rows.scans.0.take();
-    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(group.index)));
-    let scans = group.rows.scans.0.take();
-    assert!(scans[0] > kind_rows(IDEMPOTENCY_ORDER).0 && scans.len() == 1);
 }
 
 #[test]
@@ -181,8 +115,7 @@ fn purge_does_not_rescan_removed_rows() {
     loop {
         group.rows.scans.0.take();
         let purge = Some((NamespaceId(1), 3));
-        let outcome =
-            group.outcome(&Command::Maintenance(Maintenance { purge, ..Maintenance::default() }));
+        let outcome = group.outcome(&background(Maintenance { purge, ..Maintenance::default() }));
         for from in group.rows.scans.0.take() {
             assert!(removed.as_ref().is_none_or(|last| from > *last), "{from:?} {removed:?}");
         }
@@ -190,7 +123,7 @@ fn purge_does_not_rescan_removed_rows() {
         if reply.purged_all {
             break;
         }
-        let kinds = [0x10, 0x12, 0x13];
+        let kinds = [DATA, LOCK, RECORD];
         let gone = outcome.effects.into_iter().filter(|effect| effect.value.is_none());
         removed = gone.map(|e| e.key).filter(|key| kinds.contains(&key[0])).max().or(removed);
     }
@@ -207,7 +140,7 @@ fn lock_passed_on_and_purged_leaves_no_history() {
     let holder = group.leases[&LeaseId::new(slot(3), 1)];
     let expire = vec![(holder.id, holder.renewed)];
     let purge = Some((NamespaceId(1), 9));
-    let outcome = group.outcome(&Command::Maintenance(Maintenance {
+    let outcome = group.outcome(&background(Maintenance {
         expired_leases: expire,
         purge,
         ..Maintenance::default()

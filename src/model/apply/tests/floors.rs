@@ -1,4 +1,4 @@
-//! Requests of format 2: the numbers of namespaces with a floor, and a full history.
+//! The numbers of namespaces with a floor, and a full history.
 
 use super::*;
 use crate::op::{Cmp, Compare, HolderProof, LeaseOp, LockOp, RowTest, Txn};
@@ -7,18 +7,7 @@ use crate::reply::LockReply;
 const FLOOR: u64 = 1_800_000_000_000_000;
 
 pub(super) fn above(floor: u64, action: Action) -> Command {
-    let request = Request { epoch: 1, at_ms: 7, idempotency_key: None, action };
-    let (user, quoted_key) = (None, None);
-    let asked = RequestV2 {
-        request,
-        user,
-        slot: slot(3),
-        known_index: 0,
-        quoted_key,
-        floor,
-        rules: crate::RequestRules::default(),
-    };
-    Command::RequestV2(asked)
+    request_with(RequestFacts { floor, ..RequestFacts::default() }, action)
 }
 
 /// Writes a key; returns the number in its ETag, and its revision.
@@ -106,9 +95,8 @@ fn namespace_with_a_full_history_takes_only_deletions() {
     let space = NamespaceSpec { quota: Some(1_000), ..spread() };
     write(&mut group, 0, space, put("a", "long value"));
     let mut run = |op| {
-        let Command::RequestV2(asked) = above(0, Action::Key(space, op)) else { unreachable!() };
-        let rules = crate::RequestRules { is_quota_used_up: true, ..asked.rules };
-        group.run(&Command::RequestV2(RequestV2 { rules, ..asked }))
+        let facts = RequestFacts { is_quota_used_up: true, ..RequestFacts::default() };
+        group.run(&request_with(facts, Action::Key(space, op)))
     };
     let refused = format!("{:?}", run(put("a", "1")));
     assert!(refused.contains("Quota"), "{refused}");

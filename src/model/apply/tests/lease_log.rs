@@ -6,14 +6,7 @@ use super::ttl_index::index_all;
 use super::*;
 use crate::lease_log::{CHANGE_LEASE_CONTROL, LeaseChanges, LeaseEnd, LeaseLogStart};
 use crate::rows::{LEASE_CLOCK_KEY, LEASE_LOG_KEY, lease_key};
-use crate::{LeaseOp, LeaseRow, Maintenance};
-
-pub(super) fn in_format_6(action: Action) -> Command {
-    let Command::RequestV2(mut asked) = floors::above(0, action) else { panic!("version 1") };
-    asked.rules.has_lease_reserve = true;
-    asked.rules.has_lease_log = true;
-    Command::RequestV2(asked)
-}
+use crate::{LeaseOp, LeaseRow};
 
 fn granted(number: u8) -> LeaseId {
     LeaseId::new(slot(3), u64::from(number))
@@ -40,20 +33,22 @@ fn start_of(group: &Group) -> Option<u64> {
 fn command_of(group: &Group, kind: u8, key: u8, lease: u8) -> Command {
     let key = key.to_string();
     let own = group.row(&spread(), &key).and_then(|row| row.lease).unwrap_or(granted(lease));
-    let put = |expiry| in_format_6(Action::Key(spread(), put_on(&key, "v", expiry)));
+    let put = |expiry| request(Action::Key(spread(), put_on(&key, "v", expiry)));
     match kind {
-        0 => in_format_6(grant(lease)),
+        0 => request(grant(lease)),
         1 => put(KeyExpiry::Lease(granted(lease))),
         2 => put(KeyExpiry::Ttl(500)),
         3 => put(KeyExpiry::Resumed { ttl_ms: 700, left_ms: 200 }),
-        4 => in_format_6(Action::Lease(LeaseOp::Renew { id: own })),
-        // A node with an older catalog has sent this one.
-        5 if start_of(group).is_some() => request(Action::Lease(LeaseOp::Renew { id: own })),
-        6 => in_format_6(Action::Lease(LeaseOp::Revoke { id: granted(lease) })),
+        4 => request(Action::Lease(LeaseOp::Renew { id: own })),
+        // Old logs mix the formats.
+        5 if start_of(group).is_some() => {
+            in_format(1, request(Action::Lease(LeaseOp::Renew { id: own })))
+        }
+        6 => request(Action::Lease(LeaseOp::Revoke { id: granted(lease) })),
         7 => {
             let due = group.leases.get(&own).map(|lease| (lease.id, lease.renewed));
             let work = Maintenance { expired_leases: Vec::from_iter(due), ..Default::default() };
-            Command::TimedMaintenance(work, 9)
+            background(work)
         }
         _ if start_of(group).is_some() => index_all(&group.rows, group.index * 10),
         _ => put(KeyExpiry::None),
@@ -88,7 +83,7 @@ proptest! {
 #[test]
 fn log_of_a_group_with_older_leases_names_its_start() {
     let mut group = Group::new();
-    let unrecorded = group.outcome(&request(grant(1)));
+    let unrecorded = group.outcome(&in_format(1, request(grant(1))));
     assert!(payloads(&unrecorded, CHANGE_LEASE_CONTROL).is_empty() && start_of(&group).is_none());
     group.run(&Command::StartLeaseLog);
     let start = group.index;
@@ -96,7 +91,7 @@ fn log_of_a_group_with_older_leases_names_its_start() {
     assert_eq!(start_of(&group), Some(start));
 
     let mut empty = Group::new();
-    empty.run(&in_format_6(grant(1)));
+    empty.run(&request(grant(1)));
     assert_eq!(start_of(&empty), Some(0));
 }
 
@@ -104,14 +99,13 @@ fn log_of_a_group_with_older_leases_names_its_start() {
 fn revocation_records_the_deadline_only_with_a_known_time() {
     for is_time_unknown in [false, true] {
         let mut group = Group::new();
-        group.run(&in_format_6(grant(1)));
-        let mut revoke = in_format_6(Action::Lease(LeaseOp::Revoke { id: granted(1) }));
-        let Command::RequestV2(asked) = &mut revoke else { panic!("version 1") };
-        asked.rules.is_time_unknown = is_time_unknown;
+        group.run(&request(grant(1)));
+        let facts = RequestFacts { is_time_unknown, ..RequestFacts::default() };
+        let revoke = request_with(facts, Action::Lease(LeaseOp::Revoke { id: granted(1) }));
         let expected = if is_time_unknown {
             LeaseEnd::RevokedAtUnknownTime
         } else {
-            LeaseEnd::Revoked { deadline_ms: asked.request.at_ms + 900, ttl_ms: 900 }
+            LeaseEnd::Revoked { deadline_ms: revoke.request().unwrap().at_ms + 900, ttl_ms: 900 }
         };
         let ends = payloads(&group.outcome(&revoke), CHANGE_LEASE_END);
         assert_eq!(Vec::from_iter(ends.iter().map(LeaseEnd::decode)), [Ok(expected)]);

@@ -9,6 +9,7 @@ use crate::{GroupTotals, LeaseOp, LeaseRow, LeaseUser, codec};
 /// Returns a group with so many leases, and so many free places in its reserve.
 fn group_with(leases: u64, free: u64) -> Group {
     let mut group = Group::new();
+    group.run(&Command::StartLeaseLog);
     let totals = GroupTotals { leases, ..GroupTotals::default() };
     group.rows.rows.insert(TOTALS_KEY.into(), totals.encode());
     let used = codec::encode(&(GRANTED_LEASES_RESERVE - free), &[]);
@@ -17,11 +18,7 @@ fn group_with(leases: u64, free: u64) -> Group {
 }
 
 fn run(group: &mut Group, action: Action) {
-    let Command::RequestV2(mut asked) = floors::above(0, action) else { panic!("version 1") };
-    asked.rules.has_lease_reserve = true;
-    let command = Command::RequestV2(asked);
-    assert_eq!(command.min_format(), 4);
-    group.run(&command);
+    group.run(&request(action));
 }
 
 /// Asks for twenty leases; returns those that were granted.

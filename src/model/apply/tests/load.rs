@@ -41,6 +41,9 @@ proptest! {
         let space = NamespaceSpec { ordered: is_ordered, recorded: false, quota, ..spread() };
         let floor = u64::from(has_floor) << 50;
         let (mut loaded, mut written) = (Group::new(), Group::new());
+        // A put with a TTL would begin the lease log, and a load would not.
+        loaded.run(&Command::StartLeaseLog);
+        written.run(&Command::StartLeaseLog);
         for block in blocks {
             let rows = block.iter().map(|(key, (length, is_typed, seconds))| BlockRow {
                 key: std::slice::from_ref(key),

@@ -12,7 +12,7 @@ use crate::rows::{
     ATTACHED, IDEMPOTENCY, IDEMPOTENCY_ORDER, LEASE, LOCK, TOTALS_KEY, attached_key, kind_rows,
     split_attached_key, split_data_key, split_lease_key, usage_key,
 };
-use crate::{GroupTotals, Maintenance, NamespaceUsage};
+use crate::{GroupTotals, NamespaceUsage};
 
 fn any_space() -> impl Strategy<Value = NamespaceSpec> {
     let tight = NamespaceSpec { quota: Some(12), ..spread() };
@@ -92,20 +92,18 @@ fn any_command() -> impl Strategy<Value = Command> {
         prop::option::weighted(0.3, (prop::sample::select(vec!["k", "l"]), 0u8..2));
     let asked =
         (idempotency_key, any_action(), 0u64..3).prop_map(|(idempotency_key, action, epoch)| {
-            let mut asked = match idempotency_key {
-                Some((key, fingerprint)) => request_once(key, fingerprint, action),
-                None => request(action),
-            };
-            if let Command::Request(asked) = &mut asked {
-                // Mostly the epoch that the group knows, or a newer one.
-                asked.epoch = epoch.max(1);
-            }
-            asked
+            let idempotency_key = idempotency_key.map(|(key, fingerprint)| ScopedIdempotencyKey {
+                space: NamespaceId(1),
+                key: key.into(),
+                fingerprint: [fingerprint; 16],
+            });
+            // Mostly the epoch that the group knows, or a newer one.
+            proposal(Request { epoch: epoch.max(1), at_ms: 7, idempotency_key, action })
         });
     let expire = prop::collection::vec((any_lease(), 1u64..30), 0..3);
     let work = (expire, prop::collection::vec(any_lease(), 0..2), 0u64..20, any::<u8>()).prop_map(
         |(expire, gone, forget, purge)| {
-            Command::Maintenance(Maintenance {
+            background(Maintenance {
                 expired_leases: expire,
                 remote_expired: gone,
                 idempotency_up_to: if forget > 10 { forget } else { 0 },
@@ -114,6 +112,19 @@ fn any_command() -> impl Strategy<Value = Command> {
         },
     );
     prop_oneof![8 => asked, 1 => work]
+}
+
+/// Returns logs of today's commands. In some, the first commands are those of an older format, as after an upgrade.
+fn any_log() -> impl Strategy<Value = Vec<Command>> {
+    let old_count = prop_oneof![2 => Just(0), 1 => 0..40_usize, 1 => Just(40)];
+    let old_format = prop::sample::select(vec![1, 1, 3, 4]);
+    let commands = prop::collection::vec(any_command(), 0..40);
+    (commands, old_count, old_format).prop_map(|(mut commands, old_count, old_format)| {
+        for command in commands.iter_mut().take(old_count) {
+            *command = in_format(old_format, command.clone());
+        }
+        commands
+    })
 }
 
 /// Checks the invariants of the rows after every entry.
@@ -172,18 +183,23 @@ fn check(group: &Group) {
 
 /// Checks that the effects change each row once and agree with the reply.
 fn check_outcome(before: &Rows, outcome: &Outcome, command: &Command) {
-    let keys: BTreeSet<_> = outcome.effects.iter().map(|effect| &effect.key).collect();
-    assert_eq!(keys.len(), outcome.effects.len(), "each row changes once");
+    let is_of_row = |effect: &&Effect| {
+        let kind = effect.history.as_ref().map(|recorded| recorded.change_kind);
+        !effect.is_control_record() && kind != Some(CHANGE_LEASE_END)
+    };
+    let of_rows: Vec<&Effect> = outcome.effects.iter().filter(is_of_row).collect();
+    let keys: BTreeSet<_> = of_rows.iter().map(|effect| &effect.key).collect();
+    assert_eq!(keys.len(), of_rows.len(), "each row changes once");
     if matches!(
         outcome.reply,
         Reply::Replayed { .. } | Reply::IdempotencyMismatch | Reply::NotOwner { .. }
     ) {
         assert!(outcome.effects.is_empty());
     }
-    for effect in outcome.effects.iter().filter(|effect| !effect.is_control_record()) {
+    for effect in of_rows {
         // Every change in a namespace with a change history is recorded, except purges.
         let data = split_data_key(&effect.key).is_some_and(|(ns, _)| ns == spread().id);
-        let purged = matches!(command, Command::Maintenance(_)) && effect.value.is_none();
+        let purged = command.request().is_none() && effect.value.is_none();
         assert!(!data || purged || effect.history.is_some());
         if let Some(recorded) = &effect.history {
             assert_eq!(recorded.before, before.rows.get(&effect.key).cloned());
@@ -194,9 +210,7 @@ fn check_outcome(before: &Rows, outcome: &Outcome, command: &Command) {
 
 proptest! {
     #[test]
-    fn rows_stay_consistent_and_requests_apply_once(
-        commands in prop::collection::vec(any_command(), 0..40),
-    ) {
+    fn rows_stay_consistent_and_requests_apply_once(commands in any_log()) {
         let mut group = Group::new();
         let mut holders = BTreeMap::<Bytes, u64>::new();
         let mut remembered = BTreeMap::<(Bytes, [u8; 16]), (u64, Reply)>::new();
@@ -205,7 +219,7 @@ proptest! {
             if group.index.is_multiple_of(5) {
                 group.run(&ttl_index::index_all(&group.rows, group.index));
             }
-            if matches!(command, Command::Maintenance(_)) {
+            if command.request().is_none() {
                 // The entry may remove any of the records.
                 kept.clear();
             }
@@ -224,7 +238,7 @@ proptest! {
                 let last = holders.insert(key, token).unwrap_or(0);
                 prop_assert!(last <= token, "tokens of holders grow");
             }
-            let Command::Request(Request { idempotency_key: Some(idempotency_key), .. }) = command else { continue };
+            let Some(Request { idempotency_key: Some(idempotency_key), .. }) = command.request() else { continue };
             let name = (idempotency_key.key.clone(), idempotency_key.fingerprint);
             match outcome.reply {
                 Reply::Replayed { index, reply } => {
@@ -243,11 +257,12 @@ proptest! {
 
     #[test]
     fn batching_changes_neither_rows_nor_replies(
-        commands in prop::collection::vec((any_command(), any::<bool>()), 0..40),
+        commands in any_log(),
+        cuts in prop::collection::vec(any::<bool>(), 40),
     ) {
         let mut one_by_one = Group::new();
         let (mut rows, mut metadata) = (one_by_one.rows.clone(), MetadataCache::default());
-        for (index, (command, cut)) in (2u64..).zip(&commands) {
+        for (index, (command, cut)) in (2u64..).zip(commands.iter().zip(&cuts)) {
             let outcome = apply(&mut metadata, &rows, index, command).unwrap();
             rows.put(outcome.effects);
             prop_assert_eq!(one_by_one.run(command), outcome.reply, "entry {}", index);

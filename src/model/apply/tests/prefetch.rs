@@ -23,15 +23,9 @@ impl View for Noting {
 }
 
 fn with_record(action: Action) -> Command {
-    Command::RequestV2(RequestV2 {
-        request: request_once("once", 1, action).request().unwrap().clone(),
-        user: Some(Bytes::from_static(b"user")),
-        slot: slot(3),
-        known_index: u64::MAX,
-        quoted_key: None,
-        floor: 0,
-        rules: crate::RequestRules::default(),
-    })
+    let request = request_once("once", 1, action).request().unwrap().clone();
+    let facts = RequestFacts { user: Some(Bytes::from_static(b"user")), ..RequestFacts::default() };
+    Command::for_request(request, slot(3), facts)
 }
 
 fn of_etcd(op: EtcdOp) -> Command {

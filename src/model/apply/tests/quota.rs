@@ -2,7 +2,6 @@
 
 use proptest::prelude::*;
 
-use super::lease_log::in_format_6;
 use super::*;
 use crate::etcd::{self, EtcdOp, EtcdRequest, Grant, GrantKind, PartitionId};
 use crate::limits::OVERHEAD_LIMIT_MIN;
@@ -124,14 +123,14 @@ fn stored_bytes(group: &Group) -> u64 {
 fn with_leases() -> Group {
     let mut group = Group::new();
     for number in 1..=LEASES {
-        group.run(&in_format_6(Action::Lease(LeaseOp::Grant { id: lease(number), ttl_ms: 900 })));
+        group.run(&request(Action::Lease(LeaseOp::Grant { id: lease(number), ttl_ms: 900 })));
     }
     group
 }
 
 fn run(group: &mut Group, step: Step) {
     for number in step.first_name..step.first_name + STEP_NAMES {
-        group.run(&in_format_6(action(step, number)));
+        group.run(&request(action(step, number)));
     }
 }
 
@@ -164,7 +163,7 @@ proptest! {
         let of_leases = 4 * u64::from(STEP_NAMES) * 256;
         for step in steps {
             for number in step.first_name..step.first_name + STEP_NAMES {
-                group.run(&in_format_6(etcd_action(step, number)));
+                group.run(&request(etcd_action(step, number)));
             }
             // A deletion is never refused, and adds its key to the history.
             let (usage, stored) = (usage(&group), stored_bytes(&group));
@@ -205,6 +204,6 @@ fn transaction_across_groups_cannot_trade_bytes_for_overhead() {
     let part =
         TxnPart { id: TxnId([1; 16]), coordinator: NodeId(1), txn, positions: Default::default() };
     let prepare = Prepare { part, primary: slot(0), waits: true };
-    let ballot = group.run(&in_format_6(Action::Prepare(limited(), Box::new(prepare))));
+    let ballot = group.run(&request(Action::Prepare(limited(), Box::new(prepare))));
     assert!(format!("{ballot:?}").contains("failed: Some((100, Overhead))"), "{ballot:?}");
 }

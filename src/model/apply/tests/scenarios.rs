@@ -1,8 +1,8 @@
 //! One test for each guarantee of `apply`.
 
 use super::*;
-use crate::Maintenance;
-use crate::compat::idempotency_v1;
+use crate::change_time::CHANGE_TIME_CONTROL;
+use crate::lease_log::CHANGE_LEASE_CONTROL;
 use crate::lock::LockRow;
 use crate::op::{
     Cmp, Compare, HolderProof, LeaseOp, LockOp, Patch, RowTest, Txn, TxnOp, WriteIndex,
@@ -90,12 +90,12 @@ fn old_epochs_and_foreign_slots_change_nothing() {
         idempotency_key: None,
         action: Action::Key(spread(), put("a", "")),
     };
-    assert_eq!(group.run(&Command::Request(asked.clone())), Reply::NotOwner { epoch: 5 });
+    assert_eq!(group.run(&proposal(asked.clone())), Reply::NotOwner { epoch: 5 });
     let elsewhere = Action::Key(spread(), KeyOp { slot: slot(100), ..put("a", "") });
     let moved = Request { epoch: 9, action: elsewhere, ..asked.clone() };
-    assert_eq!(group.run(&Command::Request(moved)), Reply::NotOwner { epoch: 5 });
+    assert_eq!(group.run(&proposal(moved)), Reply::NotOwner { epoch: 5 });
     assert_eq!(group.rows, before);
-    assert!(matches!(group.run(&Command::Request(Request { epoch: 5, ..asked })), Reply::Key(_)));
+    assert!(matches!(group.run(&proposal(Request { epoch: 5, ..asked })), Reply::Key(_)));
 }
 
 #[test]
@@ -172,13 +172,13 @@ fn request_with_idempotency_key_applies_once() {
     assert_eq!(again.reply, Reply::Replayed { index: 2, reply: Box::new(first) });
     assert!(again.effects.is_empty());
     assert_eq!(group.run(&request_once("k", 2, action("one"))), Reply::IdempotencyMismatch);
-    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(2)));
-    let Reply::Maintenance(report) = group
-        .run(&Command::Maintenance(Maintenance { idempotency_up_to: 2, ..Maintenance::default() }))
+    assert_eq!(records::oldest(&group.rows), Ok(Some(2)));
+    let Reply::Maintenance(report) =
+        group.run(&background(Maintenance { idempotency_up_to: 2, ..Maintenance::default() }))
     else {
         panic!("tended")
     };
-    assert_eq!((report.forgotten, idempotency_v1::oldest(&group.rows)), (1, Ok(None)));
+    assert_eq!((report.forgotten, records::oldest(&group.rows)), (1, Ok(None)));
     assert!(matches!(group.run(&request_once("k", 2, action("one"))), Reply::Key(_)));
 }
 
@@ -202,7 +202,7 @@ fn a_refusal_by_epoch_is_not_remembered() {
     group.run(&own(0, 99, 2));
     let request = request_once("k", 1, Action::Key(spread(), put("a", "")));
     assert_eq!(group.run(&request), Reply::NotOwner { epoch: 2 });
-    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(None));
+    assert_eq!(records::oldest(&group.rows), Ok(None));
 }
 
 #[test]
@@ -216,12 +216,12 @@ fn keys_expire_with_their_lease_in_one_entry() {
     lease(&mut group, LeaseOp::Renew { id });
     let renewed = group.index;
     let stale = Maintenance { expired_leases: vec![(id, renewed - 1)], ..Maintenance::default() };
-    assert!(group.outcome(&Command::Maintenance(stale)).effects.is_empty(), "renewed since");
+    assert!(group.outcome(&background(stale)).effects.is_empty(), "renewed since");
     let over = Maintenance { expired_leases: vec![(id, renewed)], ..Maintenance::default() };
-    let outcome = group.outcome(&Command::Maintenance(over));
+    let outcome = group.outcome(&background(over));
     let notes: Vec<_> =
         outcome.effects.iter().filter_map(|e| e.history.as_ref().map(|r| r.change_kind)).collect();
-    assert_eq!(notes, [CHANGE_EXPIRE]);
+    assert_eq!(notes, [CHANGE_EXPIRE, CHANGE_LEASE_END, CHANGE_LEASE_CONTROL, CHANGE_TIME_CONTROL]);
     assert_eq!(
         (group.value(&spread(), "a"), group.value(&spread(), "b").as_deref()),
         (None, Some("free"))
@@ -247,10 +247,7 @@ fn key_and_its_ttl_lease_end_together() {
     assert!(!group.leases.contains_key(&id));
     let other = group.row(&spread(), "b").unwrap().lease.unwrap();
     let expire = vec![(other, 2)];
-    group.run(&Command::Maintenance(Maintenance {
-        expired_leases: expire,
-        ..Maintenance::default()
-    }));
+    group.run(&background(Maintenance { expired_leases: expire, ..Maintenance::default() }));
     assert_eq!((group.value(&spread(), "b"), group.leases.len()), (None, 0));
 }
 
@@ -263,14 +260,11 @@ fn remote_lease_ends_with_its_last_dependent() {
     assert_eq!(group.leases[&id].renewed, 2);
     // This group does not count down the lease's time to live.
     let expire = Maintenance { expired_leases: vec![(id, 2)], ..Maintenance::default() };
-    assert!(group.outcome(&Command::Maintenance(expire)).effects.is_empty());
+    assert!(group.outcome(&background(expire)).effects.is_empty());
     group.key(&spread(), delete("a"));
     assert!(group.leases.is_empty());
     group.key(&spread(), put_on("a", "1", KeyExpiry::Lease(id)));
-    group.run(&Command::Maintenance(Maintenance {
-        remote_expired: vec![id],
-        ..Maintenance::default()
-    }));
+    group.run(&background(Maintenance { remote_expired: vec![id], ..Maintenance::default() }));
     assert_eq!((group.value(&spread(), "a"), group.leases.len()), (None, 0));
 }
 
@@ -289,7 +283,7 @@ fn released_lock_passes_on_with_a_larger_token() {
     assert!(second > first);
     // The holder's lease ends: the next client holds the lock, with the full time to live of its
     // lease.
-    group.run(&Command::Maintenance(Maintenance {
+    group.run(&background(Maintenance {
         expired_leases: vec![(a, group.leases[&a].renewed)],
         ..Maintenance::default()
     }));
@@ -321,7 +315,7 @@ fn deleted_namespace_is_purged_in_steps() {
     loop {
         let purge = Some((NamespaceId(1), 2));
         let Reply::Maintenance(report) =
-            group.run(&Command::Maintenance(Maintenance { purge, ..Maintenance::default() }))
+            group.run(&background(Maintenance { purge, ..Maintenance::default() }))
         else {
             panic!("tended")
         };

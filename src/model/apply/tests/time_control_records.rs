@@ -1,7 +1,6 @@
 //! Tests of the marks that give removals their times.
 
 use super::*;
-use crate::Maintenance;
 use crate::change_time::{CHANGE_TIME_CONTROL, time_of};
 use crate::control_record::{CHANGE_TXN_CONTROL, TxnControlRecord, control_key};
 use tetrarch_runtime::Recorded;
@@ -15,16 +14,14 @@ fn times(effects: &[Effect]) -> Vec<(u8, Option<u64>)> {
     effects.iter().filter_map(of).collect()
 }
 
-fn write(group: &mut Group, is_format_4: bool, ops: Vec<KeyOp>) -> Vec<Effect> {
-    let Command::RequestV2(mut asked) = floors::above(0, Action::Many(spread(), ops)) else {
-        panic!("version 1")
-    };
-    asked.rules.has_lease_reserve = is_format_4;
-    group.outcome(&Command::RequestV2(asked)).effects
+/// Applies writes as they are proposed today, or else as in format 3, whose removals have no time.
+fn write(group: &mut Group, is_current: bool, ops: Vec<KeyOp>) -> Vec<Effect> {
+    let command = request(Action::Many(spread(), ops));
+    group.outcome(&if is_current { command } else { in_format(3, command) }).effects
 }
 
 #[test]
-fn only_removals_of_format_4_get_a_time_mark() {
+fn removals_get_a_time_mark_unless_they_are_of_format_3() {
     let (group, deleted) = (&mut Group::new(), (CHANGE_DELETE, None));
     let puts = vec![put("a", "1"), put("b", "1"), put("c", "1")];
     assert_eq!(times(&write(group, true, puts)), [(CHANGE_PUT, Some(7)); 3]);
@@ -55,7 +52,7 @@ fn expiry_has_one_time_mark_for_each_namespace() {
     }
     let expired_leases = group.leases.values().map(|it| (it.id, it.renewed)).collect();
     let work = Maintenance { expired_leases, ..Maintenance::default() };
-    let effects = group.outcome(&Command::TimedMaintenance(work, 99)).effects;
+    let effects = group.outcome(&Command::for_maintenance(work, 99)).effects;
     let (expired, mark) = ((CHANGE_EXPIRE, None), (CHANGE_TIME_CONTROL, Some(99)));
     assert_eq!(times(&effects), [expired, expired, mark, mark]);
 }
@@ -64,5 +61,5 @@ fn expiry_has_one_time_mark_for_each_namespace() {
 fn timed_maintenance_keeps_its_bytes() {
     let command = Command::TimedMaintenance(Maintenance::default(), 99);
     assert_eq!(command.encode().as_ref(), [1, 12, 0, 0, 0, 0, 99]);
-    assert!(command.frees_space() && command.min_format() == 4);
+    assert!(command.frees_space());
 }

@@ -1,11 +1,11 @@
 //! Tests of the TTL index, and of writes that keep or set a TTL.
 
 use super::*;
-use crate::limits::{LEASES_MAX, MAINTENANCE_BYTES_MAX};
-use crate::rows::{LEASE, TOTALS_KEY, TTL_INDEX, split_lease_key};
-use crate::ttl_control_record::TtlControlRecord;
+use crate::limits::MAINTENANCE_BYTES_MAX;
+use crate::rows::{LEASE, TTL_INDEX, split_lease_key};
+use crate::ttl_control_record::{CHANGE_TTL_CONTROL, EndedTtl, TtlControlRecord};
 use crate::ttl_index::{IndexTtls, TtlEntry, TtlStart, TtlSummary};
-use crate::{ClockReading, ClockRecord, GroupTotals, LeaseOp, LeaseRow, Maintenance};
+use crate::{ClockReading, ClockRecord, LeaseOp, LeaseRow};
 
 /// Returns the command that indexes all keys at a time.
 pub(in crate::apply) fn index_all(view: &dyn View, time_ms: u64) -> Command {
@@ -42,7 +42,7 @@ pub(in crate::apply) fn check_index(view: &dyn View) -> Vec<TtlEntry> {
 
 fn expire(entries: &[TtlEntry]) -> Command {
     let expired_leases = entries.iter().map(|it| (it.id, it.renewed())).collect();
-    Command::Maintenance(Maintenance { expired_leases, ..Maintenance::default() })
+    background(Maintenance { expired_leases, ..Maintenance::default() })
 }
 
 #[test]
@@ -65,24 +65,21 @@ fn indexed_key_leaves_memory_and_its_lease_id_still_works() {
 }
 
 #[test]
-fn plain_put_marks_only_an_indexed_ttl() {
-    let mut group = Group::new();
-    let write = |group: &mut Group, expiry| {
-        let outcome = group.outcome(&request(Action::Key(spread(), put_on("a", "1", expiry))));
-        let mark = outcome.effects.into_iter().find(Effect::is_control_record);
-        let payload = mark?.history.unwrap().before.unwrap();
-        Some(TtlControlRecord::decode(&payload).unwrap().deadlines)
-    };
-    write(&mut group, KeyExpiry::Ttl(900));
-    assert_eq!(write(&mut group, KeyExpiry::None), None, "this may be an earlier format");
-    for time_ms in [50, 100] {
-        assert_eq!(write(&mut group, KeyExpiry::Ttl(900)).is_some(), time_ms == 100);
-        group.run(&index_all(&group.rows, time_ms));
+fn put_records_the_deadline_of_the_ttl_that_it_ends() {
+    for (clock_ms, deadline_ms) in [(vec![], 907), (vec![100, 400], 607)] {
+        let mut group = Group::new();
+        group.key(&spread(), put_on("a", "1", KeyExpiry::Ttl(900)));
+        let id = group.row(&spread(), "a").unwrap().lease.unwrap();
+        for time_ms in clock_ms {
+            group.run(&index_all(&group.rows, time_ms));
+        }
+        let outcome = group.outcome(&request(Action::Key(spread(), put("a", "2"))));
+        let mut changes = outcome.effects.into_iter().filter_map(|effect| effect.history);
+        let change = changes.find(|change| change.change_kind == CHANGE_TTL_CONTROL).unwrap();
+        let record = TtlControlRecord::decode(&change.before.unwrap()).unwrap();
+        let ended = EndedTtl { deadline_ms: Some(deadline_ms), ttl_ms: Some(900) };
+        assert_eq!(record.ended(), [(id, ended)]);
     }
-    group.run(&index_all(&group.rows, 400));
-    let row = group.row(&spread(), "a").unwrap();
-    let expected = vec![(row.lease.unwrap(), row.modified_ms + 600)];
-    assert_eq!(write(&mut group, KeyExpiry::None), Some(expected));
 }
 
 #[test]
@@ -112,26 +109,11 @@ fn write_keeps_a_ttl_and_patch_sets_one() {
         (append(KeyExpiry::Ttl(700)), Some(704)),
     ];
     for (time_ms, (op, deadline_ms)) in (0..).zip(steps) {
-        assert_eq!(request(Action::Key(spread(), op.clone())).min_format(), 4);
         group.key(&spread(), op);
         group.run(&index_all(&group.rows, time_ms));
         assert_eq!(check_index(&group.rows).pop().map(|it| it.deadline_ms), deadline_ms);
     }
     assert_eq!(group.value(&spread(), "a").unwrap(), "2+");
-}
-
-#[test]
-fn indexed_keys_do_not_count_for_the_limit_of_leases() {
-    let mut group = Group::new();
-    let totals = GroupTotals { leases: LEASES_MAX - 1, ..GroupTotals::default() };
-    group.rows.rows.insert(Bytes::from_static(TOTALS_KEY), totals.encode());
-    for key in ["a", "b", "c"] {
-        assert!(matches!(
-            group.key(&spread(), put_on(key, "1", KeyExpiry::Ttl(9))),
-            KeyReply::Put { .. }
-        ));
-        group.run(&index_all(&group.rows, 0));
-    }
 }
 
 #[test]

@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use super::super::*;
 use crate::apply::reshard::Exporter;
+use crate::apply::tests::in_format;
 use crate::inherited::{self, InheritedChange, InheritedRecord};
 use crate::records::{GROUP_COUNTS_KEY, Origins};
-use crate::reshard::{BASE_DISTANCE, Import, Reshard};
+use crate::reshard::{BASE_DISTANCE, Import, MovedRow, Reshard};
 use crate::rows::LARGE_REPLY;
 use crate::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus, Vote};
 use crate::{
     Action, Command, GroupId, MetadataCache, NamespaceId, NamespaceSpec, NodeId, Request,
-    RequestV2, ScopedIdempotencyKey, SlotRange, Txn, TxnOp, View, ViewError, WriteOp,
+    RequestFacts, ScopedIdempotencyKey, SlotRange, Txn, TxnOp, View, ViewError, WriteOp,
 };
 
 pub(super) const SLOTS: u8 = 12;
@@ -151,18 +152,12 @@ impl Cluster {
             fingerprint: it.fingerprint,
         };
         let request = Request { epoch: 1, at_ms: 0, idempotency_key: key.map(scoped), action };
-        let command = match self.format {
-            ..3 => Command::Request(request),
-            _ => Command::RequestV2(RequestV2 {
-                request,
-                user: key.and_then(|key| key.user.clone()),
-                slot,
-                known_index: u64::MAX,
-                quoted_key: None,
-                floor: 0,
-                rules: crate::RequestRules::default(),
-            }),
-        };
+        let user = key.and_then(|key| key.user.clone());
+        let facts = RequestFacts { user, known_index: u64::MAX, ..RequestFacts::default() };
+        let mut command = Command::for_request(request, slot, facts);
+        if self.format < 4 {
+            command = in_format(self.format, command);
+        }
         let group = self.group(slot);
         let reply = group.run(&command);
         let stored = group.stored(&reply);
@@ -292,9 +287,9 @@ impl Cluster {
                         rows,
                         summary: None,
                     };
-                    let command = Command::Reshard(Reshard::Import(import.into()));
-                    assert!(command.min_format() <= self.format);
-                    child.run(&command);
+                    let is_version_3 = |row: &MovedRow| matches!(row, MovedRow::RecordV3(..));
+                    assert!(self.format >= 4 || !import.rows.iter().any(is_version_3));
+                    child.run(&Command::Reshard(Reshard::Import(import.into())));
                 }
             }
         }

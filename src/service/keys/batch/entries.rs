@@ -10,13 +10,10 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, StreamExt, stream};
 
-use tetrarch_model::limits::RESULT_BYTES_MAX;
 use tetrarch_model::{
     Action, GroupId, KeyExpiry, KeyOp, KeyReply, Patch, Reply, ReturnRow, ScopedIdempotencyKey,
     WriteKey, WriteOp,
 };
-use tetrarch_placement::Feature;
-use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::{Batch, IndexedResult, IndexedWrite, append, group_of};
@@ -145,7 +142,7 @@ impl EntryWriter<'_> {
         let (admitted, mut ops) = self.admit(&routes, writes).await;
         let (mut open, mut writes_max) = (admitted.as_slice(), BATCH_ENTRY_OPS_MAX);
         while !open.is_empty() {
-            let writes = first_entry(&routes, open.get(..writes_max).unwrap_or(open));
+            let writes = open.get(..writes_max).unwrap_or(open);
             // The later entries, which are rare, are routed from their writes.
             let first = Some(std::mem::take(&mut ops)).filter(|ops| ops.len() == writes.len());
             let first = first.and_then(|ops| batch.route(&routes, writes, ops, context).ok());
@@ -345,17 +342,4 @@ pub(super) fn returns_value(request: &KeyRequest) -> bool {
         }
         WriteOp::Put { .. } | WriteOp::Delete => request.return_row != ReturnRow::Nothing,
     }
-}
-
-/// Returns the writes for one entry. Until the upgrade is finalized the group does not limit the size
-/// of its reply, so only a few of them may return a value of unknown length.
-fn first_entry<'a>(
-    routes: &RoutingTable,
-    writes: &'a [&'a IndexedWrite],
-) -> &'a [&'a IndexedWrite] {
-    if routes.catalog.allows(Feature::RequestsV2) {
-        return writes;
-    }
-    let mut large = writes.iter().enumerate().filter(|(_, write)| returns_value(&write.request));
-    large.nth(RESULT_BYTES_MAX / VALUE_BYTES_MAX).map_or(writes, |(at, _)| writes.split_at(at).0)
 }

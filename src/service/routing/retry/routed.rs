@@ -6,7 +6,6 @@ use tetrarch_model::work::Work;
 use tetrarch_model::{GroupId, NamespaceId, NodeId, Reply};
 
 use crate::error::ServiceError;
-use crate::keys::idempotency::repeats::Version1Write;
 use crate::routing::forward::{GroupRequest, GroupResponse};
 use crate::routing::route::{RoutingTable, Target};
 
@@ -32,8 +31,6 @@ pub struct RoutedRequest {
     /// Whether a write may be proposed again although it may have been executed: it has an
     /// idempotency key.
     pub repeatable: bool,
-    /// Set for a write with an idempotency key until the upgrade is finalized.
-    pub earlier: Option<Box<Version1Write>>,
     /// The namespace of a write that needs admission, and why it may read more than it has.
     pub queued_for: Option<(NamespaceId, Option<Work>)>,
 }
@@ -41,7 +38,7 @@ pub struct RoutedRequest {
 impl RoutedRequest {
     /// Creates a request that is not a write.
     pub fn read(target: Target, request: GroupRequest) -> Self {
-        Self { target, request, repeatable: false, earlier: None, queued_for: None }
+        Self { target, request, repeatable: false, queued_for: None }
     }
 
     /// Creates a write that is harmless to repeat, and needs no admission.

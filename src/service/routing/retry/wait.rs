@@ -62,14 +62,9 @@ impl RetryLoop<'_> {
             (last @ Some(ForwardError::DiskFull), Some(group)) => {
                 ErrorKind::DiskFull { reason: describe(group, last) }
             }
-            (Some(ForwardError::Overloaded), _) if self.coordinator.names_full_disks() => {
+            (Some(ForwardError::Overloaded), _) => {
                 let reason = "the leader is overloaded: send less at a time; `tetrarch cluster \
                               health` shows a backlog of keys with a TTL";
-                ErrorKind::Overloaded { reason: reason.into() }
-            }
-            (Some(ForwardError::Overloaded), _) => {
-                let reason = "the leader is overloaded, or its disk is full and it takes only \
-                              deletions: `tetrarch cluster status` shows a full disk";
                 ErrorKind::Overloaded { reason: reason.into() }
             }
             (_, None) => ErrorKind::Unavailable { reason: "this node knows no catalog yet".into() },

@@ -14,7 +14,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tetrarch_model::floor::IndexOffset;
 use tetrarch_model::rows::OFFSET_KEY;
 use tetrarch_model::{Action, CodecError, GroupId, NamespaceId, Reply, Slot, SlotRange, codec};
-use tetrarch_placement::{Feature, Mode, slot_of};
+use tetrarch_placement::{Mode, slot_of};
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::SCAN_PARALLEL_MAX;
@@ -77,15 +77,7 @@ impl Notes {
 }
 
 impl Service {
-    /// Returns whether the cluster knows notes. Another node may have learned that first, and made the first try.
-    async fn takes_deletion_keys(&self, context: &Context) -> Result<bool, ServiceError> {
-        let allows = |routes: &RoutingTable| routes.catalog.allows(Feature::RecordsV3);
-        Ok(self.coordinator.routing_table().is_some_and(|routes| allows(&routes))
-            || allows(&*self.newest_routes(context).await?))
-    }
-
-    /// Returns the cutoff of the first try with the request's idempotency key; `None` if there is no key, or it
-    /// is ignored.
+    /// Returns the cutoff of the first try with the request's idempotency key; `None` if there is no key.
     pub(super) async fn first_cutoff(
         &self,
         name: &str,
@@ -93,9 +85,6 @@ impl Service {
         context: &Context,
     ) -> Result<Option<Cutoff>, ServiceError> {
         let Some(key) = context.key_of_user() else { return Ok(None) };
-        if !self.takes_deletion_keys(context).await? {
-            return Ok(None);
-        }
         let routes = self.coordinator.linearizable_routing_table(name, context).await?;
         let entry = routes.writable(name)?;
         if entry.switch.is_some() {

@@ -1,4 +1,4 @@
-//! Tests that a write takes effect once: beside other traffic, for several users, across an upgrade.
+//! Tests that a write takes effect once: beside other traffic, and for several users.
 //! And that large results get the same answer at every node.
 
 mod batches;
@@ -12,22 +12,13 @@ use crate::routing::route::Target;
 use tetrarch_model::eventual::{DataType, KeyChange};
 use tetrarch_model::{Command, Maintenance};
 use tetrarch_peer::MemoryNetwork;
-use tetrarch_placement::{AccessState, Layout, Mode, NamespaceLimits, Right, Rule, Topology};
+use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
 
 const TTL: Duration = Duration::from_secs(60);
 
 fn keyed(service: &Service, key: &str) -> Context {
     let key = IdempotencyKey::new(key.to_owned().into(), [1; 16]);
     Context { idempotency_key: Some(key), ..within(service, 5_000) }
-}
-
-fn by(user: &str, context: Context) -> Context {
-    let rights = [Right::Read, Right::Write, Right::Lock, Right::Admin].into_iter().collect();
-    let rule = Rule { namespace: "*".to_owned(), prefix: Default::default(), rights };
-    let mut state = AccessState::default();
-    state.roles.insert("all".to_owned(), vec![rule]);
-    state.users.insert(user.to_owned(), ["all".to_owned()].into());
-    Context { access: Access::Of(Arc::new(state.grant(user).unwrap())), ..context }
 }
 
 async fn write(service: &Service, context: Context) -> Result<WriteResult, ServiceError> {
@@ -114,21 +105,6 @@ async fn node_that_knows_only_an_old_index_still_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn before_finalization_a_node_only_looks_for_the_record() {
-    let world = World::new();
-    world.begin_upgrade(PendingUpgrade::default());
-    let service = world.service(1, true);
-    world.lose_next(1);
-    assert!(write(&service, keyed(&service, "a")).await.unwrap().replayed);
-    assert_eq!(world.proposals(), 1);
-
-    let world = World::new();
-    world.begin_upgrade(PendingUpgrade::default());
-    let error = write_with_lost_response(&world, patch_large).await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Unknown);
-}
-
-#[tokio::test(start_paused = true)]
 async fn repetition_without_a_kept_result_says_applied() {
     let service = World::new().service(1, true);
     patch_large(&service).await;
@@ -137,20 +113,6 @@ async fn repetition_without_a_kept_result_says_applied() {
     let error = again.unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("result_not_kept", Outcome::Applied));
     assert!(error.replayed);
-}
-
-#[tokio::test(start_paused = true)]
-async fn writes_and_leases_from_before_finalization_are_found() {
-    let world = World::new();
-    world.begin_upgrade(PendingUpgrade::default());
-    let service = world.service(1, true);
-    let context = || by("ann", keyed(&service, "a"));
-    let lease = service.lease_grant(TTL, None, context()).await.unwrap();
-    write(&service, context()).await.unwrap();
-    finalize(&service).await;
-    let again = service.lease_grant(TTL, None, context()).await.unwrap();
-    assert_eq!((again.id, again.replayed), (lease.id, true));
-    assert!(write(&service, context()).await.unwrap().replayed);
 }
 
 #[tokio::test(start_paused = true)]
@@ -263,7 +225,7 @@ async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
     for (user, is_repeated) in [("ann", false), ("bob", false), ("ann", true), ("bob", true)] {
         assert_eq!(replays(by(user, keyed(service, "a"))).await, is_repeated);
     }
-    assert!(!replays(keyed(service, "old")).await, "as release 0.2.0 remembers it");
+    assert!(!replays(keyed(service, "old")).await, "the record has no user");
     assert!(replays(by("ann", keyed(service, "old"))).await);
 
     world.edit_catalog(|catalog| {
@@ -271,14 +233,6 @@ async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
         catalog.epoch += 1;
     });
     assert!(replays(keyed(service, "a")).await, "after the cluster has stopped requiring tokens");
-
-    world.edit_catalog(|catalog| {
-        catalog.finalized_format = 2;
-        catalog.epoch += 1;
-    });
-    assert!(replays(by("ann", keyed(service, "a"))).await, "as a finalized node remembers it");
-    assert!(!replays(by("ann", keyed(service, "b"))).await);
-    assert!(replays(keyed(service, "b")).await, "as release 0.2.0 looks for it");
 }
 
 fn step(key: &str, step: Step) -> KeyStep {
@@ -287,31 +241,19 @@ fn step(key: &str, step: Step) -> KeyStep {
 
 #[tokio::test(start_paused = true)]
 async fn large_transaction_gets_the_same_answer_at_every_node() {
-    for is_finalized in [true, false] {
-        let world = World::new();
-        if !is_finalized {
-            world.begin_upgrade(PendingUpgrade::default());
+    let world = World::new();
+    let services = [world.service(1, true), world.service(2, true), world.service(3, false)];
+    put_large(&services[0], "doc{k}").await;
+    let reads = vec![step("doc{k}", Step::Get); 9];
+    let with_write = [vec![step("k", Step::Write(value("v").into()))], reads.clone()].concat();
+    for service in &services {
+        for then in [reads.clone(), with_write.clone()] {
+            let request = TxnRequest { then, ..TxnRequest::default() };
+            let error = service.txn("default", request, within(service, 5_000)).await.unwrap_err();
+            assert_eq!((error.code(), error.outcome()), ("result_too_large", Outcome::NotApplied));
         }
-        let services = [world.service(1, true), world.service(2, true), world.service(3, false)];
-        put_large(&services[0], "doc{k}").await;
-        for service in &services {
-            let mut then = vec![step("doc{k}", Step::Get); 9];
-            let refusal = async |then| {
-                let request = TxnRequest { then, ..TxnRequest::default() };
-                let error =
-                    service.txn("default", request, within(service, 5_000)).await.unwrap_err();
-                (error.code(), error.outcome())
-            };
-            let refused = ("result_too_large", Outcome::NotApplied);
-            assert_eq!(refusal(then.clone()).await, refused);
-            then.insert(0, step("k", Step::Write(value("v").into())));
-            let expected =
-                if is_finalized { refused } else { ("result_not_kept", Outcome::Applied) };
-            assert_eq!(refusal(then).await, expected);
-        }
-        let row = get(&services[0], ReadMode::Linearizable, 1_000).await.unwrap().row;
-        assert_eq!(row.map(|row| row.version), (!is_finalized).then_some(3));
     }
+    assert_eq!(get(&services[0], ReadMode::Linearizable, 1_000).await.unwrap().row, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -326,22 +268,16 @@ async fn transaction_that_cannot_write_stores_no_result() {
 
 #[tokio::test(start_paused = true)]
 async fn batch_with_large_results_is_divided_into_entries() {
-    // The group stops after four such results; before the finalization the node sends seven.
-    for (is_finalized, entries) in [(true, 3), (false, 2)] {
-        let world = World::new();
-        if !is_finalized {
-            world.begin_upgrade(PendingUpgrade::default());
-        }
-        let service = world.service(1, true);
-        let keys: Vec<String> = (0..9).map(|n| format!("{n}{{k}}")).collect();
-        for key in &keys {
-            put_large(&service, key).await;
-        }
-        let op = |(n, key): (u64, &String)| BatchOp::new(n, step(key, Step::Write(append())));
-        let ops = (0..).zip(&keys).map(op).collect();
-        let results = service.batch("default").run(ops, within(&service, 5_000)).await;
-        let versions =
-            results.into_iter().map(|result| result.unwrap().reply.row().unwrap().version);
-        assert_eq!((versions.collect::<Vec<_>>(), world.proposals()), (vec![2; 9], 9 + entries));
+    let world = World::new();
+    let service = world.service(1, true);
+    let keys: Vec<String> = (0..9).map(|n| format!("{n}{{k}}")).collect();
+    for key in &keys {
+        put_large(&service, key).await;
     }
+    let op = |(n, key): (u64, &String)| BatchOp::new(n, step(key, Step::Write(append())));
+    let ops = (0..).zip(&keys).map(op).collect();
+    let results = service.batch("default").run(ops, within(&service, 5_000)).await;
+    let versions = results.into_iter().map(|result| result.unwrap().reply.row().unwrap().version);
+    // The group stops after four such results.
+    assert_eq!((versions.collect::<Vec<_>>(), world.proposals()), (vec![2; 9], 9 + 3));
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tokio::time::sleep;
 
 use super::*;
+use crate::request::{Condition, KeyRequest};
 use crate::transactions::plan;
 use tetrarch_model::rows::DECISIONS_KEY;
 use tetrarch_model::transaction::{LockTable, decode_table};
@@ -79,15 +80,21 @@ async fn rejected_member_and_blocked_group_fail_no_other_member() {
     }
 }
 
+/// Returns additions that join no batch: the branch that never runs has a condition on an ETag.
+fn unbatchable() -> TxnRequest {
+    let precondition = Condition::Any(Vec::new());
+    let delete = KeyRequest { precondition, ..WriteOp::Delete.into() };
+    let or_else = vec![KeyStep { key: "a".into(), step: Step::Write(delete) }];
+    TxnRequest { or_else, ..all([add("a", 1), add("b", 1)]) }
+}
+
 #[tokio::test(start_paused = true)]
 async fn without_batches_the_surplus_is_refused_early() {
     let mut commits = Vec::new();
     for clients in [50, 400] {
-        let (world, _leader, node) = cluster();
-        world.edit_catalog(|catalog| catalog.finalized_format = 3);
+        let (_world, _leader, node) = cluster();
         let metrics = &node.service.coordinator.metrics.transactions;
-        let send =
-            async |_| (node.txn(all([add("a", 1), add("b", 1)])).await, metrics.committed.get());
+        let send = async |_| (node.txn(unbatchable()).await, metrics.committed.get());
         let results = join_all((0..clients).map(send)).await;
         let errors =
             || results.iter().filter_map(|(result, at)| Some((result.as_ref().err()?, *at)));

@@ -41,15 +41,6 @@ async fn only_the_holder_writes_whichever_group_has_the_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_condition_needs_a_finalized_upgrade() {
-    let world = World::new();
-    world.begin_upgrade(PendingUpgrade::default());
-    let error = Node::start(&world, 1).txn(fenced("a", LeaseId(1), 1, "a")).await.unwrap_err();
-    assert!(error.to_string().contains("tetrarch cluster finalize"), "{error}");
-    assert_eq!(error.outcome(), Outcome::NotApplied);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_holder_from_a_deleted_namespace_fails_even_with_an_equal_token() {
     let node = Node::start(&World::new(), 1);
     let (service, context) = (&node.service, || within(&node.service, 5_000));

@@ -16,7 +16,6 @@ use crate::watch::start::{WatchStart, initial_from_start};
 use crate::watch::{Since, Watch, WatchRequest, scan_of};
 use crate::{Context, ErrorKind, ExpiredCursor, Service, ServiceError};
 use tetrarch_model::control_record::control_rows;
-use tetrarch_placement::Feature;
 use tetrarch_runtime::CollectBTree;
 
 impl Service {
@@ -26,7 +25,6 @@ impl Service {
         request: &WatchRequest,
         context: &Context,
     ) -> Result<Watch, ServiceError> {
-        self.require_format(Feature::ControlRecords.min_format(), context).await?;
         let mut attempts =
             if matches!(request.since, Since::Cursor(_)) { 1 } else { UNIT_START_ATTEMPTS };
         loop {

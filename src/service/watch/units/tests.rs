@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use tetrarch_consensus::PendingUpgrade;
 use tetrarch_model::{ClusterId, Incarnation, KeyExpiry, NodeId, WriteOp};
-use tetrarch_placement::CatalogCommand;
+use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
 use tetrarch_storage::state::Change;
 
 use super::*;
@@ -189,7 +188,7 @@ async fn start_leaves_out_a_transaction_that_is_trimmed_in_part() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn start_is_directly_after_the_transactions_without_marks() {
+async fn start_is_directly_after_the_transactions_of_format_3() {
     let world = World::new();
     let apply = |command: CatalogCommand| world.edit_catalog(|it| drop(it.apply(&command)));
     let nodes = (1..=3).map(|n| (NodeId(n), format!("127.0.0.1:710{n}"), Incarnation(n))).collect();
@@ -198,7 +197,7 @@ async fn start_is_directly_after_the_transactions_without_marks() {
     apply(CatalogCommand::FoundInFormat { format: 3, cluster, nodes, groups: 8, replicas: 3 });
     let services = [world.service(1, true)];
     write_both(&services[0], "1").await;
-    apply(CatalogCommand::Finalize { format: 4 });
+    apply(CatalogCommand::Finalize { format: CATALOG_FORMAT });
     let indexes = (1..=8).map(|group| (GroupId(group), world.index())).collect();
     // The clock is wrong.
     apply(CatalogCommand::NoteTime { epoch: u64::MAX, at_ms: 1, except: BTreeSet::new(), indexes });
@@ -208,12 +207,4 @@ async fn start_is_directly_after_the_transactions_without_marks() {
     for watching in [start, later] {
         assert_eq!(hop(&services, watching, 3).await, ["2", "2", "commit"]);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn units_are_refused_before_an_upgrade_is_finalized() {
-    let world = World::new();
-    world.begin_upgrade(PendingUpgrade::default());
-    let refused = watch(&world.service(1, true), Since::Now, false).await.unwrap_err();
-    assert!(matches!(refused.kind, ErrorKind::Refused { .. }), "{refused}");
 }

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::apply::continue_deletion;
-use crate::command::{Command, Maintenance};
+use crate::apply::tests::background;
+use crate::command::Maintenance;
 use crate::{LeaseId, LeaseOp};
 
 /// With values of this size, an entry removes four keys.
@@ -103,7 +104,7 @@ fn a_lease_ends_only_after_the_deletion() {
     let grant = Grant { id: 7, native, ttl_ms: 9_000, user: None, kind: GrantKind::New };
     run(&mut group, EtcdOp::Grant(grant));
     let expired_leases = vec![(native, group.index)];
-    let expiry = Command::Maintenance(Maintenance { expired_leases, ..Maintenance::default() });
+    let expiry = background(Maintenance { expired_leases, ..Maintenance::default() });
     run(&mut group, EtcdOp::Txn(txn(vec![Step::Put(put(20, 7)), Step::Put(put(50, 7))])));
     let before = visible(&group);
     run(&mut group, EtcdOp::LargeTxn(txn(vec![delete(0, 30)])));
@@ -126,7 +127,6 @@ fn a_full_quota_takes_a_deletion_unless_it_comes_with_a_put() {
         let asked =
             EtcdRequest { partition: id(), is_timed: false, quota: Some(0), leases: None, op };
         let command = request(Action::Etcd(asked.into()));
-        assert_eq!(command.min_format(), 4);
         group.run(&command);
         assert_eq!(is_deleting(&group), is_taken);
     }

@@ -20,7 +20,7 @@ fn puts(keys: std::ops::Range<u64>) -> Vec<KeyOp> {
 impl Group {
     fn ask_many(&mut self, asked: RequestV2) -> Vec<Reply> {
         let command = Command::RequestV2(asked.clone());
-        assert_eq!((command.min_format(), Command::decode(&command.encode())), (4, Ok(command)));
+        assert_eq!(Command::decode(&command.encode()), Ok(command));
         let Reply::KeyedMany(replies) = self.ask(asked) else { panic!("another reply") };
         replies.iter().map(|reply| Reply::decode(reply).unwrap()).collect()
     }

@@ -16,15 +16,10 @@ fn control_record_of(group: &mut Group, command: &Command) -> Option<TxnControlR
 #[test]
 fn a_decision_and_its_finish_name_each_other_from_format_4_on() {
     for is_new in [false, true] {
-        let in_format = |mut command: Command| {
-            if let Command::RequestV2(asked) = &mut command {
-                asked.rules.has_lease_reserve = is_new;
-            }
-            command
-        };
+        let logged = |command| if is_new { command } else { in_format(3, command) };
         let (mut primary, mut other) = (Group::new(), Group::new());
         other.key(&spread(), put("x", "1"));
-        assert_eq!(control_record_of(&mut other, &in_format(prepare(0, only(add("x"))))), None);
+        assert_eq!(control_record_of(&mut other, &logged(prepare(0, only(add("x"))))), None);
         let intent = other.index;
         let asked = Commit {
             part: part(0, only(add("a"))),
@@ -33,7 +28,7 @@ fn a_decision_and_its_finish_name_each_other_from_format_4_on() {
             intents: vec![(slot(50), intent)],
             forget: Vec::new(),
         };
-        let commit = in_format(command(None, Action::Commit(spread(), Box::new(asked))));
+        let commit = logged(command(None, Action::Commit(spread(), Box::new(asked))));
         let parts = vec![DecidedPart { slot: slot(50), intent, finishes: 1 }];
         assert_eq!(
             control_record_of(&mut primary, &commit),
@@ -46,7 +41,6 @@ fn a_decision_and_its_finish_name_each_other_from_format_4_on() {
             matches!(stored, Reply::TxnStatus(TxnStatus::Committed(it)) if it.outcome == outcome)
         );
         let finish = Command::Settle(Settle::Finish { id: id(0), intent, outcome });
-        assert_eq!(finish.min_format(), 3 + u64::from(is_new));
         let mark = TxnControlRecord::Finished {
             at_ms: 7,
             primary: slot(0),

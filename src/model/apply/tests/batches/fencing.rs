@@ -1,7 +1,7 @@
 //! The condition that a lock is held with a lease and a fencing token.
 
 use super::*;
-use crate::{HolderProof, LockOp, Maintenance};
+use crate::{HolderProof, LockOp};
 
 fn acquire(lease: LeaseId) -> Command {
     let op = LockOp::Acquire {
@@ -53,7 +53,6 @@ fn only_the_lease_and_token_of_the_present_holder_pass() {
         group.run(&release(holder));
     }
     assert!(!is_held(&mut group, one, 0));
-    assert_eq!(request(Action::Txn(spread(), fenced(one, 1))).min_format(), 4);
 }
 
 #[test]
@@ -65,8 +64,8 @@ fn a_lock_keeps_its_holder_while_an_intent_has_tested_it() {
     for (lease, end) in [
         (local, release(token)),
         (local, request(Action::Lease(LeaseOp::Revoke { id: local }))),
-        (local, Command::Maintenance(expiry)),
-        (remote, Command::Maintenance(remote_expiry)),
+        (local, background(expiry)),
+        (remote, background(remote_expiry)),
     ] {
         for first in [prepare(0, fenced(lease, token)), batch([fenced(lease, token)], None)] {
             let mut group = Group::new();

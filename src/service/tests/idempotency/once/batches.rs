@@ -84,22 +84,6 @@ async fn node_that_knows_only_an_old_index_still_writes_lines() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lines_from_before_finalization_are_found() {
-    let world = World::new();
-    world.begin_upgrade(PendingUpgrade::default());
-    let service = world.service(1, true);
-    run(&service, puts(1..3, 1)).await;
-    assert_eq!(world.proposals(), 2);
-    finalize(&service).await;
-    let before = world.proposals();
-    assert_eq!(replays(run(&service, puts(0..4, 1)).await), [false, true, true, false]);
-    assert_eq!(world.proposals(), before + 1);
-    let changed = run(&service, puts(3..5, 2)).await;
-    assert_eq!(changed[0].as_ref().unwrap_err().code(), "idempotency_mismatch");
-    assert!(changed[1].is_ok());
-}
-
-#[tokio::test(start_paused = true)]
 async fn lines_belong_to_their_user() {
     let service = World::new().service(1, true);
     for (user, is_retry) in [("ann", false), ("bob", false), ("ann", true)] {

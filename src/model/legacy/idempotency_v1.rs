@@ -1,5 +1,5 @@
-//! Idempotency records of version 1, as releases 0.1.0 and 0.2.0 store them. They are written until
-//! the upgrade is finalized; [`records`](mod@crate::apply::records) has version 2.
+//! Idempotency records of version 1, as releases 0.1.0 and 0.2.0 store them. Only the replay of
+//! their log entries writes them; [`records`](mod@crate::apply::records) has version 2.
 //!
 //! Promises: a second request with the same key and fingerprint changes nothing and gets the result
 //! and log index of the first. With another fingerprint it is rejected. The records are bounded:
@@ -47,11 +47,7 @@ const WHAT_ORDER: &str = "index of an idempotency record";
 
 /// Returns the stored result of a request, or the rejection of its idempotency key. Returns `None`
 /// for a request that has to be applied.
-///
-/// # Errors
-///
-/// When the rows cannot be read.
-pub fn lookup(
+pub(crate) fn lookup(
     view: &dyn View,
     idempotency_key: &ScopedIdempotencyKey,
 ) -> Result<Option<Reply>, ApplyError> {
@@ -64,12 +60,22 @@ pub fn lookup(
     row.map(|row| stored_reply(&row, &idempotency_key.fingerprint)).transpose()
 }
 
+/// Does what [`lookup`] does, but first for the key with the quotes in which it was sent, as release 0.1.0 stored it.
+pub(crate) fn lookup_in_either_form(
+    view: &dyn View,
+    quoted: Option<&Bytes>,
+    key: &ScopedIdempotencyKey,
+) -> Result<Option<Reply>, ApplyError> {
+    if let Some(quoted) = quoted.cloned()
+        && let Some(reply) = lookup(view, &ScopedIdempotencyKey { key: quoted, ..*key })?
+    {
+        return Ok(Some(reply));
+    }
+    lookup(view, key)
+}
+
 /// Returns the reply to a request with this fingerprint whose key has this record.
-///
-/// # Errors
-///
-/// When the row is damaged.
-pub fn stored_reply(row: &Bytes, fingerprint: &[u8; 16]) -> Result<Reply, ApplyError> {
+pub(crate) fn stored_reply(row: &Bytes, fingerprint: &[u8; 16]) -> Result<Reply, ApplyError> {
     let (record, reply) = codec::decode::<IdempotencyRecord>(WHAT, row)?;
     if record.fingerprint != *fingerprint {
         return Ok(Reply::IdempotencyMismatch);
@@ -190,25 +196,16 @@ pub(crate) fn purge(
     Ok(())
 }
 
-/// Returns the number of idempotency records of both versions.
-///
-/// # Errors
-///
-/// When the row cannot be read.
-pub fn records(view: &dyn View) -> Result<u64, ApplyError> {
+/// Returns the number of idempotency records.
+pub(crate) fn count(view: &dyn View) -> Result<u64, ApplyError> {
     let totals = view.get(TOTALS_KEY)?.map(|bytes| GroupTotals::decode(&bytes)).transpose()?;
-    Ok(totals.unwrap_or_default().once_records + crate::apply::records::count(view)?)
+    Ok(totals.unwrap_or_default().once_records)
 }
 
-/// Returns the log index of the oldest idempotency record of either version.
-///
-/// # Errors
-///
-/// When the rows cannot be read.
-pub fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
+/// Returns the log index of the oldest idempotency record.
+pub(crate) fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
     let totals = view.get(TOTALS_KEY)?.map(|bytes| GroupTotals::decode(&bytes)).transpose()?;
     let from = idempotency_order_key(totals.unwrap_or_default().once_forgotten.saturating_add(1));
     let rows = view.scan(&from, &kind_rows(IDEMPOTENCY_ORDER).1, 1)?;
-    let oldest = rows.first().and_then(|(key, _)| split_idempotency_order_key(key));
-    Ok(oldest.into_iter().chain(crate::apply::records::oldest(view)?).min())
+    Ok(rows.first().and_then(|(key, _)| split_idempotency_order_key(key)))
 }

@@ -1,3 +1,0 @@
-//! Code that exists only for older releases: their nodes, their data or their behaviour.
-
-pub(crate) mod large_replies;
