@@ -87,17 +87,14 @@ impl Http2Node {
 
     async fn open(&self) -> Result<SendRequest<Bytes>, OperationError> {
         let stream = self.address.connect().await.map_err(OperationError::not_applied)?;
-        let handshake = h2::client::Builder::new()
+        let mut builder = h2::client::Builder::new();
+        builder
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
-            .enable_push(false)
-            .handshake(stream)
-            .await;
-        let (handle, connection) = handshake.map_err(OperationError::not_applied)?;
-        drop(self.env.tasks.spawn_to_end("bench-http2", async move {
-            // Requests in flight detect the end themselves.
-            drop(connection.await);
-        }));
+            .enable_push(false);
+        let handshake = tetrarch_etcd_client::http2::handshake(builder, stream).await;
+        let (handle, driver) = handshake.map_err(OperationError::not_applied)?;
+        drop(self.env.tasks.spawn_to_end("bench-http2", driver));
         Ok(handle)
     }
 }

@@ -11,17 +11,17 @@ use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use hyper::Uri;
 use hyper::header::HeaderValue;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_util::either::Either;
 
 use tetrarch_runtime::Env;
 use tetrarch_tls::ClientTls;
 
 use crate::calls::{self, broken};
 use crate::messages::{AuthenticateRequest, Request};
-use crate::{Code, Status, frames};
+use crate::{Code, Status, frames, http2};
 
 /// The bytes that a server may send ahead, on one stream and on the connection.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -69,15 +69,16 @@ impl EtcdClient {
         };
         let stream = TcpStream::connect((&*host, port)).await.map_err(broken)?;
         stream.set_nodelay(true).map_err(broken)?;
-        let connection = match tls {
-            None => handshake(stream, env).await?,
+        let stream = match tls {
+            None => Either::Left(stream),
             Some(tls) => {
                 let name = ServerName::try_from(host).map_err(broken)?;
                 let stream =
                     TlsConnector::from(Arc::new(tls.config(&["h2"]))).connect(name, stream);
-                handshake(stream.await.map_err(broken)?, env).await?
+                Either::Right(Box::new(stream.await.map_err(broken)?))
             }
         };
+        let connection = handshake(stream, env).await?;
         Ok(Self { connection, url, token: None })
     }
 
@@ -129,17 +130,13 @@ impl EtcdClient {
     }
 }
 
-async fn handshake(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    env: &Env,
-) -> Result<SendRequest<Bytes>, Status> {
+async fn handshake(stream: http2::Stream, env: &Env) -> Result<SendRequest<Bytes>, Status> {
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
     // The windows bound the unread frames, however short they are.
     builder.data_frame_budget(usize::MAX);
-    let (sender, connection) = builder.handshake(stream).await.map_err(broken)?;
-    // Each call learns of a failure itself.
-    env.tasks.spawn("etcd connection", async move { drop(connection.await) });
+    let (sender, driver) = http2::handshake(builder, stream).await.map_err(broken)?;
+    env.tasks.spawn("etcd connection", driver);
     Ok(sender)
 }
 

@@ -8,6 +8,7 @@
 pub mod calls;
 mod client;
 pub mod frames;
+pub mod http2;
 mod json;
 pub mod messages;
 mod status;

@@ -163,7 +163,9 @@ impl TetrarchCluster {
     /// Returns the cluster as each node reports it.
     pub(crate) async fn views(&self) -> Result<Vec<ClusterView>, String> {
         let clients = self.cluster.clients();
-        try_join_all(clients.iter().map(Client::cluster)).await.map_err(|error| error.to_string())
+        let documents = try_join_all(clients.iter().map(Client::status_document)).await;
+        let documents = documents.map_err(|error| error.to_string())?;
+        Ok(documents.into_iter().map(|document| document.status.view).collect())
     }
 
     /// Returns the sum of a metric without labels over all nodes.
