@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog::{Catalog, NodeState};
+use super::catalog::Catalog;
 use tetrarch_model::zone::is_in_zone;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::CollectBTree;

@@ -44,10 +44,38 @@ pub struct UpgradeView {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FinalizeRequest {
-    /// A node that is gone for good, and need not answer.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
-    pub without: Option<u64>,
+    /// The nodes that are gone for good, and need not answer: one id, or a list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(serialize_with = "NodeIds::write", deserialize_with = "NodeIds::read")]
+    #[cfg_attr(feature = "openapi", schema(value_type = NodeIds, inline, required = false))]
+    pub without: Vec<u64>,
+}
+
+/// The id of a node, or a list of ids.
+#[derive(Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(untagged, expecting = "expected the id of a node, or a list of ids")]
+enum NodeIds {
+    One(u64),
+    List(Vec<u64>),
+}
+
+impl NodeIds {
+    /// Writes a single id without a list, which is the form that release 0.6.0 reads.
+    fn write<S: serde::Serializer>(ids: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
+        match ids {
+            [id] => id.serialize(serializer),
+            _ => ids.serialize(serializer),
+        }
+    }
+
+    fn read<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D::Error> {
+        Ok(match Option::<Self>::deserialize(deserializer)? {
+            None => Vec::new(),
+            Some(Self::One(id)) => vec![id],
+            Some(Self::List(ids)) => ids,
+        })
+    }
 }
 
 /// The zone and role of a node.

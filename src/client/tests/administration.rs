@@ -82,7 +82,7 @@ async fn eventual_namespace_can_refuse_the_retried_deletion_of_a_prefix() {
 #[tokio::test]
 async fn finalizing_is_repeated() {
     let (url, _) = serve(vec![Step::Lose, DONE]).await;
-    let request = wire::FinalizeRequest { without: None };
+    let request = wire::FinalizeRequest::default();
     client(&[&url], 60_000).finalize_upgrade(&request).await.unwrap();
 }
 

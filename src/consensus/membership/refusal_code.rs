@@ -58,8 +58,6 @@ impl RefusalCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tetrarch_peer::HandshakeRejection;
-
     #[test]
     fn code_is_found_whatever_the_wording() {
         assert_eq!(RefusalCode::of("other words [old_copy]"), Some(RefusalCode::OldCopy));

@@ -109,8 +109,8 @@ pub(crate) async fn finalize(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (FinalizeRequest { without }, context) = read_change(state, request_ctx, request).await?;
-    let without = without.map(NodeId);
-    let change = state.admin.finalize_upgrade(without, context).await?;
+    let without: Vec<NodeId> = without.into_iter().map(NodeId).collect();
+    let change = state.admin.finalize_upgrade(&without, context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 

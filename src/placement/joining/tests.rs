@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{CatalogCommand, CatalogReply, PlacementCommand};
+use crate::{CATALOG_FORMAT, CatalogCommand, CatalogReply, PlacementCommand};
 use tetrarch_model::{ClusterId, GroupId};
 
 fn founders(count: u64) -> Vec<(NodeId, String, Incarnation)> {
