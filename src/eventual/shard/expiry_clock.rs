@@ -107,7 +107,7 @@ impl ShardInner {
         let uses_ttls = stored.is_some()
             || batch.writes.rows.range::<Bytes, _>(all_deadlines()).next().is_some()
             || self.live.read().digests.stats.expiring > 0;
-        if !uses_ttls || !self.settings.read().allows_ttls {
+        if !uses_ttls {
             return Ok(());
         }
         let (Some(steady), _) = self.read_clocks() else { return Ok(()) };

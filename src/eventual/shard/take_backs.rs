@@ -231,8 +231,7 @@ impl ShardWorker {
         let writes = &batch.writes;
         let Some(request) = writes.keyed_request(hash)? else { return Ok(()) };
         let settings = self.inner.settings.read();
-        // Without the records of resets, a counter does not show which additions it includes.
-        if settings.is_reader || !settings.records_resets {
+        if settings.is_reader {
             return Ok(());
         }
         let due = writes.due_from(writes.shard_rows.member, &request, &settings)?;

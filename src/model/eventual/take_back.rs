@@ -195,7 +195,7 @@ impl AppliedWrites<'_> {
         if self.writes.iter().map(counted).sum::<i128>() == once {
             return 0;
         }
-        // An older release names no amount and takes nothing back, so its execution is the one that stays.
+        // Release 0.6.0 names no amount and takes nothing back, so its execution is the one that stays.
         let kept = self.executions.iter().min_by_key(|execution| execution.amount(field).is_some());
         let keeps_one = kept.is_some_and(|kept| self.corrector.corrects(kept));
         let own_writes = self.writes.iter().filter(|write| self.corrector.corrects(write));

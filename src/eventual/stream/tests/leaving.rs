@@ -239,7 +239,8 @@ fn successor_receives_a_namespace_with_links() {
         let mut world = World::new(seed, 2, DataType::Lww, topology).await;
         world.change(|catalog| {
             catalog.placement = Some(PlacementState::default());
-            catalog.finalized_format = tetrarch_placement::SERVING_FORMAT_MIN;
+            catalog.finalized_format =
+                u8::try_from(tetrarch_placement::SERVING_FORMAT_MIN).unwrap();
         });
         world.put(1, "old", "v").await;
         world.join(3).await;
