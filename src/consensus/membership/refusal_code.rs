@@ -58,6 +58,7 @@ impl RefusalCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
     #[test]
     fn code_is_found_whatever_the_wording() {
         assert_eq!(RefusalCode::of("other words [old_copy]"), Some(RefusalCode::OldCopy));
