@@ -319,8 +319,8 @@ impl GroupMaintenance {
         }
     }
 
-    /// Returns the record of the lease clock that is due, with the keys to index, if this node leads the group. The next
-    /// one waits for [`Self::record_finished`].
+    /// Returns the record of the lease clock that is due, with the keys to index, if this node leads the group. The
+    /// next one waits for [`Self::record_finished`].
     pub fn next_record(&mut self) -> Option<IndexTtls> {
         self.term?;
         let deadlines = self.deadlines.lock();

@@ -143,7 +143,7 @@ impl Inner {
         self.commit_rows(group, view, rows)
     }
 
-    /// Adds the deletions to the vectors of the last checkpoint's files, and a file with the other changes, if that fits.
+    /// Adds the deletions to the vectors of the stored files, and a file with the other changes, if that fits.
     fn write_vector_increment(
         &self,
         group: &Group,

@@ -150,7 +150,8 @@ async fn relayed_request_says_nothing_about_the_relay() {
     let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
     let groups = Groups::new(config).unwrap();
     let is_fit = || groups.fitness().is_fit(groups.env().clock.now(), NodeId(2));
-    let report = FitnessReport { is_disk_in_trouble: true, ..FitnessReport::default() };
+    let mut report = groups.fitness_report();
+    report.is_disk_in_trouble = true;
     let direct = answer(&groups, NodeId(2), ReportsRequest { fitness: Some(report) }).await;
     assert!(direct.fitness.is_some() && !is_fit());
     let request = COMMIT_REPORTS.decode_request(&vec![1, 1, 0, 1].into()).unwrap();
