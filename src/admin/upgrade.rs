@@ -90,7 +90,7 @@ impl Admin {
         let routes = self.service.newest_routes(context).await;
         let routes =
             routes.map_err(|error| ErrorKind::OutcomeUnknown { reason: error.to_string() })?;
-        Ok(CatalogChange { made: true, ..CatalogChange::needless(routes.catalog.epoch) })
+        Ok(CatalogChange::needless(routes.catalog.epoch))
     }
 
     /// Returns the upgrade that is not finalized, if there is one. `report` is that of the driver, if

@@ -24,7 +24,7 @@ async fn node_below_the_gate_is_ready_for_nothing() {
     let refusal = service.gate_refusal().unwrap();
     assert!(refusal.contains("0.5.0 or older") && refusal.contains("node 2 does not"), "{refusal}");
     assert_eq!(service.namespace_obstacles("default", true), [refusal.as_str()]);
-    let nothing = crate::Readiness { obstacles: vec![refusal], ..crate::Readiness::default() };
+    let nothing = Readiness { obstacles: vec![refusal], ..Readiness::default() };
     assert_eq!(service.readiness(), nothing);
     world.begin_upgrade(PendingUpgrade::default());
     assert_eq!(service.gate_refusal(), None);
