@@ -12,7 +12,8 @@ from cluster import (EVENTUAL_TYPES, HERE, JSON, MERGE, OPERATION, TEXT, Cluster
                      key, pack, until)
 from responses import record, write_json
 
-# The first formats with deadlines in exports, and with `--old-format`.
+# The first formats whose releases export media types and deadlines, and the only one with `--old-format`.
+MEDIA_TYPES_FORMAT = 2
 DEADLINES_FORMAT = 4
 OLD_FORMAT_FLAG_FORMAT = 6
 # The status of a key with several values.
@@ -27,6 +28,8 @@ class Exporter:
         self.cluster = cluster
         self.folder = folder
         self.namespaces: list[Json] = []
+        # The headers that a record of NDJSON keeps.
+        self.ndjson_headers = ["content-type"] if cluster.release.format >= MEDIA_TYPES_FORMAT else []
 
     def kv_export(self, ns: str, file: str, form: str, *arguments: str) -> Json:
         """Writes a file with `kv export`, and returns how to import it."""
@@ -65,7 +68,7 @@ def export_linearizable(exporter: Exporter) -> None:
         one.done("PUT", key("default", "expiring") + "?ttl=365d", b"for a year", TEXT)
         names.append("expiring")
     ndjson = exporter.kv_export("default", "keys.ndjson", "ndjson")
-    exporter.expect({"name": "ndjson"}, [ndjson], "default", names, "content-type")
+    exporter.expect({"name": "ndjson"}, [ndjson], "default", names, *exporter.ndjson_headers)
     tsv = exporter.kv_export("default", "keys.tsv", "tsv", "--prefix", "text/")
     exporter.expect({"name": "tsv"}, [tsv], "default", list(texts))
 
@@ -118,7 +121,7 @@ def export_eventual(exporter: Exporter, kind: str) -> None:
         # A record of `kv export` has one value.
         names = [name for name in names if name.startswith("single/")]
     ndjson = exporter.kv_export(kind, f"{kind}.ndjson", "ndjson", "--prefix", "single/" if kind == "mv" else "")
-    exporter.expect(settings | {"name": f"{kind}-ndjson"}, [ndjson], kind, names, "content-type")
+    exporter.expect(settings | {"name": f"{kind}-ndjson"}, [ndjson], kind, names, *exporter.ndjson_headers)
     if kind == "lww":
         difference = exporter.ns_export(kind, "lww.difference", "--since", vector)
         exporter.expect(settings | {"name": "lww-difference"}, [earlier, difference], kind, names)

@@ -28,6 +28,7 @@ TRANSACTIONS_FORMAT = 3
 SYNC_WITHOUT_LOSSES_FORMAT = 2
 # The founder that is replaced, and that coordinates the transfers.
 LAST = FOUNDERS[-1]
+RESHARDING = "/v1/cluster/resharding"
 ACCOUNTS = 8
 BALANCE = 1000
 TRANSFERS_BEFORE_KILL = 12
@@ -79,8 +80,9 @@ def write_rows(cluster: Cluster, fixture: Fixture) -> None:
     lease = one.post("/v1/leases", {"ttl": "86400s"})["id"]
     one.done("PUT", key("default", f"{version}/leased"), b"here", {"KV-Lease": lease})
     holder = one.post(f"/v1/ns/default/locks/{version}", {"ttl": "86400s"})
-    addition = request("PATCH", key("default", f"{version}/once"), OPERATION | {"Idempotency-Key": version}, '{"add":5}')
-    one.done(addition["method"], addition["path"], addition["body"].encode(), addition["headers"])
+    headers = OPERATION | {"Idempotency-Key": version}
+    addition = request("PATCH", key("default", f"{version}/once"), headers, '{"add":5}')
+    one.done(addition["method"], addition["path"], addition["body"].encode(), headers)
     fixture.retries.append(addition)
     cluster.converge(["to-linearizable", "profiles"])
     fixture.reads += [
@@ -101,7 +103,7 @@ def force_checkpoints(cluster: Cluster) -> None:
 
 
 def lose_writes(cluster: Cluster) -> None:
-    """Overwrites values that the writer has not seen, and then fills the log of `notes` until those writes have left it."""
+    """Overwrites values that the writer has not seen, and fills the log until those writes have left it."""
     one = cluster.node(1)
     cluster.create("notes", mode="eventual", type="lww")
     for number in range(LOSSES):
@@ -162,7 +164,8 @@ def prove_replacement(cluster: Cluster, fixture: Fixture) -> None:
 
 def begin_switches(cluster: Cluster, fixture: Fixture) -> None:
     """Begins a mode switch in each direction. They wait for a node that is paused."""
-    for name, target in (("to-linearizable", {"to": "linearizable"}), ("to-eventual", {"to": "eventual", "type": "lww"})):
+    targets = {"to-linearizable": {"to": "linearizable"}, "to-eventual": {"to": "eventual", "type": "lww"}}
+    for name, target in targets.items():
         cluster.node(1).post(f"/v1/namespaces/{name}/switch", target)
         fixture.ends.append(json_record(f"/v1/namespaces/{name}/switch", {"phase": "done"}))
         fixture.reads.append(json_record(f"/v1/namespaces/{name}", {"mode": target["to"]}))
@@ -187,12 +190,12 @@ def begin_resharding(cluster: Cluster, fixture: Fixture) -> None:
     groups = cluster.groups + 1
     cluster.run("cluster", "set", "--copy-mib-per-s", "1")
     cluster.run("cluster", "set", "--groups", str(groups))
-    until("some rows are copied", lambda: cluster.node(1).get("/v1/cluster/resharding")["copied_bytes"], interval_s=0.02)
-    fixture.ends.append(json_record("/v1/cluster/resharding", {"groups": groups, "state": "done"}))
+    until("some rows are copied", lambda: cluster.node(1).get(RESHARDING)["copied_bytes"], interval_s=0.02)
+    fixture.ends.append(json_record(RESHARDING, {"groups": groups, "state": "done"}))
 
 
 def prove_resharding(cluster: Cluster, fixture: Fixture) -> None:
-    status = cluster.node(1).get("/v1/cluster/resharding")
+    status = cluster.node(1).get(RESHARDING)
     evidence = {name: status[name] for name in ("state", "parents", "children", "copied_bytes")}
     is_partial = 0 < status["copied_bytes"] < PAGES * PAGE_BYTES
     prove(fixture, "resharding", status["state"] == "copying" and is_partial, evidence)
@@ -252,7 +255,7 @@ def expect_transfers(transfers: Load, fixture: Fixture) -> None:
     fixture.retries += transfers.sent
     fixture.accounts = [key("default", name) for name in balances]
     fixture.total = ACCOUNTS * BALANCE
-    fixture.reads_after_retries += [value_record(key("default", name), b"%d" % sum) for name, sum in balances.items()]
+    fixture.reads_after_retries += [value_record(key("default", name), b"%d" % left) for name, left in balances.items()]
 
 
 def kill_amid_writes(cluster: Cluster, fixture: Fixture, operation: str, has_transactions: bool) -> None:

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Method, RequestBuilder};
 use tetrarch::wire::{ClusterStatus, ClusterView, KV_GROUP, KV_INDEX, Outcome, Problem, RouteView};
 use tokio::time::Instant;
@@ -31,7 +32,7 @@ pub(crate) struct Api {
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    pub(crate) headers: reqwest::header::HeaderMap,
+    pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
@@ -57,7 +58,19 @@ pub(crate) enum WriteOutcome {
 
 impl Api {
     pub(crate) fn new() -> Self {
+        Self::with_headers(HeaderMap::new())
+    }
+
+    /// Creates a client that sends a token with each request.
+    pub(crate) fn with_token(token: &str) -> Self {
+        let mut headers = HeaderMap::new();
+        headers.insert(AUTHORIZATION, format!("Bearer {token}").parse().unwrap());
+        Self::with_headers(headers)
+    }
+
+    fn with_headers(headers: HeaderMap) -> Self {
         let http = reqwest::Client::builder()
+            .default_headers(headers)
             .no_proxy()
             .connect_timeout(Duration::from_secs(2))
             .timeout(ANSWER_MAX)

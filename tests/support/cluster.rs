@@ -48,6 +48,8 @@ pub(crate) struct Shape {
     pub(crate) program: Option<PathBuf>,
     /// The namespaces that each founding member serves through etcd's API.
     pub(crate) etcd_namespaces: Vec<&'static str>,
+    /// Further variables in the environment of each founding member.
+    pub(crate) variables: Vec<(&'static str, String)>,
 }
 
 impl Default for Shape {
@@ -62,6 +64,7 @@ impl Default for Shape {
             data_dirs: BTreeMap::new(),
             program: None,
             etcd_namespaces: Vec::new(),
+            variables: Vec::new(),
         }
     }
 }
@@ -99,18 +102,12 @@ impl Cluster {
     /// Starts the founding members and waits until all are ready.
     pub(crate) async fn start(shape: &Shape) -> Self {
         let mut tries = 0;
-        let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-        let mut cluster = Self {
-            nodes: BTreeMap::new(),
-            api: Api::new(),
-            dir: Some(dir),
-            etcd_ports: BTreeMap::new(),
-        };
+        let founders: Vec<u64> = (1..=shape.founders).collect();
         loop {
             tries += 1;
             let is_new =
                 shape.program.is_none() && !shape.data_dirs.values().any(|dir| dir.exists());
-            cluster.found(shape);
+            let mut cluster = Self::launch(shape, &founders);
             let lost = cluster.come_up(shape).await;
             match lost {
                 None => {
@@ -121,18 +118,32 @@ impl Cluster {
                 }
                 Some(node) if tries < STARTS_MAX => {
                     println!("node {node} lost its port; the cluster starts again");
-                    cluster.clear();
                 }
                 Some(node) => panic!("node {node} found no port in {tries} tries"),
             }
         }
     }
 
+    /// Starts these of the founding members, and waits for nothing.
+    pub(crate) fn launch(shape: &Shape, ids: &[u64]) -> Self {
+        let mut cluster = Self {
+            nodes: BTreeMap::new(),
+            api: Api::new(),
+            dir: Some(TempDir::with_prefix("tetrarch-test-").unwrap()),
+            etcd_ports: BTreeMap::new(),
+        };
+        cluster.add_founders(shape);
+        for id in ids {
+            cluster.node_mut(*id).start();
+        }
+        cluster
+    }
+
     fn path(&self) -> &Path {
         self.dir.as_ref().expect("the directory is there until the end").path()
     }
 
-    fn found(&mut self, shape: &Shape) {
+    fn add_founders(&mut self, shape: &Shape) {
         let ids: Vec<u64> = (1..=shape.founders).collect();
         let ports = ports::free(ids.len());
         let members: Vec<String> =
@@ -158,7 +169,7 @@ impl Cluster {
             flags.extend(self.etcd_flags(id));
             let mut node = Node::new(id, port, &data_dir, self.path(), &flags);
             node.program.clone_from(&shape.program);
-            node.start();
+            node.variables.clone_from(&shape.variables);
             self.nodes.insert(id, node);
         }
     }
@@ -213,9 +224,10 @@ impl Cluster {
         .await;
     }
 
-    fn clear(&mut self) {
-        self.nodes.clear();
-        self.dir = Some(TempDir::with_prefix("tetrarch-test-").unwrap());
+    /// Kills a node, and no longer counts it as one of the cluster.
+    pub(crate) fn forget(&mut self, id: u64) {
+        let node = self.nodes.remove(&id).expect("the node exists");
+        assert_eq!(node.count_in_log(PANIC), 0, "node {id} panicked:\n{}", node.tail());
     }
 
     /// Adds a node with an empty directory that joins through a member, and starts it with that member's binary.

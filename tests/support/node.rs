@@ -63,6 +63,8 @@ pub(crate) struct Node {
     pub(crate) memory_mib: Option<u64>,
     /// Its working directory; `None` for that of the test.
     pub(crate) working_dir: Option<PathBuf>,
+    /// Further variables in its environment.
+    pub(crate) variables: Vec<(&'static str, String)>,
     /// Whether it was started before.
     is_known: bool,
 }
@@ -88,6 +90,7 @@ impl Node {
             open_files: None,
             memory_mib: None,
             working_dir: None,
+            variables: Vec::new(),
             is_known: false,
         }
     }
@@ -121,6 +124,7 @@ impl Node {
         if let Some(directory) = &self.working_dir {
             command.current_dir(directory);
         }
+        command.envs(self.variables.iter().cloned());
         self.is_known = true;
         server::add_serve(&mut command, self.id, &self.address(), &self.data_dir);
         server::log_to(command.args(&self.flags), &self.log_file).unwrap();

@@ -12,7 +12,7 @@ use tokio::task::block_in_place;
 
 use super::*;
 use crate::recovery::salvage::recover;
-use crate::released::data::unpack;
+use crate::released::archive::{archive, unpack};
 use crate::security::tls::{self, DAY};
 use crate::support::command::tetrarch;
 use crate::support::node::Node;
@@ -172,31 +172,26 @@ async fn a_copy_fails_for_a_write_meanwhile_but_not_for_an_ended_lease() {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_from_before_the_upgrade_gets_long_revisions() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    unpack(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.3.0.tar.zst").as_ref(),
-        dir.path(),
-    );
-    let left = [1, 2, 3].map(|node| dir.path().join(format!("node-{node}")));
-    let data_dirs = (1..).zip(left.clone()).collect();
-    let mut old = Cluster::start(&Shape { groups: None, data_dirs, ..Shape::default() }).await;
-    let place = dir.path().join("backups").display().to_string();
-    run(&["backup", "create", "--endpoint", &old.url(1), &place]).await;
-    old.kill_all();
+    unpack(&archive("tests/released", "0.3.0"), dir.path());
+    let backups = TempDir::with_prefix("tetrarch-test-").unwrap();
+    unpack(&archive("tests/released/backups", "0.3.0"), backups.path());
+    let place = backups.path().display().to_string();
     let check = async |cluster: &Cluster| {
         let view = cluster.api.get_path(&cluster.url(1), "/v1/namespaces/etcd").await.unwrap();
         let view: Value = serde_json::from_str(&view.text()).unwrap();
         assert!(view["revision_floor"].as_u64() > Some(SHORT_REVISION_MAX), "{view}");
     };
 
-    let new = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    let mut new = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
     let restored =
         tetrarch(&["backup", "restore", "--ns=etcd", "--endpoint", &new.url(1), &place]).await;
     assert!(restored.success && restored.stderr.contains("16 digits"), "{restored:?}");
     check(&new).await;
 
+    let left = [1, 2].map(|node| dir.path().join(format!("node-{node}")));
     recover(&[&left[0], &left[1]], &dir.path().join("new"), &[]).await;
-    old.continue_with(1, &dir.path().join("new"));
-    old.wait_ready(1).await;
-    run(&["cluster", "finalize", "--endpoint", &old.url(1)]).await;
-    check(&old).await;
+    new.continue_with(1, &dir.path().join("new"));
+    new.wait_ready(1).await;
+    run(&["cluster", "finalize", "--endpoint", &new.url(1)]).await;
+    check(&new).await;
 }

@@ -1,14 +1,15 @@
 //! The operator's commands work on nodes under the system call filter of the systemd unit, and kill none.
 //!
-//! The nodes get the filter of release 0.5.0, which kills a process at the first refused call, because operators
-//! keep copies of that unit. `tests/packages/systemd.py` runs the present unit under a real systemd.
+//! The nodes get the filter of release 0.6.0, because operators keep copies of that unit. Here it kills a process at the
+//! first refused call, so that no such call goes unnoticed. `tests/packages/systemd.py` runs the present unit under a
+//! real systemd.
 
 use super::sandbox::Sandbox;
 use super::terminal::Terminal;
 use super::type_page;
 use crate::support::command::require_tool;
 
-const RELEASED_UNIT: &str = include_str!("../../released/0.5.0.service");
+const RELEASED_UNIT: &str = include_str!("../../released/0.6.0.service");
 const PRESENT_UNIT: &str = include_str!("../../../src/packaging/tetrarch.service");
 
 /// Makes a call that neither unit allows, and prints the name of its error.
@@ -19,6 +20,11 @@ print(errno.errorcode[ctypes.get_errno()])'";
 /// Sends SIGTERM to all nodes, and prints their exit codes.
 const STOP_NODES: &str =
     "nodes=$(jobs -pr); kill $nodes; for node in $nodes; do wait $node; echo $?; done";
+
+/// Returns the released unit without the line that turns a refused call into an error.
+fn killing_unit() -> String {
+    RELEASED_UNIT.replace("SystemCallErrorNumber=EPERM\n", "")
+}
 
 async fn open(unit: &str) -> Option<Terminal> {
     require_tool("curl", "curl")?;
@@ -33,8 +39,8 @@ async fn stop(mut terminal: Terminal, nodes: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and libseccomp; .ci/run runs it"]
-async fn released_unit_kills_at_a_refused_call() {
-    let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
+async fn killing_unit_kills_at_a_refused_call() {
+    let Some(mut terminal) = open(&killing_unit()).await else { return };
     // Its own log keeps the terminal from taking this process for a node.
     let command = format!("FILTER_LOG=probe.log filtered {REFUSED_CALL}; cat probe.log");
     let (_, output) = terminal.run(&command).await;
@@ -56,7 +62,7 @@ async fn present_unit_turns_a_refused_call_into_an_error() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and libseccomp; .ci/run runs it"]
 async fn production_cluster_is_operated() {
-    let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
+    let Some(mut terminal) = open(&killing_unit()).await else { return };
     type_page(&mut terminal, "guides/install.md").await;
     type_page(&mut terminal, "../tests/packages/operator.md").await;
     stop(terminal, 4).await;
@@ -66,7 +72,7 @@ async fn production_cluster_is_operated() {
 #[ignore = "needs root and libseccomp; .ci/run runs it"]
 async fn certificates_are_rotated() {
     let Some(()) = require_tool("openssl", "openssl") else { return };
-    let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
+    let Some(mut terminal) = open(&killing_unit()).await else { return };
     type_page(&mut terminal, "../tests/cluster/manual/certificates.md").await;
     stop(terminal, 3).await;
 }
@@ -74,7 +80,7 @@ async fn certificates_are_rotated() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and libseccomp; .ci/run runs it"]
 async fn nodes_are_replaced_added_and_removed() {
-    let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
+    let Some(mut terminal) = open(&killing_unit()).await else { return };
     type_page(&mut terminal, "guides/membership.md").await;
     stop(terminal, 3).await;
 }
@@ -82,7 +88,7 @@ async fn nodes_are_replaced_added_and_removed() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and libseccomp; .ci/run runs it"]
 async fn cluster_is_monitored_and_restarted() {
-    let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
+    let Some(mut terminal) = open(&killing_unit()).await else { return };
     for page in ["reference/operations.md", "guides/monitoring.md", "guides/web-ui.md"] {
         type_page(&mut terminal, page).await;
     }
@@ -92,7 +98,7 @@ async fn cluster_is_monitored_and_restarted() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and libseccomp; .ci/run runs it"]
 async fn node_is_backed_up_and_restored() {
-    let Some(mut terminal) = open(RELEASED_UNIT).await else { return };
+    let Some(mut terminal) = open(&killing_unit()).await else { return };
     let start_and_wait_for_scheduled_backup =
         "tetrarch serve --data-dir data --listen 127.0.0.1:7101 \
             --backup-to $PWD/scheduled --backup-every 24h 2> node.log &

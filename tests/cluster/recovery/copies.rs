@@ -14,7 +14,7 @@ use tetrarch_testkit::ports;
 use crate::keys::transactions::{client, run};
 use crate::packages::kubernetes::recover_args;
 use crate::recovery::forgetful::copy;
-use crate::released::data::{archives, unpack};
+use crate::released::archive::{archives, unpack};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 use crate::support::node::Node;

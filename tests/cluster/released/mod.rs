@@ -1,5 +1,10 @@
-//! What earlier releases have left behind still works: data directories, backups and client code.
+//! What earlier releases have left behind still works: data directories, backups, exports and client code.
 
+pub(crate) mod archive;
 mod backups;
 mod client;
-pub(crate) mod data;
+mod data;
+mod exports;
+mod gate;
+mod killed;
+mod responses;
