@@ -299,18 +299,19 @@ impl Cluster {
         for node in nodes {
             spared.push((*node, self.check_may_disturb(*node).await));
         }
-        let mut test_nodes = Vec::new();
+        let mut cutting = Vec::new();
         for (node, spared) in spared {
             let test_node = match spared {
                 Ok(()) => self.test_node(node).await,
                 Err(miss) => Err(miss),
             };
-            test_nodes.push((node, test_node));
+            cutting.push(async move {
+                match test_node {
+                    Ok(mut test_node) => (node, test_node.lose_power().await),
+                    Err(miss) => (node, Err(miss)),
+                }
+            });
         }
-        let cutting = test_nodes.into_iter().map(async |(node, test_node)| match test_node {
-            Ok(mut test_node) => (node, test_node.lose_power().await),
-            Err(miss) => (node, Err(miss)),
-        });
         join_all(cutting).await
     }
 
