@@ -22,7 +22,6 @@ use super::id::{NamespaceId, Slot, SlotRange};
 use super::last_backup::LastBackup;
 use super::lease::LeaseId;
 use super::lease_clock::ClockRecord;
-use super::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use super::load::Load;
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Txn, TxnOp, WriteOp};
 use super::reshard::Reshard;
@@ -56,7 +55,7 @@ pub enum Command<B = Bytes> {
     RequestV2(RequestV2<B>),
     /// Changes the idempotency records from before a mode switch (group 0 only).
     Inherited(InheritedChange),
-    /// Records the last backup (group 0 only).
+    /// Records the last backup (group 0 only). It is only replayed.
     LastBackup(LastBackup),
     /// Brings transactions across groups to their end.
     Settle(Settle),
@@ -423,11 +422,6 @@ impl Ownership {
         let slots =
             |range: &SlotRange| u64::from(range.last.get().saturating_sub(range.first.get())) + 1;
         self.ranges.iter().map(slots).sum()
-    }
-
-    /// Returns the limit of leases for these slots, without the reserve.
-    pub fn leases_max(&self) -> u64 {
-        LEASES_MAX * self.slots().div_ceil(LEASES_MAX_SLOTS).max(1)
     }
 
     /// Returns the bytes of the ownership row.

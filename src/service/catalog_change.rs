@@ -44,13 +44,6 @@ impl CatalogChange {
     }
 }
 
-impl Context {
-    /// Returns the context of a second change of one request: the client's key belongs to the first.
-    pub fn for_second_change(&self) -> Self {
-        Self { idempotency_key: None, ..self.clone() }
-    }
-}
-
 impl Service {
     /// Changes the catalog. The next request to this node sees the change.
     #[boxed]
@@ -110,12 +103,7 @@ impl Service {
     }
 
     /// Refuses what needs a newer format than the newest catalog has.
-    #[boxed]
-    pub async fn require_format(
-        &self,
-        min_format: u64,
-        context: &Context,
-    ) -> Result<(), ServiceError> {
+    async fn require_format(&self, min_format: u64, context: &Context) -> Result<(), ServiceError> {
         // This node's catalog may be old.
         if self.coordinator.wait_for_catalog(context).await?.catalog.format() >= min_format
             || self.newest_routes(context).await?.catalog.format() >= min_format
@@ -175,7 +163,7 @@ impl Service {
         context: &Context,
     ) -> Result<CatalogChange, ServiceError> {
         self.change_catalog(command, context).await.map_err(|error| {
-            let ErrorKind::Refused { code, reason } = &error.kind else { return error };
+            let ErrorKind::Refused { code, .. } = &error.kind else { return error };
             let kind = match code {
                 RejectionCode::NamespaceExists => {
                     ErrorKind::NamespaceExists { name: name.to_owned() }

@@ -336,7 +336,7 @@ mod tests {
     use crate::eventual::NoLocalShards;
     use crate::limits::HISTORY_FREE_BYTES;
     use tetrarch_model::{ClusterId, Incarnation};
-    use tetrarch_placement::CatalogCommand;
+    use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
 
     #[derive(Debug)]
     struct Fake {
@@ -381,7 +381,8 @@ mod tests {
 
     fn fake(local: Vec<GroupUsage>) -> Arc<Fake> {
         let mut catalog = Catalog::unfounded();
-        catalog.apply(&CatalogCommand::Found {
+        catalog.apply(&CatalogCommand::FoundInFormat {
+            format: CATALOG_FORMAT,
             cluster: ClusterId(1),
             nodes: vec![(NodeId(1), "h:1".to_owned(), Incarnation(1))],
             groups: 2,

@@ -24,7 +24,7 @@ use tetrarch_service::memory::Reservation;
 use tetrarch_service::routing::full_disk::is_etcd_read;
 use tetrarch_service::routing::retry::{RoutedRequest, execute_with_retry};
 use tetrarch_service::routing::route::{RoutingTable, Target};
-use tetrarch_service::{Context, ErrorKind, internal};
+use tetrarch_service::{Context, internal};
 
 /// Refuses a value that is too long for any namespace.
 pub(super) fn check_value_length(value: &[u8]) -> Result<(), EtcdError> {

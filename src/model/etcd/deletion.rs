@@ -3,8 +3,7 @@
 //! Its first entry decides it, and further ones remove the keys, all with one revision. The partition stays at the
 //! revision before until the last entry, so readers find the removed keys in the history, and watchers get no event.
 //!
-//! Promises: a deletion that has begun is never undone. Meanwhile nothing else changes a key of its partition. Needs
-//! catalog format 4.
+//! Promises: a deletion that has begun is never undone. Meanwhile nothing else changes a key of its partition.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

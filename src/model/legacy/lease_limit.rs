@@ -5,7 +5,7 @@
 
 use crate::apply::ApplyError;
 use crate::apply::write_batch::EntryWriteBatch;
-use crate::limits::LEASES_MAX;
+use crate::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use crate::rejection::WriteRejection;
 
 /// Checks that the group may have one more lease of any kind, if the entry is subject to this limit.
@@ -18,7 +18,7 @@ pub(crate) fn check(
     let leases = batch.leases_in_memory()?;
     let mut limit = LEASES_MAX;
     if leases >= limit && batch.has_imports()? {
-        limit = batch.owned()?.leases_max();
+        limit = LEASES_MAX * batch.owned()?.slots().div_ceil(LEASES_MAX_SLOTS).max(1);
     }
     let is_full = batch.limits_leases && leases >= limit;
     Ok(if is_full { Err(WriteRejection::TooManyLeases { limit }) } else { Ok(()) })

@@ -28,7 +28,6 @@ use super::messages::{
 };
 use super::parts::without_first;
 use super::prefix_grouping::page;
-use super::ttl_states::TtlState;
 
 /// Executes a query on the local replica.
 pub(crate) async fn serve_query(

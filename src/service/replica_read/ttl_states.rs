@@ -116,7 +116,7 @@ pub enum TtlState {
 
 impl TtlState {
     /// Returns the state that a control record describes.
-    pub fn of_record(ended: Option<&EndedTtl>) -> Self {
+    fn of_record(ended: Option<&EndedTtl>) -> Self {
         let Some(EndedTtl { deadline_ms, ttl_ms }) = ended.copied() else {
             return Self::Unrecorded;
         };
@@ -129,7 +129,7 @@ impl TtlState {
 }
 
 /// Returns the TTLs in the control records among some changes.
-pub fn recorded_ttls(changes: &[Change]) -> BTreeMap<LeaseId, EndedTtl> {
+fn recorded_ttls(changes: &[Change]) -> BTreeMap<LeaseId, EndedTtl> {
     changes
         .iter()
         .filter(|change| change.change_kind == CHANGE_TTL_CONTROL)
@@ -154,7 +154,7 @@ enum ChangeOrder {
 
 /// Reads the TTLs of versions in one group. Blocks.
 #[derive(Debug)]
-pub struct TtlReader<'a> {
+pub(super) struct TtlReader<'a> {
     groups: &'a dyn LocalGroups,
     group: GroupId,
     /// The control records that were read, by index: neighbouring keys are usually written together.
@@ -163,7 +163,7 @@ pub struct TtlReader<'a> {
 
 impl<'a> TtlReader<'a> {
     /// Creates a reader of the local replica of a group.
-    pub fn new(groups: &'a dyn LocalGroups, group: GroupId) -> Self {
+    pub(super) fn new(groups: &'a dyn LocalGroups, group: GroupId) -> Self {
         Self { groups, group, records: BTreeMap::new() }
     }
 
@@ -172,7 +172,7 @@ impl<'a> TtlReader<'a> {
     /// * A key with a lease of its own. The lease's row has the answer, or else the key's history.
     /// * A granted lease, in its owner group. The lease's row has the answer, or else the lease log.
     /// * A key with a granted lease. Only the key's row and history count, and the lease is assumed to have ended.
-    pub fn state(&mut self, version: &TtlVersion) -> Result<TtlState, ReadError> {
+    pub(super) fn state(&mut self, version: &TtlVersion) -> Result<TtlState, ReadError> {
         let is_granted = !version.lease.is_own();
         let is_key_of_granted = is_granted && !version.is_lease();
         let stored = self.groups.get(self.group, &lease_key(version.lease))?;
