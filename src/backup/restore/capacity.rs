@@ -211,8 +211,7 @@ pub async fn check_capacity(
     client: &Client,
 ) -> Result<(), BackupError> {
     let overview = client.overview_document().await;
-    let overview = overview.map_err(failed("cannot read the free disk space"))?;
-    let document = overview.unwrap_or_default();
+    let document = overview.map_err(failed("cannot read the free disk space"))?;
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
     if free_bytes(&document)
         .all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX)
