@@ -132,7 +132,7 @@ pub async fn check_etcd_copy(
     progress: &dyn Fn(u64, &str),
 ) -> Result<EtcdChecked, EtcdCopyError> {
     check_no_keys(client, &namespace.name).await?;
-    let overview = client.overview_document().await?.unwrap_or_default();
+    let overview = client.overview_document().await?;
     let (given, widest) = (
         namespace.limits.unwrap_or_default(),
         tetrarch_placement::NamespaceLimits::widest(Layout::Etcd),

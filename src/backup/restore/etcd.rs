@@ -33,7 +33,7 @@ pub(crate) fn long_revisions_warning(name: &str) -> String {
 
 /// Returns what an operator must know about the revisions of a restored namespace.
 pub(super) async fn revision_warning(target: &Target<'_>, client: &Client) -> Option<String> {
-    if target.namespace.view.revision_floor? > SHORT_REVISION_MAX {
+    if target.namespace.revision_floor? > SHORT_REVISION_MAX {
         return None;
     }
     let name = &target.progress.name;
