@@ -71,17 +71,25 @@ impl Catalog {
     /// Format 1 did not record which replica was moving, though the new one may vote already. So that move is planned
     /// before any node serves: its node would otherwise delete the replica, or keep it from voting.
     pub fn upgrade_commands(&self, format: u64) -> Vec<CatalogCommand> {
-        let unrecorded = next_move(self).filter(|_| self.placement.is_none());
-        let Some(ReplicaMove { group, from, to }) = unrecorded else {
-            return vec![CatalogCommand::Finalize { format }];
+        let finalize = CatalogCommand::Finalize { format };
+        // Format 2 without any change is also what a crash after the first of these commands leaves.
+        let lacks_plan =
+            self.format() <= 2 && self.placement.iter().all(|state| state.changes.is_empty());
+        let Some(ReplicaMove { group, from, to }) = next_move(self).filter(|_| lacks_plan) else {
+            return vec![finalize];
         };
         let change = ReplicaChange::new(Some(to), Some(from));
+        let plan = CatalogCommand::Placement(PlacementCommand::PlanChange { group, change });
+        if self.placement.is_some() {
+            return vec![plan, finalize];
+        }
+        // In format 1 the node has never had another replica of the group, so all of its log counts.
+        let count = PlacementCommand::CountReplica { group, node: to, index: 0 };
         vec![
             CatalogCommand::Finalize { format: 2 },
-            CatalogCommand::Placement(PlacementCommand::PlanChange { group, change }),
-            // The node has never had another replica of the group, so all of its log counts.
-            CatalogCommand::Placement(PlacementCommand::CountReplica { group, node: to, index: 0 }),
-            CatalogCommand::Finalize { format },
+            plan,
+            CatalogCommand::Placement(count),
+            finalize,
         ]
     }
 }
@@ -135,6 +143,13 @@ mod tests {
         );
         apply(&mut catalog, &CatalogCommand::Replace { old, new });
         apply(&mut catalog, &CatalogCommand::Moved { group: GroupId::SYSTEM, from: old, to: new });
+
+        let mut interrupted = catalog.clone();
+        apply(&mut interrupted, &catalog.upgrade_commands(SERVING_FORMAT_MIN)[0]);
+        for command in interrupted.upgrade_commands(SERVING_FORMAT_MIN) {
+            apply(&mut interrupted, &command);
+        }
+        assert!(interrupted.assigns_replica(GroupId(1), new));
 
         for command in catalog.upgrade_commands(SERVING_FORMAT_MIN) {
             assert!(!catalog.has_serving_format(), "a node serves before {command:?}");
