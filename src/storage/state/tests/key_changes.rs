@@ -280,14 +280,11 @@ fn removal_has_the_time_of_a_mark_some_blocks_later() {
 }
 
 #[test]
-fn reader_of_marks_skips_only_files_with_nothing_but_times_and_ttls() {
+fn reader_of_marks_skips_only_files_with_nothing_but_times() {
     let state = open(&SimDisk::new());
-    for (index, change_kind) in [
-        (1, TIME_CONTROL_KIND),
-        (2, CONTROL_KIND_MIN),
-        (3, TIME_CONTROL_KIND + 1),
-        (4, CONTROL_KIND_MIN),
-    ] {
+    for (index, change_kind) in
+        [(1, TIME_CONTROL_KIND), (2, CONTROL_KIND_MIN), (3, TIME_CONTROL_KIND + 1)]
+    {
         let done = state.apply(1, |applying| {
             let history = Some(Recorded { before: Some("content".into()), change_kind });
             applying.put_effects(index, [Effect { key: LONG.into(), value: None, history }]);
@@ -298,7 +295,7 @@ fn reader_of_marks_skips_only_files_with_nothing_but_times_and_ttls() {
         state.checkpoint(1).unwrap();
     }
     let end = format!("{LONG}\0");
-    for (after, index) in [(0, 2), (2, 4)] {
+    for (after, index) in [(0, 2), (2, 3)] {
         let read = state.changes_within(1, after, (LONG.as_bytes(), Some(end.as_bytes())), 1);
         assert_eq!(read.unwrap().unwrap().changes[0].index, index);
     }
