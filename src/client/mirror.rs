@@ -8,7 +8,6 @@
 //! or with an error that a node has declared permanent.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -266,7 +265,7 @@ impl Source {
         &self,
         units: Option<Units>,
         state: &watch::Sender<State>,
-    ) -> Result<Infallible, ClientError> {
+    ) -> Result<!, ClientError> {
         if let Some(units) = units {
             self.apply_units(units, state).await?;
         }

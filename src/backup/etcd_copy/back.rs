@@ -8,7 +8,6 @@
 //! deleted on either side, also after a failure. etcd assigns new revisions and versions.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::pin::pin;
 
 use futures_util::{Stream, StreamExt, TryStreamExt, future, stream};
@@ -254,7 +253,7 @@ impl EtcdExport<'_> {
     }
 
     /// Renews each lease four times within its TTL. etcd ignores one that is not granted yet.
-    async fn keep_alive(&self, leases: &Leases) -> Result<Infallible, Status> {
+    async fn keep_alive(&self, leases: &Leases) -> Result<!, Status> {
         let (mut ticks, mut tick) = (tokio::time::interval(ETCD_RENEW_EVERY), 0);
         loop {
             ticks.tick().await;

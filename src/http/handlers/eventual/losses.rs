@@ -3,8 +3,6 @@
 //! Promises: responses reflect what the answering node has received; what is final is the same at
 //! every node. A client that follows the losses gets each of them at least once.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
@@ -219,7 +217,7 @@ struct ConflictStream {
 }
 
 impl ConflictStream {
-    fn lines(mut self) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
+    fn lines(mut self) -> impl futures_util::Stream<Item = Result<Bytes, !>> {
         async_stream::stream! {
             // Taken before the first page, so that losses recorded in the meantime follow after the
             // pages.
