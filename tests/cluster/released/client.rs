@@ -185,9 +185,12 @@ async fn programs_that_follow_the_manual_of_0_6_0_still_work() {
 
 #[tokio::test]
 async fn client_takes_credentials_under_both_of_its_paths() {
+    use tetrarch::client::ClientOptions;
+    use tetrarch::runtime::Env;
+
     let endpoints = vec!["127.0.0.1:7101".into()];
-    let options = tetrarch::client::ClientOptions { endpoints, timeout: MINUTE, pinned: true };
-    let env = tetrarch::runtime::Env::system();
+    let options = ClientOptions { endpoints, timeout: MINUTE, pinned: true };
+    let env = Env::system();
     let client = Client::with_connections(ConnectionOptions::default(), options, &env).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "token").unwrap();
