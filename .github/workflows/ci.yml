@@ -18,11 +18,10 @@ jobs:
       options: --privileged --init
       volumes: ["/dev:/dev"]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the rolling upgrade builds the last release
           persist-credentials: false
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 26 # Debian 12 has only 18
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -38,9 +37,10 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - run: rustup default 1.100
       - run: tests/e2e/readme.sh
 
   compose:
@@ -51,7 +51,7 @@ jobs:
     runs-on: ${{ matrix.system }}
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: docker compose -f src/packaging/compose.yaml up --wait

@@ -19,9 +19,10 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - run: rustup default 1.100
       - run: rustup component add llvm-tools
       - run: src/packaging/build.sh --out dist
       # build.sh may have chosen another builder. This also fails if the tag is not the version of the binary.
@@ -31,7 +32,7 @@ jobs:
           docker build -t "$image" dist/image
           test "$(docker run --rm "$image" --version)" = "${image/:/ }"
           docker save "$image" | gzip >"dist/${image/:/-}-$(uname -m)-image.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.os }}
           path: |
@@ -42,12 +43,13 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - run: cargo build --release --locked
-      - run: tar -czf "tetrarch-${GITHUB_REF_NAME#v}-aarch64-macos.tar.gz" LICENSE -C target/release tetrarch
-      - uses: actions/upload-artifact@v4
+      - run: rustup default 1.100
+      - run: cargo build --profile dist --locked
+      - run: tar -czf "tetrarch-${GITHUB_REF_NAME#v}-aarch64-macos.tar.gz" LICENSE -C target/dist tetrarch
+      - uses: actions/upload-artifact@v7
         with:
           name: macos
           path: tetrarch-*.tar.gz
@@ -56,10 +58,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - name: Pack
@@ -70,7 +72,7 @@ jobs:
           cp "$clients"/typescript/tetrarch-*.tgz "dist/tetrarch-${GITHUB_REF_NAME#v}-npm.tgz"
           helm package src/packaging/chart
           mv tetrarch-*.tgz "dist/tetrarch-${GITHUB_REF_NAME#v}-chart.tgz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: clients-and-chart
           path: dist/*
@@ -82,7 +84,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           merge-multiple: true
       - run: sha256sum tetrarch* >SHA256SUMS
