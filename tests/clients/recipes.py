@@ -249,7 +249,7 @@ class Recipes(Case):
                 self.assertTrue(queue.wait(left, GIVE_UP_SECONDS), left)
 
     def test_a_leader_follows_another_and_obeys_the_fence(self) -> None:
-        with self.kv.campaign("{jobs}leader", "first") as first:
+        with self.kv.lock("{jobs}leader", owner="first") as first:
             self.start("election", "elect", "second")
         token = int(self.next_line().removeprefix("leading with token "))
         self.assertGreater(token, first.token)

@@ -255,7 +255,7 @@ class Driver:
 
     async def do_lock(self, kv: Any, request: Request) -> object:
         given = options(request, "name", "owner", "ttl_ms", "wait_ms")
-        lock = await self.keep(request, kv.lock(**given) if "wait" in given else kv.campaign(**given))
+        lock = await self.keep(request, kv.lock(**given))
         return {"token": lock.token, "lease": lock.lease}
 
     async def do_holder(self, kv: Any, request: Request) -> object:

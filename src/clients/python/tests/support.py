@@ -113,9 +113,9 @@ class Node:
     def asked(self, line: str) -> list[Request]:
         return [request for request in self.fixed_requests if request.line == line]
 
-    def set_members(self, *nodes: "Node", **headers: Any) -> None:
+    def set_members(self, *nodes: "Node") -> None:
         members = {"cluster": "c", "epoch": 1, "addresses": [node.address for node in nodes]}
-        self.fixed["GET /v1/cluster/members"] = reply(members, **headers)
+        self.fixed["GET /v1/cluster/members"] = reply(members)
 
     def _respond(self, request: Request) -> Response:
         if request.line in self.fixed:

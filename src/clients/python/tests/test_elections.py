@@ -140,6 +140,7 @@ class Elections(Case):
         kv = self.client(node)
         self.assertRaises(ValueError, kv.campaign, "..", self.lead)
         self.assertRaises(ValueError, kv.campaign, "x", self.lead, ttl=0)
+        self.assertRaisesRegex(TypeError, r"call lock\(name, owner", kv.campaign, "x", "me")
         with self.assertLogs("tetrarch", "WARNING") as logs:
             election = kv.campaign("x", self.lead)
             await asyncio.sleep(60)

@@ -60,7 +60,7 @@ class Leases(Case):
             problem(409, "lock_held"), *[problem(503, "unavailable")] * 3, problem(404, "lease_not_found"),
             reply({"token": 6}, KV_Replayed="?1"), ACQUIRED,
         )
-        self.assertEqual((await self.client(node).campaign("x", "me")).token, 7)
+        self.assertEqual((await self.client(node).lock("x", owner="me")).token, 7)
         self.assertEqual(len(node.asked(GRANT)), 2)
 
     @simulated
@@ -141,7 +141,7 @@ class Leases(Case):
             await asyncio.sleep(10)
             self.assertFalse(waiting.done())
             other.fixed[HOLDER] = answer
-            self.assertEqual((await asyncio.wait_for(waiting, 4)).token, token)
+            self.assertEqual((await asyncio.wait_for(waiting, 3)).token, token)
 
     @simulated
     async def test_wait_warns_of_failures_once_a_minute(self) -> None:

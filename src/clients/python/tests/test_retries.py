@@ -144,13 +144,13 @@ class Retries(Case):
         self.assertEqual(set(balancer.header("KV-Tried-Elsewhere")[3:]), {"?1"})
 
     @simulated
-    async def test_prefix_deletion_is_repeated_only_where_that_is_safe(self) -> None:
-        node = await self.node(DROP, DROP, UNDETERMINED, reply("nonsense"))
+    async def test_prefix_deletion_is_retried_unless_it_is_undetermined(self) -> None:
+        node = await self.node(DROP, reply({"deleted": 2}), DROP, UNDETERMINED, reply("nonsense"))
         kv = self.client(node)
-        await self.fails(kv.delete_prefix("p"), "no_response", "unknown")
-        node.set_members(node, KV_Safe_Retries="?1")
+        self.assertEqual(await kv.delete_prefix("p"), 2)
+        self.assertEqual(len(set(node.header("Idempotency-Key"))), 1)
         await self.fails(kv.delete_prefix("p"), "undetermined", "unknown")
-        self.assertEqual(node.header("KV-Tried-Elsewhere"), [None, None, "?1"])
+        self.assertEqual(node.header("KV-Tried-Elsewhere"), [None, "?1", None, "?1"])
         await self.fails(kv.delete_prefix("p"), "bad_response", "applied")
 
     @simulated
@@ -231,7 +231,7 @@ class Retries(Case):
 
     @simulated
     async def test_set_ttl_sends_no_body_and_no_content_type(self) -> None:
-        node = await self.node(reply(status=204, ETag='"2"'), problem(404, "key_not_found"), problem(415, "media"))
+        node = await self.node(reply(status=204, ETag='"2"'), problem(404, "key_not_found"))
         kv = self.client(node)
         written = await kv.set_ttl("k", 60, if_match='"1"', idempotency_key="once")
         self.assertEqual(written and written.etag, '"2"')
@@ -241,9 +241,6 @@ class Retries(Case):
         ])
         self.assertEqual((node.header("Content-Type"), node.header("If-Match")), ([None, None], ['"1"', None]))
         self.assertEqual(node.header("Idempotency-Key")[0], "once")
-        self.assertIn("too old", str(await self.fails(kv.set_ttl("k", 1), "media")))
-        node.script = [problem(400, "invalid", detail='ttl is a time such as 250ms, 30s, 1h30m or 7d, not "none"')]
-        self.assertIn("too old", str(await self.fails(kv.set_ttl("k", None), "invalid")))
         with self.assertRaises(ValueError):
             await kv.set_ttl("k", 0)
 

@@ -5,15 +5,14 @@ import inspect
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import replace
-from typing import Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from . import _keys
 from ._base import BaseClient
 from ._batch import Batch, chunks
 from ._client import Client as AsyncClient
-from ._client import one_owner
 from ._connection import View
-from ._election import Campaign
+from ._election import Campaign, check_lead
 from ._encoding import Duration, Key, Value, key_bytes
 from ._errors import TetrarchError, closed
 from ._handles import Election, Lease, Lock, Mirror, Watch
@@ -97,25 +96,14 @@ class Client(BaseClient):
     lease = _opening(AsyncClient.lease, Lease)
     lock = _opening(AsyncClient.lock, Lock)
 
-    @overload
     def campaign(
         self, name: str, lead: Callable[[Lock], object], *, owner: str | None = None, ttl: Duration = 10,
-    ) -> Election: ...
-
-    @overload
-    def campaign(self, name: str, owner: str, *, ttl: Duration = 10) -> Lock: ...
-
-    def campaign(  # type: ignore[misc]  # The second argument has two names.
-        self, name: str, lead: Callable[[Lock], object] | str | None = None, *, owner: str | None = None,
-        ttl: Duration = 10,
-    ) -> Election | Lock:
+    ) -> Election:
         """Returns at once, and runs `lead(lock)` in its own thread whenever this process leads the election `name`.
 
         `lead` must return once `lock.held` is false. After it has ended, for any reason, the election campaigns again.
-        Without `lead`, `campaign(name, owner)` waits for one term, and returns its lock.
         """
-        if not callable(lead):
-            return self.lock(name, ttl=ttl, owner=one_owner(lead, owner))
+        check_lead(lead)
         if inspect.iscoroutinefunction(lead):
             raise TypeError("an async function needs tetrarch.asyncio.Client")
         if self._threads.is_closed:

@@ -2,17 +2,17 @@
 
 import inspect
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Literal, TypeVar, overload
 
 from . import _keys
 from . import _limits as limits
 from ._base import BaseClient
 from ._batch import Batch, chunks
 from ._call import Call
-from ._election import Campaign, Election
+from ._election import Campaign, Election, check_lead
 from ._encoding import (
     Duration, Key, Number, Value, duration_text, encode_value, exactly_one, key_bytes, key_text, lock_route,
     number_text, one_patch, positive_seconds, present, seconds, time_text, to_bytes, ttl_text,
@@ -171,7 +171,8 @@ class Client(BaseClient):
     async def count(self, prefix: Key = "") -> int:
         """Counts the keys with a prefix."""
         path = self._view.path("keys", prefix=to_bytes(prefix) or None, fields="count")
-        return sum([count async for count in Pages(self._view, path, lambda page: [int(page["count"])])])
+        reply = await send(self._view, Call("GET", path))
+        return reply.parse(lambda result: int(result["count"]))
 
     def history(self, key: Key) -> Pages[Version]:
         """Iterates over the retained versions of a key, the newest first."""
@@ -288,25 +289,14 @@ class Client(BaseClient):
             acquisition = Acquisition(self._view, name, owner, seconds(wait))
         return await acquisition.run(positive_seconds(ttl))
 
-    @overload
     def campaign(
         self, name: str, lead: Callable[[Lock], Awaitable[object]], *, owner: str | None = None, ttl: Duration = 10,
-    ) -> Election: ...
-
-    @overload
-    def campaign(self, name: str, owner: str, *, ttl: Duration = 10) -> Coroutine[Any, Any, Lock]: ...
-
-    def campaign(  # type: ignore[misc]  # The second argument has two names.
-        self, name: str, lead: Callable[[Lock], Awaitable[object]] | str | None = None, *, owner: str | None = None,
-        ttl: Duration = 10,
-    ) -> Election | Coroutine[Any, Any, Lock]:
+    ) -> Election:
         """Returns at once, and runs `lead(lock)` whenever this process leads the election `name`.
 
         A loss of the lock cancels `lead`. After it has ended, for any reason, the election campaigns again.
-        Without `lead`, `await campaign(name, owner)` waits for one term, and returns its lock.
         """
-        if not callable(lead):
-            return self.lock(name, ttl=ttl, owner=one_owner(lead, owner))
+        check_lead(lead)
         self._check_open()
         return Election(Campaign(self._view, name, owner, ttl), lead)
 
@@ -330,12 +320,6 @@ class Client(BaseClient):
         self._view.connection.bind()
         if self._view.connection.calls.closed:
             raise closed()
-
-
-def one_owner(second: str | None, owner: str | None) -> str:
-    if (second is None) == (owner is None):
-        raise TypeError("give campaign a function that leads, or one owner")
-    return cast(str, owner if second is None else second)
 
 
 async def _awaited(result: object) -> object:

@@ -25,7 +25,6 @@ class Cluster:
 
     def __init__(self, settings: Settings, http: Http, scope: Scope) -> None:
         self.addresses = Addresses(settings)
-        self.has_safe_retries = False
         self._settings = settings
         self._http = http
         self._scope = scope
@@ -110,15 +109,7 @@ class Cluster:
 
     def need_members(self) -> None:
         if not self.addresses.members:
-            self._start("members", self.read_members)
-
-    async def read_members(self, timeout: float = limits.ADDRESS_CHECK) -> None:
-        try:
-            reply = await self._ask("/v1/cluster/members", timeout)
-            reply.parse(self.addresses.set_members)
-            self.has_safe_retries = "KV-Safe-Retries" in reply.headers
-        except TetrarchError as error:
-            self._is_unauthenticated = error.status == 401
+            self._start("members", self._read_members)
 
     async def stopped(self) -> None:
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
@@ -132,10 +123,17 @@ class Cluster:
     async def _follow_members(self) -> None:
         await self._scope.sleep(limits.MEMBERS_FIRST)
         while not self._scope.closed and not self._is_unauthenticated:
-            await self.read_members()
+            await self._read_members()
             if self.addresses.all_endpoints_failed():
                 await asyncio.gather(*map(self._probe_endpoint, self._settings.endpoints))
             await self._scope.sleep(limits.MEMBERS_EVERY)
+
+    async def _read_members(self) -> None:
+        try:
+            reply = await self._ask("/v1/cluster/members")
+            reply.parse(self.addresses.set_members)
+        except TetrarchError as error:
+            self._is_unauthenticated = error.status == 401
 
     async def _read_routes(self, name: str) -> None:
         namespace = self._routes.namespace(name)
@@ -177,11 +175,11 @@ class Cluster:
             return None
         return reply if reply.ok else None
 
-    async def _ask(self, path: str, timeout: float = limits.ADDRESS_CHECK) -> Reply:
+    async def _ask(self, path: str) -> Reply:
         address = self.addresses.choose()
         headers = authorization(self._settings.token.text)
         try:
-            reply = await self._http.send(address, Call("GET", path), headers, timeout, self._scope)
+            reply = await self._http.send(address, Call("GET", path), headers, limits.ADDRESS_CHECK, self._scope)
         except TetrarchError as error:
             if is_transient(error):
                 self.note_failure(address, responded=False)

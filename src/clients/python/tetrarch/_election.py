@@ -25,6 +25,11 @@ def raise_as_exception(error: BaseException) -> NoReturn:
     raise RuntimeError(f"`lead` has raised {error!r}") from error
 
 
+def check_lead(lead: object) -> None:
+    if not callable(lead):
+        raise TypeError(f"lead must be a function, not {type(lead).__name__}; to lead once, call lock(name, owner=...)")
+
+
 class Campaign:
     """The terms of an election. One task or thread alternates between `next_term` and `lead`, then calls `finish`."""
 

@@ -8,7 +8,6 @@ from . import _limits as limits
 from ._call import Call, Reply
 from ._connection import View
 from ._encoding import Document, Parameter, Value, encode_value, key_route, segment, to_json
-from ._errors import TetrarchError
 from ._results import Entry, Patched, Written, read_siblings
 from ._retry import may_be_duplicate, send, send_unless
 
@@ -87,13 +86,7 @@ class Write:
         return Patched(None if reply.status == 204 else reply.body, **vars(self._written(reply)))
 
     async def set_ttl(self) -> Written | None:
-        try:
-            reply = await send_unless("key_not_found", self.view, self._call("PATCH", None, {}))
-        except TetrarchError as error:
-            # Such a node reads the TTL before it misses the body.
-            if error.status == 415 or (error.code == "invalid" and error.detail.endswith('not "none"')):
-                error.detail += "; the node is too old to change only a TTL: upgrade it, or put the value with a ttl"
-            raise
+        reply = await send_unless("key_not_found", self.view, self._call("PATCH", None, {}))
         return self._written(reply) if reply else None
 
     async def change_set(self, name: str, members: tuple[str, ...]) -> Written:

@@ -42,7 +42,7 @@ def _try_max(ttl: float) -> float:
 async def grant_in_namespace(view: View, ttl: float) -> "Keeper":
     """Keeps the lease with the keys of the namespace, since a home takes no other.
 
-    A random key works on nodes that require one, and spreads the leases of a namespace that has several groups.
+    A random key spreads the leases of a namespace that has several groups.
     """
     started = Stopwatch()
     try:

@@ -154,8 +154,6 @@ class Acquisition:
                     self._log.warn(TetrarchError("no_response", "it is free, but the request for it has not succeeded"))
                     return None
                 if holder.lease == keeper.id:
-                    # Lets a healthy node answer. An older one releases the lock if the connection closes first.
-                    await asyncio.sleep(limits.LOCK_RESPONSE_GRACE)
                     return holder.token
 
     async def _request(self, keeper: Keeper) -> int | None:

@@ -89,7 +89,7 @@ class _Tries:
                 continue
             is_left_to_first = is_elsewhere and error.code == "undetermined"
             self._record(address, error, is_left_to_first)
-            if not await self._may_repeat(error, is_left_to_first):
+            if not self._may_repeat(error, is_left_to_first):
                 raise self._final(error)
             failed, address = address, self._choose(address, go_back=is_left_to_first)
             await self._pause(address, 0 if is_first and address != failed else backoff.next())
@@ -190,7 +190,7 @@ class _Tries:
         if self._cause is None or _is_specific(error) or not _is_specific(self._cause):
             self._cause = error
 
-    async def _may_repeat(self, error: TetrarchError, is_left_to_first: bool) -> bool:
+    def _may_repeat(self, error: TetrarchError, is_left_to_first: bool) -> bool:
         if error.code == "unacknowledged":
             # A retry gets the result of a transaction. An eventual write has no result to wait for.
             return self._call.is_transaction
@@ -198,11 +198,8 @@ class _Tries:
             return False
         if error.code == "overloaded" and self._call.is_budgeted and not (self._is_unknown or self._applied):
             return self._view.connection.budget.withdraw()
-        if self._call.kind != "delete_prefix" or not self._is_unknown:
-            return True
-        if not self._cluster.has_safe_retries:
-            await self._cluster.read_members(min(self._deadline - now(), limits.ADDRESS_CHECK))
-        return self._cluster.has_safe_retries and not is_left_to_first
+        # An eventual namespace cannot take back a second deletion of a prefix.
+        return not (self._call.kind == "delete_prefix" and is_left_to_first)
 
     async def _pause(self, address: str, pause: float) -> None:
         """Waits until `address` may be tried again, or gives up."""

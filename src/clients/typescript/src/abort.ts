@@ -16,8 +16,7 @@ function runCallbacks(this: AbortSignal): void {
 /** Calls back when a signal aborts, or now if it has. Returns a function that unsubscribes. */
 export function onAbort(signal: AbortSignal, callback: () => void): () => void {
   if (signal.aborted) callback();
-  const callbacks = callbacksOf.get(signal) ?? new Set();
-  callbacksOf.set(signal, callbacks.add(callback));
+  const callbacks = callbacksOf.getOrInsertComputed(signal, () => new Set()).add(callback);
   signal.addEventListener("abort", runCallbacks);
   return () => {
     callbacks.delete(callback);

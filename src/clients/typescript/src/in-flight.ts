@@ -12,8 +12,7 @@ export class InFlight {
 
   /** Waits for a request's turn, and returns the function that ends it. Returns null after `ms` or an abort. */
   async enter(address: string, ms: number, signals: (AbortSignal | undefined)[]): Promise<(() => void) | null> {
-    const queue = this.#queues.get(address) ?? { running: 0, waiting: new Set() };
-    this.#queues.set(address, queue);
+    const queue = this.#queues.getOrInsertComputed(address, () => ({ running: 0, waiting: new Set() }));
     if (queue.running < IN_FLIGHT_MAX) {
       queue.running++;
     } else if (!(await this.#wait(queue.waiting, ms, signals))) {

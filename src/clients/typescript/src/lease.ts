@@ -55,8 +55,8 @@ export class Lease implements AsyncDisposable {
   }
 
   /**
-   * @internal Keeps the lease with the keys of the namespace, since a home takes no other. A random key works on nodes
-   * that require one, and spreads the leases of a namespace that has several groups.
+   * @internal Keeps the lease with the keys of the namespace, since a home takes no other. A random key spreads the
+   * leases of a namespace that has several groups.
    */
   static async grantInNamespace(view: View, options: LeaseOptions): Promise<Lease> {
     const elapsed = stopwatch(view.shared.clock);

@@ -90,7 +90,6 @@ export const LEASE_CHECK_MS = 250;
 export const RENEWAL_TRY_MIN_MS = 250;
 export const LOCK_REQUEST_WAIT_MS = 45_000;
 export const LOCK_CHECK_EVERY_MS = 3_000;
-export const LOCK_RESPONSE_GRACE_MS = 1_000;
 export const ELECTION_PAUSE_MIN_MS = 500;
 export const ELECTION_PAUSE_MAX_MS = 30_000;
 /** How long closing an election waits for its `lead`, which may itself be waiting for the close. */

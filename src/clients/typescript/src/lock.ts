@@ -7,13 +7,7 @@ import { isRefusal, isTransient, LeaseLostError, notApplied, TetrarchError } fro
 import { isRecoverable, retryPauseMs, Warnings } from "./failures.js";
 import { JSON_HEADERS } from "./http.js";
 import { Lease, type LeaseOptions } from "./lease.js";
-import {
-  BACKOFF_MAX_MS,
-  BACKOFF_MIN_MS,
-  LOCK_CHECK_EVERY_MS,
-  LOCK_REQUEST_WAIT_MS,
-  LOCK_RESPONSE_GRACE_MS,
-} from "./limits.js";
+import { BACKOFF_MAX_MS, BACKOFF_MIN_MS, LOCK_CHECK_EVERY_MS, LOCK_REQUEST_WAIT_MS } from "./limits.js";
 import { lockPath } from "./paths.js";
 import { idempotent, send, type Call } from "./retry.js";
 import type { View } from "./shared.js";
@@ -217,12 +211,7 @@ export class Acquisition {
       await sleep(this.#view.shared.clock, LOCK_CHECK_EVERY_MS, signal);
       signal.throwIfAborted();
       const present = await holder(this.#view, this.name, { signal }).catch(() => undefined);
-      if (present?.lease === lease.id) {
-        // Lets a healthy node answer. An older one releases the lock if the connection closes first.
-        await sleep(this.#view.shared.clock, LOCK_RESPONSE_GRACE_MS, signal);
-        signal.throwIfAborted();
-        return new Lock(this.#view.namespace, this.name, present.token, lease);
-      }
+      if (present?.lease === lease.id) return new Lock(this.#view.namespace, this.name, present.token, lease);
       if (present === null) {
         this.#warn("it is free, but the request for it has not succeeded");
         return null;

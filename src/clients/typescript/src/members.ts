@@ -7,8 +7,6 @@ import { CACHE_ENTRIES_MAX, MEMBER_RETRY_MS, MEMBERS_EVERY_MS, MEMBERS_FIRST_MS 
 
 /** Keeps `Addresses.members` current. */
 export class Members {
-  /** Whether all nodes recognize the retried deletion of a prefix. */
-  hasSafeRetries = false;
   #epoch = 0;
   #isFollowing = false;
   #reading: Promise<number | null> | null = null;
@@ -61,7 +59,6 @@ export class Members {
     if (reply.isSuccess && Array.isArray(view?.addresses) && typeof view.epoch === "number") {
       addresses.setCluster(typeof view.cluster === "string" ? view.cluster : null);
       this.#take(view.epoch, view.addresses.map(String));
-      this.hasSafeRetries = reply.header("kv-safe-retries") !== null;
     }
     return reply.isProxySuccess ? null : reply.status;
   }

@@ -220,8 +220,8 @@ export class Tries {
     const isLeftToFirst = this.#sentTriedElsewhere && error.code === "undetermined";
     if (this.unknownAt.length > 0) {
       if (this.call.kind === "patch" && addresses.members.length === 0) void members.read();
-      const isUnsafe = this.call.kind === "deletePrefix" && (isLeftToFirst || !(await this.#hasSafeRetries()));
-      if (isUnsafe) throw this.#final(error);
+      // An eventual namespace cannot take back a second deletion of a prefix.
+      if (this.call.kind === "deletePrefix" && isLeftToFirst) throw this.#final(error);
     } else if (isOverloaded && !this.#applied && isBudgeted(this.call) && !budget.withdraw()) {
       throw this.#final(error);
     }
@@ -257,16 +257,6 @@ export class Tries {
     const { token } = this.#shared.settings;
     await token.reload();
     return token.header !== this.#sentToken && this.#spareMs() > 0;
-  }
-
-  async #hasSafeRetries(): Promise<boolean> {
-    const { members, clock } = this.#shared;
-    if (members.hasSafeRetries) return true;
-    const read = new AbortController();
-    void members.read().then(() => read.abort());
-    await sleep(clock, this.#spareMs(), read.signal, ...this.#signals);
-    this.#throwIfAborted();
-    return members.hasSafeRetries;
   }
 
   #throwIfAborted(): void {

@@ -12,7 +12,10 @@ const FLOAT_DIGITS = 17;
 
 const rounded = new Cache<true>(ROUNDED_NUMBERS_MAX);
 
-/** Remembers the numbers in a key's valid JSON that parsing changes. */
+/**
+ * Remembers the numbers in a key's valid JSON that parsing changes. A reviver of `JSON.parse` would get their text too,
+ * but is slower, and overflows the stack in a deeply nested document.
+ */
 export function noteRounded(key: () => string, json: string): void {
   if (!MAY_BE_ROUNDED.test(json)) return;
   for (const [text] of json.matchAll(STRING_OR_NUMBER)) {

@@ -3,7 +3,7 @@
 import type { CallOptions } from "./abort.js";
 import { durationText, encodeJson, encodeKey, encodeValue, type Key, type Value } from "./encoding.js";
 import { Content, Entry, type Sibling } from "./entry.js";
-import { amend, nullIf, TetrarchError } from "./errors.js";
+import { nullIf } from "./errors.js";
 import type { Reply } from "./http.js";
 import { TTL_MIN_MS } from "./limits.js";
 import { leaseId, ttlText, type TtlOptions, type ValueOptions } from "./ops.js";
@@ -93,17 +93,8 @@ export async function setTtl(
   options: SetTtlOptions,
 ): Promise<Written | null> {
   const ttl = ttlMs === null ? "none" : durationText("ttlMs", ttlMs);
-  try {
-    const result = await nullIf("key_not_found", write(view, key, options, { method: "PATCH" }, ttl));
-    return result?.written ?? null;
-  } catch (error) {
-    if (!(error instanceof TetrarchError) || !error.problem) throw error;
-    // Such a node reads the TTL before it misses the body.
-    const refusesNone = error.code === "invalid" && error.detail.endsWith('not "none"');
-    if (error.status !== 415 && !refusesNone) throw error;
-    const advice = "upgrade it, or put the value again with ttlMs";
-    throw amend(error, { detail: `the node is too old to change only a TTL; ${advice}` });
-  }
+  const result = await nullIf("key_not_found", write(view, key, options, { method: "PATCH" }, ttl));
+  return result?.written ?? null;
 }
 
 export async function editSet(

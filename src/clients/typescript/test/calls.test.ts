@@ -136,12 +136,12 @@ test("an eventual put says when it may be a duplicate", async (t) => {
   for (const is of [false, true, false, true, false]) assert.equal((await kv.put("k", "v")).maybeDuplicate, is);
 });
 
-test("deleting a prefix is retried only where that is safe", async (t) => {
-  for (const [headers, marks] of [[{}, [undefined]], [{ "kv-safe-retries": "?1" }, [undefined, "?1"]]]) {
-    const { kv, sent } = await simulate(t, inTurn("lost", UNDETERMINED), { background: () => members([], headers) });
-    await assert.rejects(kv.deletePrefix("p"), UNKNOWN);
-    assert.deepEqual(sent.map(({ headers }) => headers["kv-tried-elsewhere"]), marks);
-  }
+test("deleting a prefix is retried unless it is undetermined", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn("lost", { json: { deleted: 2 } }, "lost", UNDETERMINED));
+  assert.equal(await kv.deletePrefix("p"), 2);
+  assert.equal(new Set(sent.map(({ headers }) => headers["idempotency-key"])).size, 1);
+  await assert.rejects(kv.deletePrefix("p"), UNKNOWN);
+  assert.deepEqual(sent.map(({ headers }) => headers["kv-tried-elsewhere"]), [undefined, "?1", undefined, "?1"]);
 });
 
 test("a rollback writes by cursors, and is unknown once begun", async (t) => {
@@ -319,9 +319,8 @@ test("setTtl sends neither a value nor a content type", async (t) => {
   assert.equal(sent[2]?.path, "/v1/ns/default/keys/k?ttl=none");
 });
 
-test("setTtl refuses a forgotten TTL, and explains the 415 of an old node", async (t) => {
-  const { kv, sent } = await simulate(t, inTurn(problem(415, "unsupported_media_type")));
+test("setTtl refuses a forgotten TTL", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn());
   await assert.rejects(kv.setTtl("k", undefined as never), /ttlMs/);
   assert.deepEqual(sent, []);
-  await assert.rejects(kv.setTtl("k", 1000), { name: "InvalidRequestError", status: 415, message: /too old/ });
 });

@@ -111,11 +111,11 @@ test("a full queue is an error only when the wait ends", async (t) => {
 });
 
 test("a wait leaves a frozen node once the lock is ours or free", async (t) => {
-  for (const [answer, token, seconds] of [[heldBy("1", 8), 8, 10], [{ json: { holder: null } }, 7, 9]] as const) {
+  for (const [answer, token] of [[heldBy("1", 8), 8], [{ json: { holder: null } }, 7]] as const) {
     const holder = inTurn(heldBy("other", 6), problem(403, "forbidden"), answer);
     const { kv, clock } = await simulate(t, node({ acquire: inTurn("frozen", HELD), holder }));
     const lock = await kv.lock("l");
-    assert.deepEqual([lock.token, Math.round(clock.now() / 1000)], [token, seconds]);
+    assert.deepEqual([lock.token, Math.round(clock.now() / 1000)], [token, 9]);
     await lock.release();
   }
 });

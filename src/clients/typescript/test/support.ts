@@ -80,8 +80,8 @@ export function problem(status: number, code: string, outcome = "not_applied", m
   return { status, headers, json: { code, outcome, detail: code, ...more } };
 }
 
-export function members(addresses: string[], headers = {}, epoch = 1): Scripted {
-  return { json: { cluster: "c", epoch, addresses }, headers };
+export function members(addresses: string[]): Scripted {
+  return { json: { cluster: "c", epoch: 1, addresses } };
 }
 
 /** Gives the answers in turn, and repeats the last. */
