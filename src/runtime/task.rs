@@ -46,7 +46,7 @@ struct Shared {
     waits: CancellationToken,
     progress: Progress,
     cpu_load: CpuLoad,
-    /// It is here since [`Env`](crate::Env) is released, and so gets no new field.
+    /// Shared by all clones of an [`Env`](crate::Env).
     cluster_clock: crate::ClusterClock,
     fatal: parking_lot::Mutex<Option<String>>,
     inline: bool,

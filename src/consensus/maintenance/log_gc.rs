@@ -11,8 +11,8 @@
 //!
 //! The state writes incremental checkpoints itself, so a purge seldom needs one, and takes only the oldest
 //! part of a group's log: segments then become free one by one. A node with few writes purges a log that is larger
-//! than its rows, and frees the space. So does a busy node whose disk is short,
-//! and on a full disk no follower delays that.
+//! than its rows, and frees the space. So does a busy node whose disk is short, and on a full disk no follower
+//! delays that.
 //!
 //! A slow follower delays the purge of its leader's log, because a checkpoint costs more than the
 //! entries that the follower lacks. It may do so until the log exceeds several budgets; then it

@@ -57,7 +57,7 @@ pub struct GroupStatus {
     pub replication: BTreeMap<NodeId, u64>,
     /// The voters; during a joint membership change those of both sets.
     pub voters: Vec<NodeId>,
-    /// How the voters form sets. It is sent apart from the other fields, whose format is released.
+    /// How the voters form sets. It is sent apart from the other fields.
     #[serde(skip)]
     pub voter_sets: VoterSets,
     /// The learners.

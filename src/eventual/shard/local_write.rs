@@ -233,7 +233,7 @@ impl ShardWorker {
         };
         self.limit_open_removals(&mut kind, quota);
         let op = self.own_op(batch, kind);
-        let (bytes, max) = (encode_op(&op).len(), self.inner.log.released_entry_bytes_max());
+        let (bytes, max) = (encode_op(&op).len(), self.inner.log.eventual_entry_bytes_max());
         let failure = if bytes > max {
             let (bytes, max) = (bytes as u64, max as u64);
             Some(WriteError::TooLarge { what: "the whole operation", bytes, max })
@@ -271,7 +271,7 @@ impl ShardWorker {
         batch: &mut CommitBatch,
     ) -> Result<Option<StepResult>, ReadError> {
         // The other half is space for the dot, the time and the markers of the key.
-        let bytes = self.inner.log.released_entry_bytes_max() / 2;
+        let bytes = self.inner.log.eventual_entry_bytes_max() / 2;
         let limits = PartLimits { cells: DELETION_PART_CELLS, bytes };
         let (data_type, origin) = (self.inner.shard_rows.data_type, self.origin(batch));
         match deletion_part(data_type, &batch.writes, origin, write, from, limits) {

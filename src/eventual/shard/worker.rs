@@ -228,7 +228,7 @@ impl ShardWorker {
         writes.retention = retention;
         writes.retention.has_unchecked_duplicates = self.passes.are_pending();
         writes.map_summaries.clone_from(&self.map_summaries);
-        CommitBatch::new(writes, live.index + 1, self.inner.log.released_entry_bytes_max())
+        CommitBatch::new(writes, live.index + 1, self.inner.log.eventual_entry_bytes_max())
     }
 
     fn handle(&mut self, command: ShardCommand, batch: &mut CommitBatch) -> Result<(), ReadError> {

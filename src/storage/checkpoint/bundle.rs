@@ -5,8 +5,7 @@
 //! incremental  magic "TTRBNDL\n" | manifest length u32 | one copy of the manifest | its files, in its order
 //! ```
 //!
-//! Promises: memory is
-//! bounded by one chunk, and the files stay until they are sent.
+//! Promises: memory is bounded by one chunk, and the files stay until they are sent.
 
 use std::sync::Arc;
 

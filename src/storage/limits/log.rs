@@ -10,7 +10,7 @@ pub const LOG_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 pub const LOG_ENTRY_PART: u64 = 3;
 
 /// The same for the entries of eventual namespaces.
-pub const LOG_RELEASED_ENTRY_PART: u64 = 8;
+pub const LOG_EVENTUAL_ENTRY_PART: u64 = 8;
 
 /// Most bytes of one batch, unless a single entry is larger: bounds the latency that one batch
 /// adds.

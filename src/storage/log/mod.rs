@@ -64,7 +64,7 @@ pub use segment::segment_bytes_for;
 pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 
-use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_RELEASED_ENTRY_PART, LOG_SPACE_RETRY};
+use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_EVENTUAL_ENTRY_PART, LOG_SPACE_RETRY};
 use crate::{Disk, GroupId, StorageError};
 use end_mark::EndMarkFile;
 use shared::Shared;
@@ -201,9 +201,9 @@ impl Log {
         entry_bytes_max(self.configured_bytes, LOG_ENTRY_PART)
     }
 
-    /// Returns the size of the largest entry of an eventual namespace, which all nodes must agree on.
-    pub fn released_entry_bytes_max(&self) -> usize {
-        entry_bytes_max(self.configured_bytes, LOG_RELEASED_ENTRY_PART)
+    /// Returns the size of the largest entry of an eventual namespace.
+    pub fn eventual_entry_bytes_max(&self) -> usize {
+        entry_bytes_max(self.configured_bytes, LOG_EVENTUAL_ENTRY_PART)
     }
 
     /// Saves a vote, in order with the entries.

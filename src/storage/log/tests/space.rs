@@ -65,7 +65,7 @@ fn longest_entry_is_rewritten_beside_another_one_and_deferred_records() {
     let disk = SimDisk::new();
     let log = open(&disk);
     let longest = log.entry_bytes_max();
-    let mut kept = entries(0, 1, log.released_entry_bytes_max());
+    let mut kept = entries(0, 1, log.eventual_entry_bytes_max());
     kept.extend(entries(1, 1, longest));
     log.append(2, kept.clone(), no_callback());
     for index in 0..40 {
@@ -98,7 +98,7 @@ fn entry_of_a_larger_segment_is_rewritten_after_the_size_is_lowered() {
     let (log, usual) = (open(&disk), open(&SimDisk::new()));
     assert!(log.segment_bytes() > usual.segment_bytes());
     assert_eq!(log.entry_bytes_max(), usual.entry_bytes_max());
-    assert_eq!(log.released_entry_bytes_max(), usual.released_entry_bytes_max());
+    assert_eq!(log.eventual_entry_bytes_max(), usual.eventual_entry_bytes_max());
     for index in 0..100 {
         log.append(1, entries(index, 1, 4_800), no_callback());
         log.purge(1, log_id(index), no_callback());
