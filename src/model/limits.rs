@@ -132,7 +132,7 @@ pub const MOVED_REPLY_BYTES_MAX: usize = 1024 * 1024 + 8192;
 /// A twelfth of all slots. A cluster with fewer than twelve groups so has room for as many leases.
 pub const LEASES_MAX_SLOTS: u64 = 1366;
 
-/// Longest request through etcd's API by default, as in etcd. Before catalog format 4 no value is longer.
+/// Longest request through etcd's API by default, as in etcd.
 pub const ETCD_REQUEST_BYTES_DEFAULT: usize = 1536 * 1024;
 
 /// Longest such request with any setting, and so the longest value that a node may meet: it fills a log entry.

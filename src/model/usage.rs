@@ -22,7 +22,7 @@ pub struct NamespaceUsage {
     pub keys: u64,
     /// The newest revision of an ordered namespace; 0 in other namespaces.
     pub counter: u64,
-    /// Bytes of overhead. They are in a row of their own, since released backup tools decode the other fields.
+    /// Bytes of overhead. They are stored in a row of their own.
     #[serde(skip)]
     pub overhead: u64,
 }

@@ -1,10 +1,10 @@
 //! Executes transactions: as one log entry if all keys belong to one group, or else through `transactions`.
 //!
 //! Promises: a transaction that writes a key twice, or is too large, is rejected before anything is proposed.
-//! So is one across groups if its request forbids that; the error names the
-//! groups. A repetition gets the outcome of the first execution, even if the groups or the mode no longer permit
-//! the transaction. One that cannot write stores no result, and has no unknown outcome. Relies on the groups to
-//! compare, to execute all steps or none, and to limit the size of the result.
+//! So is one across groups if its request forbids that; the error names the groups. A repetition gets the outcome
+//! of the first execution, even if the groups or the mode no longer permit the transaction. One that cannot write
+//! stores no result, and has no unknown outcome. Relies on the groups to compare, to execute all steps or none, and
+//! to limit the size of the result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

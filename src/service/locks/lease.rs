@@ -93,7 +93,6 @@ impl Service {
             return Err(ErrorKind::Invalid { reason }.into());
         }
         let id = LeaseId::new(slot, idempotency_key.number_of_user());
-        self.coordinator.wait_for_catalog(context).await?;
         let ttl_ms = ceil_ms(ttl);
         let op = match context.access.identity() {
             Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(&user) },

@@ -96,7 +96,7 @@ impl TtlVersion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum TtlState {
-    /// The lease lives, with this many milliseconds left.
+    /// The lease lives, with this many milliseconds left. No node sends it: it keeps the numbers of the others.
     Running(u64),
     /// The lease has run out or was revoked, at this time if that is known.
     Expired(Option<u64>),

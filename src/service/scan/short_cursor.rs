@@ -5,8 +5,8 @@
 //! one byte.
 //!
 //! Promises: the pages together have the same items as with the long cursor, and a page keeps at least
-//! one item. The format of the cursor stays the same. Does not
-//! promise a short cursor where neighbouring keys have a long common prefix.
+//! one item. The format of the cursor stays the same. Does not promise a short cursor where neighbouring
+//! keys have a long common prefix.
 
 use bytes::Bytes;
 

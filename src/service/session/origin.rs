@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn release_0_2_accepts_an_origin_and_links_have_capacity_for_it() {
+    fn origin_is_a_valid_position_and_links_have_capacity_for_it() {
         for recoveries in [0, 1, RECOVERIES_MAX] {
             let origin = SessionOrigin::of(&catalog(u64::MAX, recoveries));
             // This is all that a client asks of a position.
