@@ -49,11 +49,11 @@ use super::retry_state::BACKOFF;
 use super::txn::key_of;
 use super::{Client, ClientError};
 use crate::limits;
-use attempts::{Attempts, Summary, take};
+use attempts::{Attempts, take};
 use failed_keys::FailedKeys;
 use missing::Missing;
 use node_clocks::BatchTimes;
-use tetrarch_wire::{NDJSON, Outcome};
+use tetrarch_wire::{BatchEnd, NDJSON, Outcome};
 
 pub(crate) use node_clocks::NodeClocks;
 pub(crate) use sequence::InSequence;
@@ -263,7 +263,7 @@ impl Client {
                 batch.tried_at.get_or_insert_with(|| first.clone());
                 batch.unknown_at.insert(answer.endpoint.clone());
             }
-            let refused = summary.and_then(|summary| batch.take_end(part, summary.end));
+            let refused = summary.and_then(|summary| batch.take_end(part, summary));
             let causes = Vec::from_iter(batch.causes(part));
             if refused.is_none()
                 && let Some(ClientError::Refused { problem, .. }) =
@@ -297,12 +297,12 @@ impl Client {
 
     /// Stores what the last line of a response tells. Returns whether the request lacked a recent reading of that
     /// node's clock.
-    fn take_summary(&self, answer: &Answer, summary: Option<&Summary>, times: BatchTimes) -> bool {
+    fn take_summary(&self, answer: &Answer, summary: Option<&BatchEnd>, times: BatchTimes) -> bool {
         // Without that line, the session lacks the writes of the response.
         if answer.is_after_unknown || summary.is_none() {
             self.note_outcome(Outcome::Unknown);
         }
-        let Some(Summary { session, clock, .. }) = summary else { return false };
+        let Some(BatchEnd { session, clock, .. }) = summary else { return false };
         if let Some(session) = session {
             self.inner.session.take(session);
         }

@@ -71,8 +71,9 @@ pub struct BatchResult {
 /// The last line of a response. Without it the response was cut off, and operations without a
 /// result have an unknown outcome.
 #[skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct BatchEnd {
     /// Always true.
     pub end: bool,
@@ -84,4 +85,8 @@ pub struct BatchEnd {
     pub code: Option<String>,
     /// What happened.
     pub detail: Option<String>,
+    /// The `KV-Session` of the request, extended by what the batch has read and written.
+    pub session: Option<String>,
+    /// If the request has `KV-Batch-Deadline`: the node's monotonic clock, as `PROCESS:MILLISECONDS`.
+    pub clock: Option<String>,
 }

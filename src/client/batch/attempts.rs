@@ -20,17 +20,8 @@ use tetrarch_wire::{BatchEnd, Outcome};
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Line {
-    End(Summary),
+    End(BatchEnd),
     Result(BatchResult),
-}
-
-/// The last line of a batch response.
-#[derive(Deserialize)]
-pub(super) struct Summary {
-    #[serde(flatten)]
-    pub(super) end: BatchEnd,
-    pub(super) session: Option<String>,
-    pub(super) clock: Option<String>,
 }
 
 /// The operations that share an idempotency key, and their results so far.
@@ -190,7 +181,7 @@ pub(super) fn take(
     answer: &Answer,
     results: &mut [Option<BatchResult>],
     unanswered: &mut BTreeSet<usize>,
-) -> Option<Summary> {
+) -> Option<BatchEnd> {
     let mut last = None;
     for line in answer.body.split(|byte| *byte == b'\n') {
         match serde_json::from_slice::<Line>(line) {

@@ -63,12 +63,11 @@ use summary::BatchSession;
 use tetrarch_runtime::Tasks;
 use tetrarch_service::memory::Purpose;
 use tetrarch_service::{ErrorCode, UserPermit};
-use tetrarch_wire::NDJSON;
+use tetrarch_wire::{BatchEnd, NDJSON};
 
 pub(crate) use result::{
     empty as empty_result, failed as failed_result, refused as refused_result,
 };
-pub(crate) use summary::BatchEnd;
 
 /// Executes many operations, each independently.
 #[cfg_attr(test, utoipa::path(
@@ -177,15 +176,19 @@ impl BatchRun {
             }
         }
         let Some(BodyEnd { code, detail }) = body_end else { return };
-        let (end, code) = (true, code.map(|code| code.as_str().to_owned()));
         if code.is_some() {
             lines.discard().await;
         }
-        let session = self.session.text(&self.backend);
-        let clock = self.deadline.map(|deadline| deadline.clock_text(self.clock.now()));
-        let Totals { ops, failed, .. } = totals;
+        let mut last_line = BatchEnd::default();
+        last_line.end = true;
+        last_line.ops = totals.ops;
+        last_line.failed = totals.failed;
+        last_line.code = code.map(|code| code.as_str().to_owned());
+        last_line.detail = detail;
+        last_line.session = self.session.text(&self.backend);
+        last_line.clock = self.deadline.map(|deadline| deadline.clock_text(self.clock.now()));
         let mut text = JsonText::default();
-        text.line(&BatchEnd { end, ops, failed, code, detail, session, clock });
+        text.line(&last_line);
         results.add(text.held(&mut self.budget.charge(0)));
     }
 }

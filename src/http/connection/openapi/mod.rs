@@ -34,7 +34,7 @@ use tetrarch_wire as wire;
     ),
     components(schemas(
         wire::Problem,
-        crate::handlers::batch::BatchEnd,
+        wire::BatchEnd,
         wire::HomeSettings,
         wire::ScanEnd,
         wire::StreamError,

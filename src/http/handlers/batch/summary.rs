@@ -1,10 +1,8 @@
-//! The last line of a batch's response. It has the session, since the headers are sent before any operation runs.
+//! The session in the last line of a batch's response. The headers are sent before any operation runs.
 //!
 //! Promises: the session covers what the responses to the single operations would have covered.
 
 use parking_lot::Mutex;
-use serde::Serialize;
-use serde_with::skip_serializing_none;
 
 use super::execute::BatchBackend;
 use crate::ApiState;
@@ -12,29 +10,6 @@ use crate::request::response_headers::with_origin;
 use tetrarch_model::eventual::Vector;
 use tetrarch_service::eventual::{EventualBatchResult, EventualNamespace};
 use tetrarch_service::{BatchOpResult, ServiceError, Session, SessionOrigin};
-
-// The struct of this name in `tetrarch_wire` is part of the released client, so it cannot get another field.
-/// The last line of a response. Without it the response was cut off, and operations without a
-/// result have an unknown outcome.
-#[skip_serializing_none]
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct BatchEnd {
-    /// Always true.
-    pub(super) end: bool,
-    /// Operations that have a result.
-    pub(super) ops: u64,
-    /// The number of operations that failed.
-    pub(super) failed: u64,
-    /// Why the lines after the last result were not executed; none of them took effect.
-    pub(super) code: Option<String>,
-    /// What happened.
-    pub(super) detail: Option<String>,
-    /// The `KV-Session` of the request, extended by what the batch has read and written.
-    pub(super) session: Option<String>,
-    /// If the request has `KV-Batch-Deadline`: the node's monotonic clock, as `PROCESS:MILLISECONDS`.
-    pub(super) clock: Option<String>,
-}
 
 /// The client's session, extended by the results so far.
 #[derive(Default)]
