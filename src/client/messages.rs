@@ -63,7 +63,7 @@ impl Request {
         }
         let carries_token = request.headers().contains_key(AUTHORIZATION)
             || (request.method() == Method::POST && url.path().contains(AUTH_PATH));
-        if protects_tokens && carries_token {
+        if protects_tokens && carries_token && url.scheme() == "http" {
             url.set_scheme("https").expect("each URL with http can have https");
         }
         *request.uri_mut() = String::from(url).try_into().map_err(SendError::invalid)?;
@@ -172,6 +172,12 @@ mod tests {
         assert_eq!(with_token().finish(true).unwrap().uri(), "https://node-1:7101/v1/time");
         assert_eq!(with_token().finish(false).unwrap().uri(), url);
         assert_eq!(get(url).finish(true).unwrap().uri(), url);
+    }
+
+    #[test]
+    fn request_with_a_token_and_without_a_scheme_is_not_sent() {
+        let request = get("node-1:7101/readyz").header(AUTHORIZATION, "Bearer t");
+        assert_matches!(request.finish(true), Err(SendError::Invalid(_)));
     }
 
     #[test]

@@ -60,6 +60,12 @@ static DURATION_PARSER: LazyLock<CustomDurationParser<'static>> = LazyLock::new(
 
 /// Parses a duration such as `250ms`, `1.5s`, `1h30m` or `30d`. A number without a unit is seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
+    // Clients send their timeout in this form with every request, so it skips the general parser.
+    if let Some(number) = text.strip_suffix("ms")
+        && let Ok(milliseconds) = number.parse()
+    {
+        return Ok(Duration::from_millis(milliseconds));
+    }
     if !is_plain_number(text) && !has_unit_after_each_number(text) {
         return Err(UnitError::Duration);
     }
