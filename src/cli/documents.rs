@@ -9,7 +9,7 @@
 //!
 //! Relies on: [`JsonStream`] for each element and field.
 
-use std::io::BufRead;
+use std::io::Read;
 
 use serde_json::{Map, Value};
 
@@ -73,7 +73,7 @@ impl OuterObject {
     }
 }
 
-impl<R: BufRead> Documents<R> {
+impl<R: Read> Documents<R> {
     pub(super) fn new(input: R) -> Self {
         Self {
             stream: JsonStream::new(input),
@@ -185,7 +185,7 @@ impl<R: BufRead> Documents<R> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, BufReader, Read};
+    use std::io;
 
     use proptest::prelude::*;
     use serde_json::json;
@@ -193,8 +193,21 @@ mod tests {
     use super::*;
     use crate::json_stream::CUT_OFF;
 
+    /// A text whose bytes arrive in pieces.
+    struct Pieces<'a> {
+        text: &'a [u8],
+        at_a_time: usize,
+    }
+
+    impl Read for Pieces<'_> {
+        fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+            let count = to.len().min(self.at_a_time);
+            self.text.read(&mut to[..count])
+        }
+    }
+
     fn all(text: &[u8], at_a_time: usize) -> Result<Vec<Object>, RecordError> {
-        let mut documents = Documents::new(BufReader::with_capacity(at_a_time, text));
+        let mut documents = Documents::new(Pieces { text, at_a_time });
         std::iter::from_fn(|| documents.next().transpose()).collect()
     }
 
@@ -253,7 +266,7 @@ mod tests {
         }
         let elements = Endless(r#"{"a":1},{"a":"longer than the limit"},"#.bytes().cycle());
         let start = &br#"{"header":{},"kvs":["#[..];
-        let mut documents = Documents::new(BufReader::new(start.chain(elements)));
+        let mut documents = Documents::new(start.chain(elements));
         documents.bytes_max = 24;
         for _ in 0..1000 {
             assert_eq!(documents.next().unwrap().unwrap().content, Some(json!({"a": 1})));
@@ -265,7 +278,7 @@ mod tests {
     fn reading_continues_after_an_outer_object_beyond_the_limit() {
         for at_a_time in [1, 1000] {
             let text = &br#"{"a":1,"b":"longer than the limit","c":2} {"a":1}"#[..];
-            let mut documents = Documents::new(BufReader::with_capacity(at_a_time, text));
+            let mut documents = Documents::new(Pieces { text, at_a_time });
             documents.bytes_max = 24;
             assert_eq!(documents.next().unwrap().unwrap().content, None);
             assert_eq!(documents.next().unwrap().unwrap().content, Some(json!({"a": 1})));
