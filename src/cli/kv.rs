@@ -254,16 +254,13 @@ pub(super) async fn put(args: PutArgs, env: &Env) -> Result<(), CommandError> {
     };
     let options = WriteOptions {
         ttl: args.expiry.ttl,
+        keep_ttl: args.expiry.keep_ttl,
         lease: args.lease,
         content_type: args.content_type,
         ..args.write.options()
     };
     let client = namespace.connection.client(env)?;
-    let response = if args.expiry.keep_ttl {
-        client.put_keep_ttl(&namespace.ns, &key, Bytes::from(value), &options).await
-    } else {
-        client.put_with(&namespace.ns, &key, Bytes::from(value), &options).await
-    };
+    let response = client.put_with(&namespace.ns, &key, Bytes::from(value), &options).await;
     let response = response.map_err(|error| CommandError::write(&error))?;
     if namespace.json {
         show(&args.target, &response, "created", !response.existed);
@@ -320,14 +317,12 @@ pub(super) async fn patch(args: PatchArgs, env: &Env) -> Result<(), CommandError
     let change = args.change()?;
     let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
     let client = namespace.connection.client(env)?;
-    let options = WriteOptions { ttl: args.expiry.ttl, ..args.write.options() };
+    let options = WriteOptions {
+        ttl: args.expiry.ttl,
+        keep_ttl: args.expiry.keep_ttl,
+        ..args.write.options()
+    };
     let response = match change {
-        PatchBody::Typed(patch) if args.expiry.keep_ttl => {
-            client.patch_keep_ttl(&namespace.ns, &key, &patch, &options).await
-        }
-        PatchBody::Text(media_type, text) if args.expiry.keep_ttl => {
-            client.patch_as_keep_ttl(&namespace.ns, &key, media_type, text, &options).await
-        }
         PatchBody::Typed(patch) => client.patch_with(&namespace.ns, &key, &patch, &options).await,
         PatchBody::Text(media_type, text) => {
             client.patch_as(&namespace.ns, &key, media_type, text, &options).await

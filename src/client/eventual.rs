@@ -67,12 +67,14 @@ impl Client {
         let content_type = siblings.into_iter().find_map(|sibling| sibling.content_type);
         // This TTL applies if the key has expired meanwhile.
         let ttl = ttl.map(|left| left.max(LEASE_TTL_MIN));
-        let options =
-            WriteOptions { context: read.context, content_type, ttl, ..WriteOptions::default() };
-        match ttl {
-            Some(_) => self.put_keep_ttl(ns, key, merged.clone(), &options).await?,
-            None => self.put_with(ns, key, merged.clone(), &options).await?,
+        let options = WriteOptions {
+            context: read.context,
+            content_type,
+            ttl,
+            keep_ttl: ttl.is_some(),
+            ..WriteOptions::default()
         };
+        self.put_with(ns, key, merged.clone(), &options).await?;
         Ok(Some(merged))
     }
 

@@ -32,7 +32,6 @@ use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, duration_text, key_path};
 use super::retry::Answer;
 use super::row::Row;
-use super::ttl::OldTtl;
 use super::{Client, ClientError, LogPosition};
 use tetrarch_wire as wire;
 
@@ -119,6 +118,9 @@ pub struct WriteOptions {
     pub if_none_match: Option<String>,
     /// The time after which the key expires, unless it is written again.
     pub ttl: Option<Duration>,
+    /// Whether the key keeps its TTL or lease. `ttl` then applies only to a key without either, so that a counter
+    /// becomes a rate limiter with a fixed window.
+    pub keep_ttl: bool,
     /// The lease whose end removes the key.
     pub lease: Option<String>,
     /// The value's media type.
@@ -310,19 +312,9 @@ impl Client {
         value: Bytes,
         options: &WriteOptions,
     ) -> Result<WriteResponse, ClientError> {
-        self.send_put(
-            self.write(Method::PUT, ns, key, options, OldTtl::Replace).body(value),
-            options,
-        )
-        .await
-    }
-
-    pub(super) async fn send_put(
-        &self,
-        call: Call<'_>,
-        options: &WriteOptions,
-    ) -> Result<WriteResponse, ClientError> {
-        let call = call
+        let call = self
+            .write(Method::PUT, ns, key, options)
+            .body(value)
             .header_if("content-type", options.content_type.as_deref())
             .header_if(wire::KV_LEASE, options.lease.as_deref());
         let answer = self.call(call).await?;
@@ -351,7 +343,7 @@ impl Client {
         key: &[u8],
         options: &WriteOptions,
     ) -> Result<WriteResponse, ClientError> {
-        match self.call(self.write(Method::DELETE, ns, key, options, OldTtl::Replace)).await {
+        match self.call(self.write(Method::DELETE, ns, key, options)).await {
             Ok(answer) => {
                 let previous = previous(&answer, options)?;
                 Ok(WriteResponse { existed: true, etag: None, previous, ..write_response(&answer) })
@@ -369,14 +361,13 @@ impl Client {
         ns: &'a str,
         key: &'a [u8],
         options: &WriteOptions,
-        old_ttl: OldTtl,
     ) -> Call<'a> {
         let mut query = Query::after(key_path(ns, key));
-        match (old_ttl, options.ttl.map(duration_text)) {
-            (OldTtl::Replace, None) => {}
-            (OldTtl::Replace, Some(ttl)) => query.add("ttl", ttl),
-            (OldTtl::Keep, None) => query.add("ttl", "keep"),
-            (OldTtl::Keep, Some(ttl)) => query.add("ttl", format!("keep,{ttl}")),
+        match (options.keep_ttl, options.ttl.map(duration_text)) {
+            (false, None) => {}
+            (false, Some(ttl)) => query.add("ttl", ttl),
+            (true, None) => query.add("ttl", "keep"),
+            (true, Some(ttl)) => query.add("ttl", format!("keep,{ttl}")),
         }
         if options.previous {
             query.add("prev", "1");

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::call::Call;
 use super::keys::write_response;
-use super::ttl::OldTtl;
 use super::{Client, ClientError, WriteOptions, WriteResponse};
 use tetrarch_wire as wire;
 
@@ -109,15 +108,7 @@ impl Client {
         patch: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteResponse, ClientError> {
-        let call = self.write(Method::PATCH, ns, key, options, OldTtl::Replace);
-        self.send_patch(call.body(patch.into()), media_type).await
-    }
-
-    pub(super) async fn send_patch(
-        &self,
-        call: Call<'_>,
-        media_type: &str,
-    ) -> Result<WriteResponse, ClientError> {
+        let call = self.write(Method::PATCH, ns, key, options).body(patch.into());
         let call = Call { has_patch: true, ..call }.header("content-type", media_type);
         let answer = self.call(self.prefer_minimal(call)).await?;
         let value = (!self.has_minimal_patches).then(|| answer.body.clone());

@@ -1,22 +1,14 @@
-//! Reads and changes the remaining time of a key, and writes a key without changing that time.
+//! Reads and changes the remaining time of a key.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use hyper::Method;
 
 use super::call::{Call, Idempotency};
 use super::encoding::{Query, duration_text, key_path};
 use super::keys::{get_response, write_response};
-use super::{Client, ClientError, GetResponse, Patch, ReadMode, WriteOptions, WriteResponse};
+use super::{Client, ClientError, GetResponse, ReadMode, WriteResponse};
 use tetrarch_wire as wire;
-
-/// What a write does with the TTL or lease that its key has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OldTtl {
-    Replace,
-    Keep,
-}
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,55 +84,5 @@ impl Client {
             Err(error) if error.is_missing_key() => Ok(None),
             Err(error) => Err(error),
         }
-    }
-
-    /// Writes a key and keeps its TTL or lease. [`WriteOptions::ttl`] applies only to a key without either.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::put`].
-    pub async fn put_keep_ttl(
-        &self,
-        ns: &str,
-        key: &[u8],
-        value: Bytes,
-        options: &WriteOptions,
-    ) -> Result<WriteResponse, ClientError> {
-        self.send_put(self.write(Method::PUT, ns, key, options, OldTtl::Keep).body(value), options)
-            .await
-    }
-
-    /// Patches a value. [`WriteOptions::ttl`] applies only to a key without a TTL or lease, so that a counter
-    /// becomes a rate limiter with a fixed window.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::patch`].
-    pub async fn patch_keep_ttl(
-        &self,
-        ns: &str,
-        key: &[u8],
-        patch: &Patch,
-        options: &WriteOptions,
-    ) -> Result<WriteResponse, ClientError> {
-        let (media_type, body) = patch.parts();
-        self.patch_as_keep_ttl(ns, key, media_type, body.to_string(), options).await
-    }
-
-    /// Does what [`Client::patch_keep_ttl`] does, with the text of a patch as [`Client::patch_as`] takes it.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::patch`].
-    pub async fn patch_as_keep_ttl(
-        &self,
-        ns: &str,
-        key: &[u8],
-        media_type: &str,
-        patch: impl Into<Bytes>,
-        options: &WriteOptions,
-    ) -> Result<WriteResponse, ClientError> {
-        let call = self.write(Method::PATCH, ns, key, options, OldTtl::Keep);
-        self.send_patch(call.body(patch.into()), media_type).await
     }
 }

@@ -111,11 +111,7 @@ impl Connection {
             .clone()
             .on_possible_duplicate(move |_| reported.store(true, Ordering::Relaxed));
         let (value, options) = (request.value.clone(), request.write_options());
-        let written = if request.keep_ttl {
-            client.put_keep_ttl(&self.ns, &request.key, value, &options).await?
-        } else {
-            client.put_with(&self.ns, &request.key, value, &options).await?
-        };
+        let written = client.put_with(&self.ns, &request.key, value, &options).await?;
         Ok(json!({
             "etag": written.etag,
             "replayed": written.replayed,
@@ -140,11 +136,7 @@ impl Connection {
         let client =
             self.client.clone().with_minimal_patches(matches!(patch, Patch::SetEdit { .. }));
         let options = request.write_options();
-        let written = if request.keep_ttl {
-            client.patch_keep_ttl(&self.ns, &request.key, &patch, &options).await?
-        } else {
-            client.patch_with(&self.ns, &request.key, &patch, &options).await?
-        };
+        let written = client.patch_with(&self.ns, &request.key, &patch, &options).await?;
         Ok(written.value.as_deref().map(latin1).into())
     }
 

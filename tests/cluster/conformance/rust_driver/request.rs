@@ -101,6 +101,7 @@ impl Request {
             if_match: self.if_match.clone(),
             if_none_match: self.if_absent.then(|| "*".to_owned()),
             ttl: self.ttl_ms.map(Duration::from_millis),
+            keep_ttl: self.keep_ttl,
             lease: self.lease.clone(),
             context: self.context.clone(),
             idempotency: self.idempotency_key.clone().map(Idempotency::Key).unwrap_or_default(),
