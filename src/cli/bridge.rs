@@ -21,7 +21,6 @@ use serde_json::json;
 
 use super::connection::ConnectionArgs;
 use super::key::NameArgs;
-use super::namespace_export::begin_export;
 use super::namespaces::ClusterArgs;
 use super::other_cluster::open_target::{self, OpenTargetArgs, REQUIRE_TOKENS};
 use super::other_cluster::{self, OtherClusterArgs};
@@ -251,7 +250,7 @@ impl Bridge {
         let (from, into) = (source.client(), target.client());
         let has_requests = from.exports_requests().await.map_err(source_error)?
             && into.exports_requests().await.map_err(target_error)?;
-        let copy = begin_export(from, &source.ns, since, has_requests).await;
+        let copy = from.export_copy(&source.ns, since, has_requests).await;
         let copy = copy.map_err(source_error)?;
         let imported = into.import_copy(&target.ns, copy.into_stream()).await;
         self.report(to as usize, &imported.map_err(target_error)?);

@@ -142,7 +142,7 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let client: Client = connection.client(env)?;
     let has_requests = receiver_takes_requests
         && client.exports_requests().await.map_err(|error| CommandError::read(&error))?;
-    let copy = begin_export(&client, &ns, since.as_deref(), has_requests).await;
+    let copy = client.export_copy(&ns, since.as_deref(), has_requests).await;
     let copy =
         copy.map_err(|error| with_alternative(CommandError::read(&error), &error, "export", &ns))?;
     let bytes = if target == Path::new("-") {
@@ -160,20 +160,6 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         print::note(format!("{bytes} bytes"));
     }
     Ok(())
-}
-
-/// Begins an export, with or without idempotency records.
-pub(super) async fn begin_export(
-    client: &Client,
-    ns: &str,
-    since: Option<&str>,
-    has_requests: bool,
-) -> Result<Copy, ClientError> {
-    if has_requests {
-        client.export_copy_with_requests(ns, since).await
-    } else {
-        client.export_copy(ns, since).await
-    }
 }
 
 /// Drops the idempotency records, for a cluster that cannot decode them. A damaged file ends at the damage, which is

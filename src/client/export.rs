@@ -11,7 +11,8 @@
 //! /// Copies into `to` the writes that only `from` has.
 //! # async fn tour(from: Client, to: Client) -> Result<(), ClientError> {
 //! let since = to.vector("carts").await?.vector;
-//! let copy = from.export_copy("carts", Some(&since)).await?;
+//! let with_requests = from.exports_requests().await? && to.exports_requests().await?;
+//! let copy = from.export_copy("carts", Some(&since), with_requests).await?;
 //! let came = to.import_copy("carts", copy.into_stream()).await?;
 //! println!("{} writes were new", came.applied);
 //! # Ok(()) }
@@ -113,15 +114,6 @@ impl Client {
         self.call(Call::read(query.path())).await?.json()
     }
 
-    /// Exports a node's writes, without those that the vector `since` covers.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::vector`].
-    pub async fn export_copy(&self, ns: &str, since: Option<&str>) -> Result<Copy, ClientError> {
-        self.export_file(ns, since, false).await
-    }
-
     /// Returns whether the cluster exports and imports idempotency records. It does once its upgrade from release 0.6.0 is
     /// finalized.
     ///
@@ -132,25 +124,19 @@ impl Client {
         Ok(self.cluster_time().await?.exports_requests())
     }
 
-    /// Does what [`Client::export_copy`] does, with the idempotency records of the writes. With them the receiver
-    /// takes back a request that both clusters have executed. Both must [support them](Client::exports_requests).
+    /// Exports a node's writes, without those that the vector `since` covers.
+    ///
+    /// `with_requests` adds their idempotency records, with which the receiver takes back a request that both clusters
+    /// have executed. Both must [support them](Client::exports_requests).
     ///
     /// # Errors
     ///
     /// As [`Client::vector`].
-    pub async fn export_copy_with_requests(
+    pub async fn export_copy(
         &self,
         ns: &str,
         since: Option<&str>,
-    ) -> Result<Copy, ClientError> {
-        self.export_file(ns, since, true).await
-    }
-
-    async fn export_file(
-        &self,
-        ns: &str,
-        since: Option<&str>,
-        has_requests: bool,
+        with_requests: bool,
     ) -> Result<Copy, ClientError> {
         let mut query = self.relayed(format!("/v1/ns/{}/export", segment(ns)));
         if let Some(since) = since {
@@ -158,7 +144,7 @@ impl Client {
         }
         // Without it, a node of 0.6.0 leaves out the lengths of TTLs and the records of counter resets.
         query.add("extended", "1");
-        if has_requests {
+        if with_requests {
             query.add("requests", "1");
         }
         let call = Call::new(Method::POST, query.path(), Repeat::Free).stream();

@@ -182,7 +182,7 @@ impl BackupReader<'_> {
     ) -> Result<Result<(), ClientError>, BackupError> {
         let name = &namespace.name;
         let since = (!merge.has.0.is_empty()).then(|| merge.has.to_string());
-        let export = route.client.export_copy(name, since.as_deref()).await;
+        let export = route.client.export_copy(name, since.as_deref(), false).await;
         let mut download = match export {
             Ok(export) => Download::new(export.into_stream()),
             Err(error) => return Ok(Err(error)),

@@ -84,7 +84,7 @@ async fn response_of_a_proxy_is_no_empty_scan() {
 async fn downloads_need_a_node() {
     let of_type = |content_type| Step::Bare(200, content_type, "bytes");
     let copy = of_type(wire::COPY_TYPE);
-    assert_needs_node(copy, async |client| client.export_copy("n", None).await).await;
+    assert_needs_node(copy, async |client| client.export_copy("n", None, false).await).await;
     assert_needs_node(of_type(wire::ROWS_TYPE), async |client| client.group_rows(1).await).await;
     let changes = of_type(wire::CHANGES_TYPE);
     assert_needs_node(changes, async |client| client.group_changes(1, 0).await).await;

@@ -28,13 +28,13 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
 /// Brings a node the writes that only another one has.
 async fn catch_up(user: &User) -> Result<(), ClientError> {
     let (from, to) = (user.client(true), user.client(true));
-    let export = from.export_copy(SOURCE, Some(&to.vector(SOURCE).await?.vector)).await?;
+    let export = from.export_copy(SOURCE, Some(&to.vector(SOURCE).await?.vector), false).await?;
     to.import_copy(SOURCE, export.into_stream()).await.map(drop)
 }
 
 /// Imports all that a node has into the other namespace.
 async fn copy(user: &User) -> Result<(), ClientError> {
-    let export = user.client(true).export_copy(SOURCE, None).await?;
+    let export = user.client(true).export_copy(SOURCE, None, false).await?;
     user.client(true).import_copy_as_new(TARGET, export.into_stream()).await.map(drop)
 }
 

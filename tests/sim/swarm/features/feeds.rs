@@ -113,7 +113,7 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
 }
 
 async fn import(user: &User) -> Verdict {
-    let export = user.client(true).export_copy(SOURCE, None).await;
+    let export = user.client(true).export_copy(SOURCE, None, false).await;
     let export = export.map_err(|error| chain(&error))?;
     let imported = user.client(true).import_copy_as_new(WATCHED, export.into_stream()).await;
     imported.map(drop).map_err(|error| format!("cannot import: {}", chain(&error)))

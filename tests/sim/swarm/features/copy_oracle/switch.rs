@@ -61,7 +61,7 @@ async fn import_and_switch(user: &User, writer: &Writer<'_>, target: &str) -> Re
     })
     .await?;
     let client = user.client(true);
-    let export = client.export_copy(&writer.namespace, None).await;
+    let export = client.export_copy(&writer.namespace, None, false).await;
     let export = export.map_err(|error| chain(&error))?;
     client.import_copy_as_new(target, export.into_stream()).await.map_err(|error| chain(&error))?;
     switch_back_and_check(user, writer, target, "an import and a mode switch").await?;
