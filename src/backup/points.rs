@@ -152,7 +152,7 @@ impl Archive {
     ) -> Result<(Self, Archived), BackupError> {
         let cluster = source
             .client
-            .status_document()
+            .cluster_status()
             .await
             .map_err(failed("cannot read the cluster's state"))?
             .status

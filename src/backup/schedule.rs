@@ -94,7 +94,7 @@ impl Host {
     async fn own_client(&self) -> Result<(Client, Members), BackupError> {
         let failed = failed("cannot read the cluster's state");
         let client = (self.client)().map_err(failed)?;
-        let cluster = client.status_document().await.map_err(failed)?;
+        let cluster = client.cluster_status().await.map_err(failed)?;
         if !cluster.processes.iter().any(|it| it.process_id == self.process_id) {
             return Err(BackupError::OtherProcess(client.endpoints().concat()));
         }
@@ -360,7 +360,7 @@ impl Schedule {
         }
         let (client, _) = host.own_client().await?;
         let view = client
-            .status_document()
+            .cluster_status()
             .await
             .map_err(failed("cannot read the cluster's state"))?
             .status

@@ -84,7 +84,7 @@ async fn wait_for_zones(context: &RunContext<'_>) {
 
 /// Returns the number of nodes whose zone the cluster is known to have.
 async fn count_known_zones(context: &RunContext<'_>) -> usize {
-    let document = first_client(context).status_document().await;
+    let document = first_client(context).cluster_status().await;
     let Some(placement) = document.ok().and_then(|document| document.status.placement) else {
         return 0;
     };

@@ -280,7 +280,7 @@ async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), 
         print::json(&json!(explained));
     } else {
         print::lines(explanation(&explained));
-        let Ok(document) = client.overview_document().await else { return Ok(()) };
+        let Ok(document) = client.cluster_overview().await else { return Ok(()) };
         if let Some(home) = document.homes.iter().find(|home| home.group == group) {
             print::line(format!("  home: of namespace {}, in zone {}", home.namespace, home.zone));
         } else if let Some(view) = document.resharding {
@@ -316,7 +316,7 @@ fn width() -> usize {
 }
 
 async fn status_text(client: &Client, json: bool) -> Result<String, CommandError> {
-    let document = client.overview_document().await.map_err(|error| CommandError::read(&error))?;
+    let document = client.cluster_overview().await.map_err(|error| CommandError::read(&error))?;
     if json {
         return as_json(&document);
     }

@@ -85,7 +85,7 @@ pub(super) async fn run(
     let read = |error| CommandError::read(&error);
     let has_tls = client.endpoints().iter().all(|url| url.starts_with("https:"));
     let protection = ClusterProtection { has_tls, auth: client.auth().await.map_err(read)? };
-    let all = client.namespace_documents().await.map_err(read)?;
+    let all = client.namespaces().await.map_err(read)?;
     let found = all.into_iter().map(|document| document.view).find(|view| view.name == name);
     let target = target.remote();
     if let Some(found) = &found {

@@ -80,7 +80,7 @@ pub(super) fn note_move(namespace: &NamespaceDocument, asked: &HomeSettings) {
 pub(super) async fn warn_of_zones_without_reader(client: &Client, asked: &HomeSettings) {
     let Some(zones) = asked.read_zones.as_ref().filter(|zones| !zones.is_empty()) else { return };
     // The change is made, so a failure here is not one of the command.
-    let Ok(document) = client.status_document().await else { return };
+    let Ok(document) = client.cluster_status().await else { return };
     let status = document.status;
     let Some(mut placement) = status.placement else { return };
     for removed in status.view.nodes.iter().filter(|node| node.state == "removed") {

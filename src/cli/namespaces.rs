@@ -273,8 +273,7 @@ async fn list(cluster: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
     let client = cluster.connection.client(env)?;
     // In this order, a restore that ends meanwhile is in both lists, and not in none.
     let restores = client.restores().await.map_err(|error| CommandError::read(&error))?;
-    let namespaces =
-        client.namespace_documents().await.map_err(|error| CommandError::read(&error))?;
+    let namespaces = client.namespaces().await.map_err(|error| CommandError::read(&error))?;
     show_all(&namespaces, cluster.json);
     for UnfinishedRestore { source, progress, .. } in &restores.unfinished {
         let name = &progress.name;

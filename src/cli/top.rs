@@ -60,7 +60,7 @@ struct Report {
 pub(super) async fn run(args: TopArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.namespace.connection;
     let client = connection.client(env)?;
-    let document = client.status_document().await.map_err(|error| CommandError::read(&error))?;
+    let document = client.cluster_status().await.map_err(|error| CommandError::read(&error))?;
     let view = document.status.view;
     let endpoints = client.endpoints().iter().map(|url| connection.client_at(env, url));
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;

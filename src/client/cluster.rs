@@ -5,7 +5,7 @@
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
 //! # async fn tour(client: tetrarch::client::Client) -> Result<(), tetrarch::client::ClientError> {
-//! let view = client.status_document().await?.status.view;
+//! let view = client.cluster_status().await?.status.view;
 //! let route = client.route("default", b"users/ada").await?;
 //! assert!(view.groups.iter().any(|group| group.id == route.group));
 //! for (name, limit) in client.limits().await?.limits {
@@ -45,7 +45,7 @@ impl Client {
     /// # Errors
     ///
     /// When no endpoint answered.
-    pub async fn status_document(&self) -> Result<StatusDocument, ClientError> {
+    pub async fn cluster_status(&self) -> Result<StatusDocument, ClientError> {
         self.call(Call::read(CLUSTER_PATH.to_owned())).await?.json()
     }
 
@@ -54,7 +54,7 @@ impl Client {
     /// # Errors
     ///
     /// When no endpoint answered.
-    pub async fn overview_document(&self) -> Result<OverviewDocument, ClientError> {
+    pub async fn cluster_overview(&self) -> Result<OverviewDocument, ClientError> {
         self.call(Call::read(OVERVIEW_PATH.to_owned())).await?.json()
     }
 
@@ -180,7 +180,7 @@ impl Client {
     }
 
     /// Keeps leadership off a node until [`Client::undrain_node`]. It returns before the leaders have moved:
-    /// `drained` of [`Client::overview_document`] lists the groups that are left.
+    /// `drained` of [`Client::cluster_overview`] lists the groups that are left.
     ///
     /// # Errors
     ///

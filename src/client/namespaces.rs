@@ -32,7 +32,7 @@ impl Client {
     /// # Errors
     ///
     /// When no endpoint answered.
-    pub async fn namespace_documents(&self) -> Result<Vec<NamespaceDocument>, ClientError> {
+    pub async fn namespaces(&self) -> Result<Vec<NamespaceDocument>, ClientError> {
         let answer = self.call(Call::read(NAMESPACES_PATH.to_owned())).await?;
         Ok(answer.json::<NamespacesView>()?.namespaces)
     }

@@ -53,7 +53,7 @@ impl BackupReader<'_> {
     pub(crate) async fn listing(&mut self) -> Result<Listing, BackupError> {
         let client = self.client();
         let what = "cannot list the namespaces";
-        let documents = retry_read(what, self.env, || client.namespace_documents()).await?;
+        let documents = retry_read(what, self.env, || client.namespaces()).await?;
         let mut listing = Listing::default();
         for document in documents {
             let namespace = document.view;

@@ -48,7 +48,7 @@ impl Nodes {
     /// Reads the state of the cluster, and binds the client to that cluster.
     pub(crate) async fn open(client: Client, env: &Env) -> Result<Self, BackupError> {
         let failed = failed("cannot read the cluster's state");
-        let document = client.status_document().await.map_err(failed)?;
+        let document = client.cluster_status().await.map_err(failed)?;
         let status = &document.status;
         let Some(id) = status.view.cluster.clone() else {
             let endpoint = client.endpoints().join(", ");
@@ -85,7 +85,7 @@ impl Nodes {
 
     /// Reads the state of the cluster again, if it answers: nodes stop, and replicas move.
     pub(crate) async fn refresh(&mut self) {
-        if let Ok(StatusDocument { status, processes, .. }) = self.client.status_document().await {
+        if let Ok(StatusDocument { status, processes, .. }) = self.client.cluster_status().await {
             (self.view, self.processes) = (status.view, processes);
         }
     }
@@ -164,7 +164,7 @@ impl Nodes {
     /// address may still lead to the original.
     async fn checked(&self, node: &NodeView) -> Option<(u64, Client)> {
         let client = self.client.at_node(node.id, &node.address).await?;
-        let StatusDocument { status, processes, .. } = client.status_document().await.ok()?;
+        let StatusDocument { status, processes, .. } = client.cluster_status().await.ok()?;
         let is_same = status.view.answered_by == node.id
             && process_id(&processes, node.id) == process_id(&self.processes, node.id);
         is_same.then_some((node.id, client))

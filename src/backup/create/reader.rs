@@ -102,7 +102,7 @@ impl<'a> BackupReader<'a> {
     /// Lists the namespaces.
     pub(crate) async fn namespaces(&self) -> Result<Vec<NamespaceView>, BackupError> {
         let what = "cannot list the namespaces";
-        let documents = retry_read(what, self.env, || self.client().namespace_documents()).await?;
+        let documents = retry_read(what, self.env, || self.client().namespaces()).await?;
         Ok(documents.into_iter().map(|document| document.view).collect())
     }
 

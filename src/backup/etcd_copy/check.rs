@@ -132,7 +132,7 @@ pub async fn check_etcd_copy(
     progress: &dyn Fn(u64, &str),
 ) -> Result<EtcdChecked, EtcdCopyError> {
     check_no_keys(client, &namespace.name).await?;
-    let overview = client.overview_document().await?;
+    let overview = client.cluster_overview().await?;
     let (given, widest) = (
         namespace.limits.unwrap_or_default(),
         tetrarch_placement::NamespaceLimits::widest(Layout::Etcd),
@@ -173,7 +173,7 @@ pub async fn check_etcd_copy(
 
 async fn check_no_keys(client: &Client, name: &str) -> Result<(), EtcdCopyError> {
     let first = ScanRequest { limit: Some(1), keys_only: true, ..ScanRequest::default() };
-    if client.namespace_documents().await?.iter().all(|found| found.view.name != name)
+    if client.namespaces().await?.iter().all(|found| found.view.name != name)
         || client.scan_page(name, &first, None).await?.items.is_empty()
     {
         return Ok(());

@@ -210,7 +210,7 @@ pub async fn check_capacity(
     parts: &[Part<'_>],
     client: &Client,
 ) -> Result<(), BackupError> {
-    let overview = client.overview_document().await;
+    let overview = client.cluster_overview().await;
     let document = overview.map_err(failed("cannot read the free disk space"))?;
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
     if free_bytes(&document)

@@ -48,7 +48,7 @@ pub(super) async fn find<'a>(
     if let Some(twice) = all.iter().flatten().find(|target| !names.insert(target.alias.as_str())) {
         return Err(BackupError::SameTarget(twice.alias.clone()));
     }
-    let existing = client.namespace_documents().await;
+    let existing = client.namespaces().await;
     let existing = existing.map_err(failed("cannot list the namespaces"))?;
     let existing: BTreeMap<_, _> =
         existing.iter().map(|one| (&one.view.name, &one.view)).collect_btree();
@@ -75,7 +75,7 @@ async fn check_zones(targets: &[Vec<Target<'_>>], client: &Client) -> Result<(),
     if targets.iter().flatten().all(|target| target.home.is_none()) {
         return Ok(());
     }
-    let document = client.status_document().await;
+    let document = client.cluster_status().await;
     let document = document.map_err(failed("cannot read the cluster's state"))?;
     let Some(placement) = document.status.placement else { return Ok(()) };
     for target in targets.iter().flatten() {

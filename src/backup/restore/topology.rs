@@ -39,7 +39,7 @@ async fn set(
         );
     }
     let names_nodes = ![Topology::Ring, Topology::ZONES].contains(topology);
-    if names_nodes && client.status_document().await?.status.view.cluster != target.source.cluster {
+    if names_nodes && client.cluster_status().await?.status.view.cluster != target.source.cluster {
         return Ok(Some("it names nodes of another cluster"));
     }
     if !tokio::time::timeout(TOPOLOGY_WAIT_MAX, reaches_all_nodes(name, client))

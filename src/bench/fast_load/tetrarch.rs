@@ -83,7 +83,7 @@ impl TetrarchConnections {
             (client.endpoints().to_vec(), ClusterView::default())
         } else {
             let view =
-                client.status_document().await.map_err(|error| error.to_string())?.status.view;
+                client.cluster_status().await.map_err(|error| error.to_string())?.status.view;
             // All nodes that answer, whether or not the client has their URLs. Behind a tunnel their
             // addresses lead nowhere, or to another cluster.
             let (cluster, mut urls) = (view.cluster.clone().unwrap_or_default(), Vec::new());

@@ -44,7 +44,7 @@ fn confirm_departure(node: u64, drop_writes: bool) -> Result<(), CommandError> {
 /// Tells the operator what changes wait for. The order is accepted also if the status fails.
 async fn note_waits(client: &Client) {
     let placement =
-        client.status_document().await.ok().and_then(|document| document.status.placement);
+        client.cluster_status().await.ok().and_then(|document| document.status.placement);
     if let Some(reason) = placement.and_then(|placement| placement.waits_for) {
         print::note(format!("waiting: {reason}"));
     }

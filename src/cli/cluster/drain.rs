@@ -54,7 +54,7 @@ async fn wait(
 ) -> Result<Vec<GroupLeft>, String> {
     let (began, mut shown) = (Instant::now(), 0);
     loop {
-        let document = client.overview_document().await;
+        let document = client.cluster_overview().await;
         let document = document.map_err(|error| format!("its groups are not known: {error}"))?;
         let is_late = began.elapsed() >= wait_max;
         // The node that responds may not have learned of the drain yet.

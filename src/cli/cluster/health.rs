@@ -15,7 +15,7 @@ pub(super) const UNKNOWN: u8 = 12;
 
 /// Returns the overview of a node, or why there is none.
 async fn overview(client: &Client) -> Result<ClusterOverview, String> {
-    match client.overview_document().await {
+    match client.cluster_overview().await {
         Ok(document) => Ok(document.overview),
         Err(error) => Err(CommandError::read(&error).text),
     }

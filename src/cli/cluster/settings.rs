@@ -113,7 +113,7 @@ pub(super) async fn run(args: SetArgs, env: &Env) -> Result<(), CommandError> {
         client.set_groups(groups).await.map_err(|error| failure(&error, &changed))?;
     }
     if let Some(Some(zone)) = &change.leader_zone
-        && let Ok(document) = client.status_document().await
+        && let Ok(document) = client.cluster_status().await
         && let Some(warning) = tolerance::leader_zone_warning(&document.status, zone)
     {
         print::note(format!("warning: {warning}"));

@@ -33,13 +33,13 @@ pub(super) async fn run(
         let groups = compare_groups(client, group, &bar).await?;
         let mut namespaces = Vec::new();
         if group.is_none() {
-            let all = client.namespace_documents().await?.into_iter().map(|document| document.view);
+            let all = client.namespaces().await?.into_iter().map(|document| document.view);
             for one in all.filter(|one| one.mode == "eventual") {
                 bar.set_message(format!("rows; namespace {}", one.name));
                 namespaces.push(compare_namespace(client, one.name).await);
             }
             // Equal digests do not show that a node has found its rows damaged.
-            let problems = client.overview_document().await?.overview.problems.into_iter();
+            let problems = client.cluster_overview().await?.overview.problems.into_iter();
             for problem in problems.filter(|problem| problem.code == "namespace_diverged") {
                 let name = problem.namespace.unwrap_or_default();
                 if let Some(one) = namespaces.iter_mut().find(|one| one.namespace == name) {

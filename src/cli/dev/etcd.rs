@@ -66,8 +66,7 @@ impl EtcdArgs {
             return Ok(());
         }
         let wanted = self.etcd_layout.as_deref();
-        let known =
-            client.namespace_documents().await.map_err(|error| CommandError::read(&error))?;
+        let known = client.namespaces().await.map_err(|error| CommandError::read(&error))?;
         let Some(layout) =
             known.into_iter().find(|one| one.view.name == NAMESPACE).map(|one| one.view.layout)
         else {

@@ -184,7 +184,7 @@ async fn ready_then_watch(
     env: &Env,
 ) -> Result<(), CommandError> {
     wait_ready(std::slice::from_ref(client), children, env).await.map_err(failed)?;
-    let view = match client.status_document().await {
+    let view = match client.cluster_status().await {
         Ok(document) => Some(document.status.view),
         // The user has run `auth require`, and only the user has the token.
         Err(error) if error.code() == Some("unauthenticated") => None,

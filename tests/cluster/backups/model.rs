@@ -94,7 +94,7 @@ impl Member {
         let endpoints = nodes.all_urls();
         let options = ClientOptions { endpoints, timeout: Duration::from_secs(30), pinned: false };
         let client = Client::new(options, &Env::system()).unwrap();
-        let id = client.status_document().await.unwrap().status.view.cluster.unwrap();
+        let id = client.cluster_status().await.unwrap().status.view.cluster.unwrap();
         Self { _nodes: nodes, client, id, keys: Keys::default(), archive: None }
     }
 

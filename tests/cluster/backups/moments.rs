@@ -347,7 +347,7 @@ async fn restore_takes_the_newest_sources_of_the_chosen_cluster() {
     let verified = run(&["backup", "verify", &dir]).await.stdout;
     assert_eq!(verified.matches("is intact").count(), 3, "{verified}");
 
-    let id = client(&old).status_document().await.unwrap().status.view.cluster.unwrap();
+    let id = client(&old).cluster_status().await.unwrap().status.view.cluster.unwrap();
     let restore = ["backup", "restore", "--json", "--endpoint", &to, &dir];
     let asked = tetrarch(&restore).await;
     assert!(!asked.success && asked.stderr.contains(&format!("{id}: 2 backups")), "{asked:?}");

@@ -193,7 +193,7 @@ async fn an_eventual_namespace_is_copied_again_when_a_node_is_back() {
     old.cluster.wait_ready(3).await;
     old.cluster.wait_converged("carts").await;
     wait_until("node 1 reaches all nodes", async || {
-        let document = client(&old.cluster.url(1)).status_document().await;
+        let document = client(&old.cluster.url(1)).cluster_status().await;
         let nodes = document.map_err(|error| error.to_string())?.status.view.nodes;
         nodes.iter().all(|node| node.reachable).then_some(()).ok_or_else(|| format!("{nodes:?}"))
     })

@@ -207,7 +207,7 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
 
     // A load balancer may also choose for each request.
     let id = async |cluster: &Cluster| {
-        client(cluster.url(1)).status_document().await.unwrap().status.view.cluster
+        client(cluster.url(1)).cluster_status().await.unwrap().status.view.cluster
     };
     let url = format!("{}/v1/cluster/groups/1/rows", theirs.url(1));
     let request =

@@ -194,7 +194,7 @@ async fn interrupted_restore_is_invisible_and_is_continued() {
         if text.contains("restore_unfinished") { Ok(()) } else { Err(text) }
     })
     .await;
-    assert!(client(&two).namespace_documents().await.unwrap().is_empty(), "backups leave both out");
+    assert!(client(&two).namespaces().await.unwrap().is_empty(), "backups leave both out");
 
     // The place gets a newer backup, which must not be mixed in.
     write_all(&client(&old.url(1)), "third").await;
@@ -239,7 +239,7 @@ async fn restore_can_be_given_up_and_its_advice_works() {
     run(&at, &["ns", "abort-restore", "default"]).await;
     run(&at, &["ns", "abort-restore", "visits"]).await;
     let client = client(&at);
-    assert_eq!(client.namespace_documents().await.unwrap().len(), 1);
+    assert_eq!(client.namespaces().await.unwrap().len(), 1);
     for key in 0..KEYS {
         assert_eq!(value_of(&client, "default", &format!("k{key}")).await, None);
     }

@@ -71,7 +71,7 @@ async fn wait_for_majorities_elsewhere(drivers: &[Driver]) {
         homes.push(home_of(driver).await.group);
     }
     wait_until("the shared groups can do without the region", async || {
-        let view = drivers[0].admin.status_document().await.unwrap().status.view;
+        let view = drivers[0].admin.cluster_status().await.unwrap().status.view;
         let mut shared = view.groups.iter().filter(|group| !homes.contains(&group.id));
         shared.find(|group| needs_eu(group)).map_or(Ok(()), |group| Err(format!("{group:?}")))
     })

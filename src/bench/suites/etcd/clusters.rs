@@ -163,7 +163,7 @@ impl TetrarchCluster {
     /// Returns the cluster as each node reports it.
     pub(crate) async fn views(&self) -> Result<Vec<ClusterView>, String> {
         let clients = self.cluster.clients();
-        let documents = try_join_all(clients.iter().map(Client::status_document)).await;
+        let documents = try_join_all(clients.iter().map(Client::cluster_status)).await;
         let documents = documents.map_err(|error| error.to_string())?;
         Ok(documents.into_iter().map(|document| document.status.view).collect())
     }
@@ -193,7 +193,7 @@ impl TetrarchCluster {
     pub(crate) async fn wait_until_quiesced(&self) -> Result<(), String> {
         self.wait_for_preferred_leaders().await?;
         let deadline = self.env.clock.now() + BENCH_SETTLE_MAX;
-        let view = self.all.status_document().await.map_err(|error| error.to_string())?.status.view;
+        let view = self.all.cluster_status().await.map_err(|error| error.to_string())?.status.view;
         let replicas: u64 = view.nodes.iter().map(|node| node.replicas).sum();
         while self.metric_sum("tetrarch_quiet_groups").await? < replicas {
             self.pause_before(deadline, "quiesce").await?;

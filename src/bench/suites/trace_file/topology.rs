@@ -43,7 +43,7 @@ pub(super) struct TopologyProbe<'a> {
 
 impl<'a> TopologyProbe<'a> {
     pub(super) async fn begin(client: &'a Client) -> Self {
-        let status_before = client.status_document().await.ok().map(|document| document.status);
+        let status_before = client.cluster_status().await.ok().map(|document| document.status);
         Self { client, status_before, requests: BTreeMap::new() }
     }
 
@@ -67,7 +67,7 @@ impl<'a> TopologyProbe<'a> {
         for (route, by_node) in routes.into_iter().zip(self.requests.values()) {
             at_leader += by_node.get(&route.ok()?.leader?).copied().unwrap_or(0);
         }
-        let status_after = self.client.status_document().await.ok()?.status;
+        let status_after = self.client.cluster_status().await.ok()?.status;
         if terms(self.status_before.as_ref()?) != terms(&status_after) {
             return None;
         }
