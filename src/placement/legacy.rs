@@ -4,6 +4,8 @@
 //! must be applied as the release that wrote it did. `inspect` and `recover` read such directories too. No other code
 //! asks for these features.
 
+use std::collections::BTreeSet;
+
 use super::catalog::{Catalog, NodeState};
 use super::command::{CatalogCommand, PlacementCommand};
 use super::placement_state::ReplicaChange;
@@ -66,49 +68,69 @@ impl Catalog {
         self.format() >= feature.min_format()
     }
 
-    /// Returns the commands that take this catalog to a serving format.
+    /// Returns the commands that take this catalog to a serving format. After a crash among them, the catalog that they
+    /// have left gives the rest.
     ///
-    /// Format 1 did not record which replica was moving, though the new one may vote already. So that move is planned
-    /// before any node serves: its node would otherwise delete the replica, or keep it from voting.
+    /// Format 1 did not record which replicas were moving, though the new ones may vote already. So those moves are
+    /// planned before any node serves: their nodes would otherwise delete the replicas, or keep them from voting.
     pub fn upgrade_commands(&self, format: u64) -> Vec<CatalogCommand> {
-        let finalize = CatalogCommand::Finalize { format };
-        // Format 2 without any change is also what a crash after the first of these commands leaves.
-        let lacks_plan =
-            self.format() <= 2 && self.placement.iter().all(|state| state.changes.is_empty());
-        let Some(ReplicaMove { group, from, to }) = next_move(self).filter(|_| lacks_plan) else {
-            return vec![finalize];
-        };
-        let change = ReplicaChange::new(Some(to), Some(from));
-        let plan = CatalogCommand::Placement(PlacementCommand::PlanChange { group, change });
-        if self.placement.is_some() {
-            return vec![plan, finalize];
+        let moves = self.unrecorded_moves();
+        let mut commands = Vec::new();
+        if !moves.is_empty() && self.placement.is_none() {
+            commands.push(CatalogCommand::Finalize { format: 2 });
         }
-        // In format 1 the node has never had another replica of the group, so all of its log counts.
-        let count = PlacementCommand::CountReplica { group, node: to, index: 0 };
-        vec![
-            CatalogCommand::Finalize { format: 2 },
-            plan,
-            CatalogCommand::Placement(count),
-            finalize,
-        ]
+        for ReplicaMove { group, from, to } in moves {
+            let change = ReplicaChange::new(Some(to), Some(from));
+            let plan = PlacementCommand::PlanChange { group, change };
+            let count = PlacementCommand::CountReplica { group, node: to, index: 0 };
+            commands.extend([plan, count].map(CatalogCommand::Placement));
+        }
+        commands.push(CatalogCommand::Finalize { format });
+        commands
+    }
+
+    /// Returns the moves that may have begun in format 1: that of the first group of each replaced node.
+    fn unrecorded_moves(&self) -> Vec<ReplicaMove> {
+        // Format 2 is also what a crash among the commands of the upgrade leaves.
+        if self.format() > 2 {
+            return Vec::new();
+        }
+        let mut replaced = BTreeSet::new();
+        let first_moves = pending_moves(self).filter(|next| replaced.insert(next.from));
+        first_moves.filter(|next| self.may_count_whole_log(*next)).collect()
+    }
+
+    /// Returns whether a move can be planned, and its new replica may vote with whatever log it has.
+    ///
+    /// That is unsafe only for a node that has voted in the group before, and has deleted that replica. A node that is
+    /// still joining was no first replica. Format 1 takes no replica from a replacement, and format 2 gives no vote
+    /// without an entry for the group in `counts_from`, which stays.
+    fn may_count_whole_log(&self, next: ReplicaMove) -> bool {
+        let change = ReplicaChange::new(Some(next.to), Some(next.from));
+        let has_other_plan = self.change_of(next.group).is_some_and(|planned| planned != change);
+        let is_joining =
+            self.nodes.get(&next.to).is_some_and(|entry| entry.state == NodeState::Joining);
+        let has_counted =
+            self.placement.iter().any(|state| state.counts_from.contains_key(&next.group));
+        is_joining && !has_other_plan && !has_counted
     }
 }
 
 /// The move of one replica from a replaced node to its replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReplicaMove {
+pub(crate) struct ReplicaMove {
     /// The group.
-    pub group: GroupId,
+    pub(crate) group: GroupId,
     /// The replaced node.
-    pub from: NodeId,
+    pub(crate) from: NodeId,
     /// Its replacement.
-    pub to: NodeId,
+    pub(crate) to: NodeId,
 }
 
-/// Returns the move that a replacement in format 1 makes next: group 0 first, then in the order of groups.
-pub fn next_move(catalog: &Catalog) -> Option<ReplicaMove> {
-    catalog.groups.iter().find_map(|(&group, entry)| {
-        entry.replicas.iter().find_map(|&from| match catalog.nodes.get(&from)?.state {
+/// Returns the moves that replacements still need, in the order in which format 1 makes them: that of the groups.
+pub(crate) fn pending_moves(catalog: &Catalog) -> impl Iterator<Item = ReplicaMove> {
+    catalog.groups.iter().flat_map(move |(&group, entry)| {
+        entry.replicas.iter().filter_map(move |&from| match catalog.nodes.get(&from)?.state {
             NodeState::Replaced { by: to } => Some(ReplicaMove { group, from, to }),
             _ => None,
         })
@@ -121,42 +143,85 @@ mod tests {
     use crate::SERVING_FORMAT_MIN;
     use tetrarch_model::{ClusterId, Incarnation};
 
+    const GROUP: GroupId = GroupId(1);
+    const OLD: NodeId = NodeId(3);
+    const NEW: NodeId = NodeId(4);
+
     fn apply(catalog: &mut Catalog, command: &CatalogCommand) {
         let reply = catalog.apply(command);
         assert!(reply.epoch().is_some(), "{command:?}: {reply:?}");
     }
 
-    #[test]
-    fn replica_that_format_1_was_moving_stays_and_votes() {
+    fn replace(catalog: &mut Catalog, old: NodeId, new: NodeId) {
+        let address = format!("h:{new}");
+        let incarnation = Incarnation(new.0);
+        apply(catalog, &CatalogCommand::AddNode { node: new, address, incarnation });
+        apply(catalog, &CatalogCommand::Replace { old, new });
+    }
+
+    /// Returns a catalog of format 1 in which `GROUP` is moving from `OLD` to `NEW`.
+    fn amid_replacement() -> Catalog {
         let mut catalog = Catalog::unfounded();
         let nodes = (1..=3).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n))).collect();
-        apply(
-            &mut catalog,
-            &CatalogCommand::Found { cluster: ClusterId(1), nodes, groups: 2, replicas: 3 },
-        );
-        let old = NodeId(3);
-        let new = NodeId(4);
-        let address = "h:4".to_owned();
-        apply(
-            &mut catalog,
-            &CatalogCommand::AddNode { node: new, address, incarnation: Incarnation(4) },
-        );
-        apply(&mut catalog, &CatalogCommand::Replace { old, new });
-        apply(&mut catalog, &CatalogCommand::Moved { group: GroupId::SYSTEM, from: old, to: new });
+        let found = CatalogCommand::Found { cluster: ClusterId(1), nodes, groups: 2, replicas: 3 };
+        apply(&mut catalog, &found);
+        replace(&mut catalog, OLD, NEW);
+        apply(&mut catalog, &CatalogCommand::Moved { group: GroupId::SYSTEM, from: OLD, to: NEW });
+        catalog
+    }
 
-        let mut interrupted = catalog.clone();
-        apply(&mut interrupted, &catalog.upgrade_commands(SERVING_FORMAT_MIN)[0]);
-        for command in interrupted.upgrade_commands(SERVING_FORMAT_MIN) {
-            apply(&mut interrupted, &command);
+    /// Applies the first commands of the upgrade, and then those that the catalog asks for after a crash.
+    fn upgrade_with_crash(mut catalog: Catalog, applied: usize) -> Catalog {
+        for command in catalog.upgrade_commands(SERVING_FORMAT_MIN).into_iter().take(applied) {
+            apply(&mut catalog, &command);
         }
-        assert!(interrupted.assigns_replica(GroupId(1), new));
-
         for command in catalog.upgrade_commands(SERVING_FORMAT_MIN) {
             assert!(!catalog.has_serving_format(), "a node serves before {command:?}");
             apply(&mut catalog, &command);
         }
         assert_eq!(catalog.format(), SERVING_FORMAT_MIN);
-        assert!(catalog.assigns_replica(GroupId(1), new));
-        assert_eq!(catalog.counts_from(GroupId(1), new), Some(0));
+        catalog
+    }
+
+    #[test]
+    fn moving_replica_stays_and_votes_after_a_crash_at_any_command() {
+        let before = amid_replacement();
+        for applied in 0..before.upgrade_commands(SERVING_FORMAT_MIN).len() {
+            let after = upgrade_with_crash(before.clone(), applied);
+            assert!(after.assigns_replica(GROUP, NEW), "crash after {applied}");
+            assert_eq!(after.counts_from(GROUP, NEW), Some(0), "crash after {applied}");
+            assert_eq!(after.change_of(GroupId(2)), None, "that move has not begun");
+        }
+    }
+
+    #[test]
+    fn move_that_a_second_replacement_has_interrupted_is_kept() {
+        let mut before = amid_replacement();
+        replace(&mut before, NodeId(2), NodeId(5));
+        for applied in 0..before.upgrade_commands(SERVING_FORMAT_MIN).len() {
+            let after = upgrade_with_crash(before.clone(), applied);
+            let second = ReplicaChange::new(Some(NodeId(5)), Some(NodeId(2)));
+            assert_eq!(after.change_of(GroupId::SYSTEM), Some(second), "crash after {applied}");
+            assert_eq!(after.counts_from(GROUP, NEW), Some(0), "crash after {applied}");
+        }
+    }
+
+    #[test]
+    fn replica_that_format_2_has_deleted_does_not_vote_at_once() {
+        let mut catalog = amid_replacement();
+        apply(&mut catalog, &CatalogCommand::Finalize { format: 2 });
+        let change = ReplicaChange::new(Some(NEW), Some(OLD));
+        let cancelled = ReplicaChange { is_cancelled: true, ..change };
+        for command in [
+            PlacementCommand::PlanChange { group: GROUP, change },
+            PlacementCommand::CountReplica { group: GROUP, node: NEW, index: 9 },
+            PlacementCommand::CancelChange { group: GROUP },
+            PlacementCommand::FinishChange { group: GROUP, change: cancelled },
+            PlacementCommand::PlanChange { group: GROUP, change },
+        ] {
+            apply(&mut catalog, &CatalogCommand::Placement(command));
+        }
+        let stored = Catalog::decode(&catalog.encode()).unwrap();
+        assert_eq!(upgrade_with_crash(stored, 0).counts_from(GROUP, NEW), None);
     }
 }

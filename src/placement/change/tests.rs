@@ -6,9 +6,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Mode;
-use crate::legacy::next_move;
+use crate::legacy::{ReplicaMove, pending_moves};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
+
+fn next_move(catalog: &Catalog) -> Option<ReplicaMove> {
+    pending_moves(catalog).next()
+}
 
 fn node(number: u64) -> (NodeId, String, Incarnation) {
     (NodeId(number), format!("h{number}:7101"), Incarnation(number))
