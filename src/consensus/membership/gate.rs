@@ -126,12 +126,14 @@ async fn try_to_pass(groups: &Arc<Groups>, catalog: &Catalog) {
         leave_leadership_to(groups, &pending.older).await;
         return;
     }
-    progress.set(AWAITS_LEADER);
-    if is_responsible(groups, catalog, &observations).await {
-        tracing::info!(format = SERVING_FORMAT_MIN, "no node runs an old release: finalizing");
-        if let Err(reason) = propose_format(groups, catalog, SERVING_FORMAT_MIN).await {
-            tracing::info!(reason, "cannot finalize the upgrade, retrying");
-        }
+    if !is_responsible(groups, catalog, &observations).await {
+        progress.set(AWAITS_LEADER);
+        return;
+    }
+    tracing::info!(format = SERVING_FORMAT_MIN, "no node runs an old release: finalizing");
+    if let Err(reason) = propose_format(groups, catalog, SERVING_FORMAT_MIN).await {
+        tracing::warn!(reason, "cannot finalize the upgrade, retrying");
+        progress.set(format!("it retries the finalization, which has failed: {reason}"));
     }
 }
 
@@ -223,7 +225,7 @@ async fn propose_format(
 ) -> Result<(), String> {
     let deadline = groups.env().clock.now() + CATALOG_PROPOSE_MAX;
     for command in catalog.upgrade_commands(format) {
-        // The catalog refuses no finalization, and the other commands only if their move has ended.
+        // The catalog refuses no finalization, and the other commands only if their move has ended or cannot be made.
         propose_at_leader(groups, GroupId::SYSTEM, &Command::Catalog(command.encode()), deadline)
             .await?;
     }
