@@ -68,7 +68,7 @@ impl RunSpec {
     /// Returns the plan of the run.
     pub fn plan(&self) -> Plan {
         let plan = match self.mix {
-            Mix::Faults => Plan::of(self.seed).sometimes_distant(),
+            Mix::Faults => Plan::of(self.seed).sometimes_distant().sometimes_in_old_format(),
             Mix::DeadNodes => dead_nodes::draw::plan(self.seed),
             Mix::Swarm => swarm::draw::plan(self.seed),
         };

@@ -90,6 +90,13 @@ fn one_seed_with_a_join_keeps_all_guarantees() {
 }
 
 #[test]
+fn one_seed_with_an_old_format_keeps_all_guarantees() {
+    let is_old = |seed: &u64| RunSpec::of(*seed).plan().old_format.is_some();
+    let total = check_seeds(Mix::Faults, seeds(u64::MAX).filter(is_old).take(1));
+    assert!(total.done > 0, "the cluster has served nothing");
+}
+
+#[test]
 fn one_seed_with_all_features_keeps_all_guarantees() {
     let is_small_and_complete = |seed: &u64| {
         let plan = swarm::draw::plan(*seed);

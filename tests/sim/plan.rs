@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::availability::Sickness;
 use super::draw::{draw_faults, draw_gray_failure, draw_membership_faults};
+use super::old_format::OldFormat;
 use super::sites::Sites;
 
 /// The kind of a run.
@@ -95,6 +96,8 @@ pub struct Plan {
     pub features: Vec<&'static str>,
     /// The node that replaces one whose disk is lost.
     pub spare: Option<u64>,
+    /// The old format in which the cluster is founded; `None` for the newest.
+    pub old_format: Option<OldFormat>,
     /// The faults, in the order of time.
     pub faults: Vec<Fault>,
 }
@@ -275,6 +278,7 @@ impl Plan {
             lasts,
             features: Vec::new(),
             spare: None,
+            old_format: None,
             faults: Vec::new(),
         };
         plan.faults = draw_faults(&plan, &mut rng);
@@ -379,6 +383,9 @@ impl fmt::Display for Plan {
             self.lasts,
         )?;
         writeln!(f, "  {:?}", self.sites)?;
+        if let Some(old_format) = self.old_format {
+            writeln!(f, "  {old_format:?}")?;
+        }
         if self.mix == Mix::Swarm {
             writeln!(f, "  features: {}", self.features.join(","))?;
         }

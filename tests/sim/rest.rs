@@ -27,29 +27,19 @@ const LONG_MS: u64 = 24 * 60 * 60 * 1000;
 pub fn work_left(world: &World) -> Option<String> {
     let Some(catalog) = world.catalog() else { return Some("no node has a catalog".to_owned()) };
     let running = running_nodes(world);
-    match &catalog.placement {
-        Some(placement) if !placement.changes.is_empty() => {
-            return Some(format!("changes are planned: {:?}", placement.changes));
-        }
-        Some(_) => {
-            let actions = plan(&catalog, &facts(&catalog, &running));
-            if !actions.is_empty() {
-                let reply = |action: &Action| {
-                    Catalog::clone(&catalog)
-                        .apply(&CatalogCommand::Placement(action.clone().command()))
-                };
-                let replies: Vec<_> = actions.iter().map(reply).collect();
-                return Some(format!(
-                    "the planner wants {actions:?}; the catalog says {replies:?}"
-                ));
-            }
-        }
-        // Without a reason, moves of replicas stay disabled for a while.
-        None => {
-            if catalog.nodes.values().any(|entry| entry.state == NodeState::Joining) {
-                return Some("a node has joined, and moves of replicas are not enabled".to_owned());
-            }
-        }
+    let Some(placement) = &catalog.placement else {
+        return Some("the catalog has format 1".to_owned());
+    };
+    if !placement.changes.is_empty() {
+        return Some(format!("changes are planned: {:?}", placement.changes));
+    }
+    let actions = plan(&catalog, &facts(&catalog, &running));
+    if !actions.is_empty() {
+        let reply = |action: &Action| {
+            Catalog::clone(&catalog).apply(&CatalogCommand::Placement(action.clone().command()))
+        };
+        let replies: Vec<_> = actions.iter().map(reply).collect();
+        return Some(format!("the planner wants {actions:?}; the catalog says {replies:?}"));
     }
     let voter_nodes = voter_nodes(&catalog, &running);
     let of_group = |(group, _)| {

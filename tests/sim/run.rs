@@ -26,6 +26,7 @@ use super::dead_nodes::{self, Rest, data};
 use super::faults;
 use super::members::Changes;
 use super::observer::{self, Observer};
+use super::old_format;
 use super::plan::{FaultKind, Mix, Plan};
 use super::rest::work_left;
 use super::swarm::coverage::Pair;
@@ -95,6 +96,9 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
     let oracle = Arc::new(Mutex::new(Oracle::default()));
     world.trace.log(&world.plan.to_string());
     world.reset_links();
+    if world.plan.old_format.is_some() {
+        world.network.close_channel(old_format::NODE_REPORT);
+    }
     for id in 1..=world.plan.nodes {
         world.start_node(id);
     }
@@ -133,7 +137,7 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
 
 /// Runs the phases; returns which condition was not reached in time.
 async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<String> {
-    if !eventually(|| have_leaders(world)).await {
+    if !found(world).await {
         return Some("the cluster was not founded".to_owned());
     }
     world.trace.log("founded");
@@ -199,6 +203,16 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
         Ok(()) => repeat_gray_failure(world).await?.err(),
         Err(_elapsed) => Some("keys cannot be read at every node".to_owned()),
     }
+}
+
+/// Returns whether the cluster is founded in time. In an old format it does not serve yet.
+async fn found(world: &Arc<World>) -> bool {
+    let Some(old) = world.plan.old_format else {
+        return eventually(|| have_leaders(world)).await;
+    };
+    let founded = timeout(LIVENESS_MAX, old_format::found(world, old.format)).await;
+    drop(tokio::spawn(old_format::accompany(Arc::clone(world), old)));
+    founded.is_ok()
 }
 
 /// Checks the availability under the gray failure of a plan, now alone, if the cluster can do without a node.

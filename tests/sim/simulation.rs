@@ -35,6 +35,7 @@ pub mod membership_faults;
 pub mod mirror;
 pub mod node_run;
 pub mod observer;
+pub mod old_format;
 pub mod oracle;
 pub mod plan;
 pub mod request;

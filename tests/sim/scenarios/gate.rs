@@ -5,22 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use tetrarch::consensus::membership::identity::Identity;
-use tetrarch::model::{Command, GroupId};
-use tetrarch::peer::Channel;
-use tetrarch::placement::{CATALOG_FORMAT, CatalogCommand, SERVING_FORMAT_MIN};
+use tetrarch::model::GroupId;
+use tetrarch::placement::{CATALOG_FORMAT, SERVING_FORMAT_MIN};
 use tokio::time::sleep;
 
 use super::call::{Call, key_path};
 use super::cluster::{Cluster, RETRY};
-use super::gray_failures::seconds;
 use super::{CHECK_EVERY, plan, run, run_with};
 use crate::simulation::copies::Snapshots;
 use crate::simulation::observer::Observer;
+use crate::simulation::old_format::{self, NODE_REPORT};
 use crate::simulation::plan::{CrashKind, Plan};
-
-/// The channel on which nodes report their formats. While it is closed, no node founds a cluster or passes the gate.
-const NODE_REPORT: Channel = Channel(12);
 
 const FINALIZE: &str = "/v1/cluster/finalize";
 
@@ -31,22 +26,7 @@ async fn old_cluster(usual: &Cluster) -> Cluster {
     world.network.close_channel(NODE_REPORT);
     drop(tokio::spawn(Observer::new(Arc::clone(&world)).run(CHECK_EVERY)));
     let cluster = Cluster::start_nodes(Arc::clone(&world));
-    cluster.wait_until("group 0 has a leader", || world.leader(0).is_some()).await;
-
-    let leader = world.leader(0).unwrap();
-    let record = Identity::read(world.disk(leader)).unwrap().unwrap().bootstrap_record.unwrap();
-    let nodes = record.members.into_iter().map(|m| (m.node, m.address, m.incarnation)).collect();
-    let found = CatalogCommand::FoundInFormat {
-        format: 1 + world.random_below(SERVING_FORMAT_MIN - 1),
-        cluster: record.cluster,
-        nodes,
-        groups: record.groups,
-        replicas: record.replicas,
-    };
-    let node = world.node_run(leader).unwrap().up().unwrap();
-    let deadline = node.groups().env().clock.now() + seconds(5);
-    let command = Command::Catalog(found.encode()).encode();
-    node.groups().propose(GroupId::SYSTEM, command, deadline).await.unwrap();
+    old_format::found(&world, 1 + world.random_below(SERVING_FORMAT_MIN - 1)).await;
     let all_know_it = || cluster.nodes().all(|node| format_at(&cluster, node).is_some());
     cluster.wait_until("all nodes have the old catalog", all_know_it).await;
     cluster
