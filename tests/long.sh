@@ -143,6 +143,7 @@ build() {
   wants build planted && step "build of unit tests with planted bugs" build_tests planted --lib \
     --package=tetrarch-{consensus,model,service,storage} --features tetrarch-storage/planted-bugs
   wants build upgrades sites && step "build of the last release" tests/kit/older_binary.sh "$LAST_RELEASE"
+  wants build upgrades && step "build of a release that is too old" tests/kit/older_binary.sh 44d17c26
   wants processes && step "client packages" tests/clients/install.sh
   wants release && step "build for users" cargo build --release --locked
   [ "$failures" = 0 ]

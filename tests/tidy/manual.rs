@@ -6,7 +6,7 @@ const OLD_RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0
 
 /// The tests that run the `console` blocks of pages.
 const RUNNERS: [&str; 3] =
-    ["tests/cluster/manual.rs", "tests/cluster/upgrade/merged.rs", "tests/api/mod.rs"];
+    ["tests/cluster/manual.rs", "tests/cluster/upgrade/mod.rs", "tests/api/mod.rs"];
 
 /// Returns what is wrong with a guide or reference page, whose name is relative to `docs`.
 fn faults(name: &str, text: &str, index: &str, runners: &str) -> Vec<String> {
