@@ -4,7 +4,6 @@
 //! for all connections. reqwest only builds requests and reads responses: its TLS, once compiled in, panics in every
 //! binary of the workspace that has not chosen a library for cryptography.
 
-use std::borrow::Borrow;
 use std::error::Error;
 use std::fmt;
 use std::io;
@@ -86,28 +85,11 @@ impl Credentials {
     }
 }
 
-/// A shared value behind a trait object. The compiler checks for each method of an async trait that all it
-/// uses is `Send`, which takes long for the fields of an HTTP client; here it does so once.
-#[derive(Clone)]
-struct Opaque<T>(Arc<dyn Borrow<T> + Send + Sync>);
-
-impl<T> Opaque<T> {
-    fn get(&self) -> &T {
-        (*self.0).borrow()
-    }
-}
-
-impl<T: fmt::Debug> fmt::Debug for Opaque<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.get().fmt(f)
-    }
-}
-
 /// Sends requests with one version of HTTP.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
-    builder: Opaque<reqwest::Client>,
-    pool: Opaque<Pool>,
+    builder: reqwest::Client,
+    pool: Pool,
     connect_within: Duration,
     http2: bool,
     credentials: Option<Credentials>,
@@ -116,7 +98,7 @@ pub struct HttpClient {
 type Pool = Client<HttpsConnector<HttpConnector>, Body>;
 
 /// Creates the connections of a client. Without credentials it trusts no CA.
-fn pool(connect_within: Duration, http2: bool, credentials: Option<&Credentials>) -> Opaque<Pool> {
+fn pool(connect_within: Duration, http2: bool, credentials: Option<&Credentials>) -> Pool {
     let roots = credentials.map(|credentials| Arc::clone(&credentials.roots));
     #[allow(deprecated, reason = "the other provider does not build with cargo and gcc alone")]
     let provider = rustls::crypto::ring::default_provider();
@@ -132,15 +114,14 @@ fn pool(connect_within: Duration, http2: bool, credentials: Option<&Credentials>
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(connect_within));
     let (silence, within) = PING;
-    let pool: Pool = Client::builder(TokioExecutor::new())
+    Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .timer(TokioTimer::new())
         .pool_max_idle_per_host(IDLE_MAX)
         .http2_only(http2)
         .http2_keep_alive_interval(http2.then_some(silence))
         .http2_keep_alive_timeout(within)
-        .build(HttpsConnector::from((tcp, Arc::new(tls))));
-    Opaque(Arc::new(pool))
+        .build(HttpsConnector::from((tcp, Arc::new(tls))))
 }
 
 impl HttpClient {
@@ -151,7 +132,7 @@ impl HttpClient {
     /// When reqwest cannot create its builder of requests.
     pub fn new(connect_within: Duration, http2: bool) -> Result<Self, reqwest::Error> {
         Ok(Self {
-            builder: Opaque(Arc::new(reqwest::Client::builder().no_proxy().build()?)),
+            builder: reqwest::Client::builder().no_proxy().build()?,
             pool: pool(connect_within, http2, None),
             connect_within,
             http2,
@@ -173,7 +154,7 @@ impl HttpClient {
 
     /// Creates a request, which [`Self::send`] sends.
     pub fn request(&self, method: Method, url: impl AsRef<str>) -> RequestBuilder {
-        let request = self.builder.get().request(method, url.as_ref());
+        let request = self.builder.request(method, url.as_ref());
         match self.credentials().and_then(|credentials| credentials.token.as_ref()) {
             Some(token) => request.bearer_auth(token.text()),
             None => request,
@@ -192,7 +173,7 @@ impl HttpClient {
     async fn execute(&self, request: RequestBuilder) -> Result<Response, HttpError> {
         let request = request.build()?;
         let mut sleep = request.timeout().map(|timeout| Box::pin(tokio::time::sleep(*timeout)));
-        let sent = self.pool.get().request(hyper::Request::try_from(request)?);
+        let sent = self.pool.request(hyper::Request::try_from(request)?);
         let response = match &mut sleep {
             None => sent.await,
             Some(sleep) => tokio::select! {

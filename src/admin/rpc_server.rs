@@ -1,6 +1,5 @@
 //! Answers the requests of other nodes for this node's status, health and timeline.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::Admin;
@@ -10,6 +9,7 @@ use crate::timeline::{NodeTimeline, Window};
 use tetrarch_model::NodeId;
 use tetrarch_peer::Priority::Data;
 use tetrarch_peer::{CallChannel, Channel, Encoding, PeerRequestHandler, Rejected, serve_calls};
+use tetrarch_runtime::boxed;
 
 /// A node's report about itself. Release 0.6.0 includes the sets of voters only if the request is the byte 1, and
 /// sends an empty request to learn whether a node answers.
@@ -31,7 +31,7 @@ pub const HEALTH_REPORT: CallChannel<(), HealthReport> = CallChannel::new(
 /// The events and the load that a node has recorded.
 pub(crate) const TIMELINE: CallChannel<Window, NodeTimeline> = CallChannel::postcard(40, Data);
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for Admin {
     fn takes(&self, channel: Channel) -> bool {
         [STATUS.number(), HEALTH_REPORT.number(), TIMELINE.number()].contains(&channel)

@@ -6,7 +6,6 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
@@ -14,6 +13,7 @@ use tetrarch_consensus::Groups;
 use tetrarch_consensus::membership::gate;
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected};
+use tetrarch_runtime::boxed;
 
 /// A handler that gets no requests below the gate.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct GatedHandler<H> {
     pub(super) handler: H,
 }
 
-#[async_trait]
+#[boxed]
 impl<H: PeerRequestHandler> PeerRequestHandler for GatedHandler<H> {
     fn takes(&self, channel: Channel) -> bool {
         self.handler.takes(channel)

@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use tetrarch_runtime::boxed;
 
 /// A fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -89,7 +89,7 @@ impl FromStr for Fault {
 }
 
 /// Begins and ends faults.
-#[async_trait]
+#[boxed]
 pub trait FaultInjector: Send + Sync {
     /// Returns the sites that a fault isolates or stops, or whose clock it changes.
     fn sites_of(&self, fault: Fault) -> Vec<u64>;

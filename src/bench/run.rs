@@ -394,17 +394,17 @@ fn add_model_loss(spec: &RunSpec, lags: Vec<Duration>, run: &mut Run) {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
 
     use super::*;
     use crate::progress::NoProgress;
     use crate::run_spec::open;
     use crate::targets::NullTarget;
+    use tetrarch_runtime::boxed;
 
     /// Takes two seconds to inject a fault, and one to remove it.
     struct SlowInjector(Result<(), String>);
 
-    #[async_trait]
+    #[boxed]
     impl FaultInjector for SlowInjector {
         fn sites_of(&self, _fault: Fault) -> Vec<u64> {
             vec![3]

@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::{join_all, try_join_all};
 use tokio::sync::Mutex;
 
@@ -364,7 +363,7 @@ pub(crate) fn free_addresses(nodes: u64) -> std::io::Result<Vec<String>> {
     listeners.iter().map(|listener| listener.local_addr().map(|at| at.to_string())).collect()
 }
 
-#[async_trait]
+#[boxed]
 impl FaultInjector for TestCluster {
     fn sites_of(&self, fault: Fault) -> Vec<u64> {
         match fault {

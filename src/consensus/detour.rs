@@ -19,7 +19,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
@@ -35,7 +34,7 @@ use tetrarch_model::{NodeId, codec};
 use tetrarch_peer::{
     Channel, PeerError, PeerStream, Priority, Rejected, Suspects, Suspicion, Transport,
 };
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 
 const WHAT: &str = "relayed message";
 const NO_MEMORY: &str = "the relay holds too many messages";
@@ -181,7 +180,7 @@ impl Detours {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Transport for Detours {
     async fn call(
         &self,

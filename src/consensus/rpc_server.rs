@@ -9,7 +9,6 @@ use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use tokio::sync::{OnceCell, mpsc};
@@ -36,6 +35,7 @@ use super::{detour, disk_space, follower_commit, quiesce, resharding, takeover};
 use crate::membership::gate;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
+use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::Checkpoint;
 
@@ -229,7 +229,7 @@ fn failed(error: impl Error) -> Rejected {
     Rejected::new(error.to_string())
 }
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for ConsensusRpcServer {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         let groups = || self.groups();

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use tetrarch_model::etcd::{GrantKind, KeyValue, Refusal};
+use tetrarch_runtime::boxed;
 use tetrarch_service::{Context, ServiceError};
 
 /// Fills a namespace with the layout `etcd` or `kubernetes`.
-#[async_trait]
+#[boxed]
 pub trait EtcdLoader: Send + Sync {
     /// Creates leases, with their times to live in milliseconds, and stores keys in the namespace that has this
     /// alias of a restore.

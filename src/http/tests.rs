@@ -64,7 +64,7 @@ pub(crate) fn router_of(world: &World, service: Service, options: HttpOptions) -
 #[derive(Debug)]
 struct NoEtcd;
 
-#[async_trait::async_trait]
+#[tetrarch_runtime::boxed]
 impl EtcdLoader for NoEtcd {
     async fn load(
         &self,

@@ -1,6 +1,5 @@
 //! Answers the requests of other nodes for mode switches and for the reads of backups.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::Jobs;
@@ -12,6 +11,7 @@ use tetrarch_peer::{
     CallChannel, Channel, Encoding, PeerRequestHandler, PeerStream, Rejected, StreamChannel,
     serve_calls,
 };
+use tetrarch_runtime::boxed;
 
 /// A request of the driver of a mode switch to a node with a replica.
 pub(crate) const SWITCH_FREEZE: CallChannel<FreezeRequest, FreezeReply> =
@@ -29,7 +29,7 @@ pub(crate) const SWITCH_RECORDS: CallChannel<(NamespaceId, Option<u64>), RecordP
 pub(crate) const BACKUP_READ: StreamChannel<RelayRequest> =
     StreamChannel::new(24, Encoding::POSTCARD);
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for Jobs {
     fn takes(&self, channel: Channel) -> bool {
         [SWITCH_FREEZE.number(), BACKUP_READ.number()].contains(&channel)

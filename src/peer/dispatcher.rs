@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use crate::{Channel, PeerRequestHandler, PeerStream, Rejected};
 use tetrarch_model::NodeId;
+use tetrarch_runtime::boxed;
 
 /// The request handlers of a node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -34,18 +34,15 @@ impl Dispatcher {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for Dispatcher {
     // Not `async`, which would allocate a second future for each call.
-    fn call<'a, 'b>(
-        &'a self,
+    fn call(
+        &self,
         from: NodeId,
         channel: Channel,
         body: Bytes,
-    ) -> BoxFuture<'b, Result<Bytes, Rejected>>
-    where
-        'a: 'b,
-    {
+    ) -> BoxFuture<'_, Result<Bytes, Rejected>> {
         self.handler(channel).call(from, channel, body)
     }
 

@@ -55,14 +55,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 
 pub use addresses::PeerAddresses;
 pub use backlog::{Backlog, limit_unsent_bytes};
@@ -177,7 +176,7 @@ pub struct PeerStream {
 }
 
 /// Sends messages to other nodes.
-#[async_trait]
+#[boxed]
 pub trait Transport: Send + Sync {
     /// Sends a request and waits for its reply, for at most `timeout`.
     ///
@@ -292,7 +291,7 @@ pub trait PeerPool: Transport {
 tetrarch_runtime::debug_as_name!(PeerPool);
 
 /// Handles messages from other nodes.
-#[async_trait]
+#[boxed]
 pub trait PeerRequestHandler: Send + Sync {
     /// Returns whether a [`Dispatcher`] should pass it the requests of a channel.
     fn takes(&self, _channel: Channel) -> bool {

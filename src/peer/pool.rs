@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::{HeaderValue, Method, Request, StatusCode, header};
@@ -37,7 +36,7 @@ use super::{
 };
 use crate::limits::{PEER_BULK_RECEIVES_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{Env, Instant, boxed};
 use tetrarch_tls::{CertificateEnd, NodeTls};
 
 /// All connections of a node. Cheap to clone.
@@ -376,7 +375,7 @@ fn connection_kind(request: &Request<Body>) -> Option<ConnectionKind> {
     ConnectionKind::from_name(headers.get(PURPOSE)?.as_bytes())
 }
 
-#[async_trait]
+#[boxed]
 impl Transport for TcpPeerPool {
     async fn call(
         &self,

@@ -44,9 +44,6 @@ mod when_woken;
 
 use std::sync::Arc;
 
-/// Makes an `async fn` return a boxed future, which its own package compiles. Otherwise each package that awaits the
-/// function compiles it again, with all that it awaits. It costs an allocation, so GET and PUT do without.
-pub use async_recursion::async_recursion as boxed;
 pub use backoff::Backoff;
 pub use clock::{Clock, Instant};
 pub use cluster_clock::{ClusterClock, ClusterTime, TimeSource};
@@ -61,6 +58,7 @@ pub use redact::{public_location, redacted, redacted_path};
 pub use rng::Rng;
 pub use secret::{SecretFile, SecretFileError, random_token, read_secret, token_candidates};
 pub use task::Tasks;
+pub use tetrarch_boxed::boxed;
 pub use when_woken::WhenWoken;
 
 /// The environment of a node except disk and network; there is one value per node.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 
@@ -24,7 +23,7 @@ use tetrarch_consensus::{
 use tetrarch_model::work::WorkKind;
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_storage::state::{CheckpointRows, Digest, HistoryTrimmed, Page, PageRows};
 
 use super::replica_read::LocalReader;
@@ -39,7 +38,7 @@ pub struct LocalRow {
 }
 
 /// The linearizable groups of this node.
-#[async_trait]
+#[boxed]
 pub trait LocalGroups: LocalReader {
     /// Returns the id of this process, or of the one that last connected as another node.
     fn process_of(&self, node: NodeId) -> Option<u64>;
@@ -192,7 +191,7 @@ pub trait LocalGroups: LocalReader {
 
 tetrarch_runtime::debug_as_name!(LocalGroups);
 
-#[async_trait]
+#[boxed]
 impl LocalGroups for Groups {
     fn expected_work(&self, namespace: NamespaceId, kind: WorkKind) -> usize {
         self.work_meter.estimate(namespace, kind)

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
@@ -33,7 +32,7 @@ use tetrarch_placement::{Catalog, Mode, NamespaceEntry, SlotTable, slot_of};
 use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The source of usage reports.
-#[async_trait]
+#[boxed]
 pub trait UsageSource: Send + Sync + 'static {
     /// Returns the usage of the local replicas; of all namespaces when none is named.
     fn local_usage(&self, namespaces: &[NamespaceId]) -> Vec<GroupUsage>;
@@ -51,7 +50,7 @@ pub trait UsageSource: Send + Sync + 'static {
 
 tetrarch_runtime::debug_as_name!(UsageSource);
 
-#[async_trait]
+#[boxed]
 impl UsageSource for Groups {
     fn local_usage(&self, namespaces: &[NamespaceId]) -> Vec<GroupUsage> {
         usage_reports::here(self, namespaces)
@@ -346,7 +345,7 @@ mod tests {
         requested: Mutex<Vec<NodeId>>,
     }
 
-    #[async_trait]
+    #[boxed]
     impl UsageSource for Fake {
         fn local_usage(&self, _: &[NamespaceId]) -> Vec<GroupUsage> {
             self.local.clone()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use async_trait::async_trait;
+use tetrarch_boxed::boxed;
 use tokio::time::sleep;
 
 use super::*;
@@ -15,7 +15,7 @@ use crate::history::History;
 /// A workload whose operations end as their tasks say.
 struct Scripted;
 
-#[async_trait]
+#[boxed]
 impl Workload for Scripted {
     fn name(&self) -> &'static str {
         "scripted"
@@ -113,7 +113,7 @@ struct Followed {
     further_reads: Mutex<u32>,
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Followed {
     fn name(&self) -> &'static str {
         "followed"

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
 use futures_util::future::join_all;
+use tetrarch_boxed::boxed;
 use tokio::time::{sleep, timeout};
 
 use super::{Fault, FaultEffect, keyword, map, nodes, targets};
@@ -40,7 +40,7 @@ impl Clock {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Clock {
     fn name(&self) -> &'static str {
         "clock"

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 use tokio::time::{sleep, timeout};
 
 use super::{Fault, FaultEffect, keyword, map, nodes, targets};
@@ -38,7 +38,7 @@ impl Disk {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Disk {
     fn name(&self) -> &'static str {
         "disk"
@@ -124,7 +124,7 @@ impl Power {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Power {
     fn name(&self) -> &'static str {
         "power"
@@ -158,7 +158,7 @@ impl Files {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Files {
     fn name(&self) -> &'static str {
         "files"

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
+use tetrarch_boxed::boxed;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::{Fault, FaultEffect, Outcome, keyword, map, nodes, targets};
@@ -164,7 +164,7 @@ impl Gray {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Gray {
     fn name(&self) -> &'static str {
         GRAY

@@ -4,8 +4,8 @@
 //! Promises: the fault is reported as `installed` (in force) once the group has gained a voter in the new region.
 //! Ending the fault neither undoes the move nor waits for it, so later faults can hit the rest of the move.
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 
 use super::membership::effect;
 use super::{Fault, FaultEffect, keyword, map};
@@ -23,7 +23,7 @@ pub(super) struct MoveHome {
     order: Option<HomeMove>,
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for MoveHome {
     fn name(&self) -> &'static str {
         "move"

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
 use futures_util::future::join_all;
+use tetrarch_boxed::boxed;
 use tokio::time::timeout;
 
 use super::{Fault, FaultEffect, keyword, map, nodes, targets};
@@ -65,7 +65,7 @@ impl Join {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Join {
     fn name(&self) -> &'static str {
         JOIN
@@ -107,7 +107,7 @@ impl Leave {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Leave {
     fn name(&self) -> &'static str {
         "leave"
@@ -137,7 +137,7 @@ pub(super) struct Move {
     replica: Option<ReplicaMove>,
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Move {
     fn name(&self) -> &'static str {
         "move"
@@ -194,7 +194,7 @@ impl Replace {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Replace {
     fn name(&self) -> &'static str {
         "replace"

@@ -29,8 +29,8 @@ mod upgrade;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 
 use crate::clock::Clock;
 use crate::cluster::{Cluster, InjectError};
@@ -140,7 +140,7 @@ impl FaultEffect {
 }
 
 /// A kind of fault, which can begin and end repeatedly.
-#[async_trait]
+#[boxed]
 pub trait Fault: Send {
     /// Returns its name in plans; the events are `start-name` and `stop-name`, or the name alone.
     fn name(&self) -> &'static str;

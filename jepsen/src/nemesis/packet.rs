@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 
 use super::replies::{LATE_REPLIES, LOST_RELAYS, LOST_REPLIES};
 use super::{Fault, FaultEffect, keyword, map, nodes, targets};
@@ -46,7 +46,7 @@ impl Packet {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Packet {
     fn name(&self) -> &'static str {
         "packet"

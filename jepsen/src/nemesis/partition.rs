@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 use tokio::time::sleep;
 
 use super::{Fault, FaultEffect, keyword, map, nodes, targets};
@@ -87,7 +87,7 @@ impl Partition {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Partition {
     fn name(&self) -> &'static str {
         "partition"

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
 use futures_util::future::join_all;
+use tetrarch_boxed::boxed;
 use tokio::time::sleep;
 
 use super::{Fault, FaultEffect, nodes, targets};
@@ -51,7 +51,7 @@ impl Kill {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Kill {
     fn name(&self) -> &'static str {
         "kill"
@@ -97,7 +97,7 @@ impl Transfer {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Transfer {
     fn name(&self) -> &'static str {
         "transfer"
@@ -132,7 +132,7 @@ impl Pause {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Pause {
     fn name(&self) -> &'static str {
         "pause"
@@ -174,7 +174,7 @@ impl Restarts {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Restarts {
     fn name(&self) -> &'static str {
         "restarts"

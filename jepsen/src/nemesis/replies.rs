@@ -14,8 +14,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 use tokio::time::sleep;
 
 use super::{Fault, FaultEffect, keyword, map, nodes, targets};
@@ -110,7 +110,7 @@ async fn relay_first(nodes: &mut [u32], cluster: &Cluster, rng: &mut Rng) {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Replies {
     fn name(&self) -> &'static str {
         "packet"

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 use tokio::time::sleep;
 
 use super::membership::effect;
@@ -40,7 +40,7 @@ impl Reshard {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Reshard {
     fn name(&self) -> &'static str {
         RESHARD

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use fastrand::Rng;
 use futures_util::future::join_all;
+use tetrarch_boxed::boxed;
 use tokio::time::{sleep, timeout};
 
 use super::{Fault, FaultEffect, SLOW, keyword, map, nodes, targets};
@@ -93,7 +93,7 @@ async fn delays(cluster: &Cluster, nodes: &[u32]) -> i64 {
     counts.iter().map(|counts| counts.stalls + counts.syncs_delayed).sum()
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Slow {
     fn name(&self) -> &'static str {
         SLOW

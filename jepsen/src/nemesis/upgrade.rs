@@ -1,7 +1,7 @@
 //! The fault of an upgrade: nodes change between two releases while the cluster works.
 
-use async_trait::async_trait;
 use fastrand::Rng;
+use tetrarch_boxed::boxed;
 
 use super::{Fault, FaultEffect, targets};
 use crate::cluster::Cluster;
@@ -35,7 +35,7 @@ async fn change(cluster: &Cluster, nodes: Vec<u32>) -> (FaultEffect, Vec<u32>) {
     (FaultEffect::of_nodes(results), changed)
 }
 
-#[async_trait]
+#[boxed]
 impl Fault for Upgrade {
     fn name(&self) -> &'static str {
         UPGRADE

@@ -18,10 +18,10 @@ mod etcd;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
+use tetrarch_boxed::boxed;
 
 use super::etcd::{EtcdLayout, compaction_flags};
 use super::requests;
@@ -190,7 +190,7 @@ const fn scans(client: ClientId) -> bool {
     client.thread % 2 == 1
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Append {
     fn name(&self) -> &'static str {
         match self.etcd {

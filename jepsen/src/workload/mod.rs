@@ -30,7 +30,7 @@ pub mod whole_api;
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
+use tetrarch_boxed::boxed;
 
 pub use etcd::EtcdLayout;
 pub use fast_paths::FastPath;
@@ -61,7 +61,7 @@ pub struct ClientId {
 }
 
 /// A workload.
-#[async_trait]
+#[boxed]
 pub trait Workload: Send + Sync {
     /// Returns its name on the command line.
     fn name(&self) -> &'static str;

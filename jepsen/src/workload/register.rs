@@ -15,10 +15,10 @@ mod race;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::etcd::{EtcdLayout, compaction_flags};
 use super::requests;
@@ -133,7 +133,7 @@ impl Register {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Register {
     fn name(&self) -> &'static str {
         match self.etcd {

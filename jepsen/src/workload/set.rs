@@ -12,10 +12,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::requests;
 use crate::api::{Api, ApiError, RepeatPolicy, Request};
@@ -39,7 +39,7 @@ pub struct Set {
     next: Mutex<i64>,
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Set {
     fn name(&self) -> &'static str {
         "set"

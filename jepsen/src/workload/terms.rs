@@ -17,9 +17,9 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::Value as Json;
+use tetrarch_boxed::boxed;
 
 use crate::api::{Api, ApiError, Outcome, Request};
 use crate::checker::anomalies::int;
@@ -54,7 +54,7 @@ impl Terms {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Terms {
     fn name(&self) -> &'static str {
         if self.is_failover { FAILOVER } else { "terms" }

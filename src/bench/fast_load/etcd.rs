@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -17,6 +16,7 @@ use crate::etcd_callers::{EtcdCaller, EtcdConnections, put_request, unchanged};
 use crate::limits::{BENCH_OP_MAX, BENCH_PEER_TXN_BYTES_MAX, BENCH_PEER_TXN_OPS_MAX};
 use crate::targets::OperationError;
 use tetrarch_etcd_client::messages::{RangeRequest, TxnRequest, TxnResponse};
+use tetrarch_runtime::boxed;
 use tetrarch_wire::Outcome;
 
 impl LoadConnections for EtcdConnections {
@@ -71,7 +71,7 @@ fn transfer_request(
     Ok(txn)
 }
 
-#[async_trait]
+#[boxed]
 impl LoadConnection for EtcdConnection {
     fn set_time_limit(&mut self, limit: Duration) {
         self.caller.set_time_limit(limit);

@@ -32,17 +32,16 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::targets::OperationError;
 use crate::limits::{BENCH_CALLERS_PER_THREAD, BENCH_OP_MAX};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 use tetrarch_wire::Outcome;
 
 /// The connection of one caller, with one request at a time.
-#[async_trait]
+#[boxed]
 pub trait LoadConnection: Send {
     /// Returns whether a request for this key goes directly to its leader, on an existing
     /// connection.

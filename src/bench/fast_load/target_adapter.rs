@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::{LoadConnection, LoadConnections};
 use crate::targets::{OperationError, Replaces, Target};
+use tetrarch_runtime::boxed;
 
 /// Connections through a target.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ struct TargetConnection {
     last_read: Bytes,
 }
 
-#[async_trait]
+#[boxed]
 impl LoadConnection for TargetConnection {
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), OperationError> {
         let value = Bytes::copy_from_slice(value);

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use hyper::Method;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
@@ -23,7 +22,7 @@ use crate::targets::OperationError;
 use tetrarch_client::limits::ROUTES_REFRESH_MS;
 use tetrarch_client::{Client, Leaders};
 use tetrarch_local_cluster::Credentials;
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{Env, Instant, boxed};
 use tetrarch_wire::{
     BatchEnd, BatchResult, CLUSTER_PATH, ClusterView, NDJSON, NamespaceView, Outcome, Problem,
 };
@@ -274,7 +273,7 @@ impl TetrarchConnection {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl LoadConnection for TetrarchConnection {
     fn is_local_key(&self, key: &str) -> bool {
         self.site_for(key) == self.site

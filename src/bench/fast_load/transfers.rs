@@ -224,9 +224,9 @@ impl TransferDriver {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
 
     use super::*;
+    use tetrarch_runtime::boxed;
 
     /// A store with the balances of the accounts `from` and `to`.
     #[derive(Clone, Copy, Debug)]
@@ -242,7 +242,7 @@ mod tests {
         }
     }
 
-    #[async_trait]
+    #[boxed]
     impl LoadConnection for Balances {
         async fn put(&mut self, _: &str, _: &[u8]) -> Result<(), OperationError> {
             panic!("an audit writes nothing")

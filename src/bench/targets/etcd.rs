@@ -6,12 +6,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::etcd_callers::{EtcdCaller, EtcdConnections, MemberStatus};
 use crate::targets::{Change, OperationError, ReadValue, ReadView, Replaces, Target, WriteAck};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// The members of an etcd cluster, each a site.
 #[derive(Debug)]
@@ -37,7 +36,7 @@ impl Etcd {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Target for Etcd {
     fn sites(&self) -> u64 {
         self.client.members()

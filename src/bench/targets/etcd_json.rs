@@ -2,7 +2,6 @@
 //!
 //! Promises: those of the gRPC target; keys and values are base64, as the gateway requires.
 
-use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::limits::BENCH_OP_MAX;
 use crate::targets::{Change, OperationError, ReadValue, ReadView, Replaces, Target, WriteAck};
+use tetrarch_runtime::boxed;
 
 /// The members of an etcd cluster, each a site.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ fn view_of(response: &Value) -> ReadView {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Target for Gateway {
     fn sites(&self) -> u64 {
         u64::try_from(self.urls.len()).unwrap_or(u64::MAX)

@@ -14,9 +14,9 @@ pub mod tetrarch;
 use std::fmt::Display;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::Value;
+use tetrarch_runtime::boxed;
 
 /// The result of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -161,7 +161,7 @@ pub struct StoreLossCount {
 }
 
 /// A store, or a part of one, with a node at each site.
-#[async_trait]
+#[boxed]
 pub trait Target: Send + Sync {
     /// Returns the number of sites.
     fn sites(&self) -> u64;
@@ -240,7 +240,7 @@ tetrarch_runtime::debug_as_name!(Target);
 #[derive(Debug)]
 pub struct NullTarget;
 
-#[async_trait]
+#[boxed]
 impl Target for NullTarget {
     fn sites(&self) -> u64 {
         3

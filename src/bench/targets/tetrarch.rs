@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -24,7 +23,7 @@ use tetrarch_client::{
     WriteResponse, from_text, ops,
 };
 use tetrarch_local_cluster::{Credentials, CredentialsError};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 use tetrarch_wire::Outcome;
 
 /// The namespaces of a run.
@@ -139,7 +138,7 @@ fn failed(error: &ClientError) -> OperationError {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Target for TetrarchTarget {
     fn sites(&self) -> u64 {
         u64::try_from(self.clients.len()).unwrap_or(u64::MAX)

@@ -11,13 +11,12 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::maintenance::limits::LEASE_CHECK_MAX;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
 use crate::rpc_channels::REMOTE_LEASES;
 use tetrarch_model::{GroupId, LeaseId, NodeId};
+use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The error when no leader of the owner group answered.
@@ -29,7 +28,7 @@ pub struct LeaseOwnerUnavailable {
 }
 
 /// Access to the owner groups of leases.
-#[async_trait]
+#[boxed]
 pub trait LeaseOwner: Send + Sync {
     /// Returns the leases in `ids` that their owner group no longer knows.
     ///
@@ -83,7 +82,7 @@ impl RemoteLeaseOwners {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl LeaseOwner for RemoteLeaseOwners {
     async fn expired(
         &self,

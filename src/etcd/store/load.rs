@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{EtcdError, EtcdNamespace, EtcdStore};
@@ -15,8 +14,8 @@ use tetrarch_model::etcd::{EtcdOp, GrantKind, KeyValue, Refusal};
 use tetrarch_model::limits::ETCD_PAGE_BYTES;
 use tetrarch_model::{LeaseId, Slot};
 use tetrarch_placement::restore::is_restore_alias;
-use tetrarch_runtime::CollectBTree;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
+use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_service::{Context, ServiceError};
 
 impl EtcdNamespace {
@@ -89,7 +88,7 @@ impl EtcdNamespace {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl EtcdLoader for EtcdStore {
     async fn load(
         &self,

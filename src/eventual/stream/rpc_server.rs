@@ -7,7 +7,6 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
@@ -19,6 +18,7 @@ use super::source::{SourceEnd, StreamSource};
 use super::supervisor::Streams;
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
+use tetrarch_runtime::boxed;
 
 /// Handles the eventual module's requests from other nodes.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl EventualRpcServer {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for EventualRpcServer {
     fn takes(&self, channel: Channel) -> bool {
         rpc_channels::is_own(channel)

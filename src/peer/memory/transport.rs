@@ -8,7 +8,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -26,7 +25,7 @@ use crate::{
     Rejected, Suspects, Transport,
 };
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{Env, Instant, boxed};
 
 /// The transport of one node on a [`MemoryNetwork`]. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -122,7 +121,7 @@ fn call_result(result: Result<Bytes, Rejected>) -> Result<Bytes, PeerError> {
     result.map_err(|Rejected { reason }| PeerError::Refused { reason })
 }
 
-#[async_trait]
+#[boxed]
 impl Transport for MemoryTransport {
     async fn call(
         &self,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -26,8 +25,8 @@ use crate::{
     PeerMetrics, PeerOptions, PeerRequestHandler, PeerStream, Rejected, TcpPeerPool, Transport,
 };
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
-use tetrarch_runtime::Env;
 use tetrarch_runtime::metrics::Metrics;
+use tetrarch_runtime::{Env, boxed};
 use tetrarch_tls::{CertificateEnd, CertificateOwner, NodeTls};
 
 pub(super) const A: NodeId = NodeId(1);
@@ -76,7 +75,7 @@ pub(super) struct TestHandler {
     pub(super) bulk_errors: AtomicUsize,
 }
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for TestHandler {
     async fn call(&self, _: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         self.started.fetch_add(1, Ordering::SeqCst);

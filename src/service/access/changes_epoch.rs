@@ -8,11 +8,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use tetrarch_model::{GroupId, OWNED_KEY, Ownership};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 
 use crate::local_groups::LocalGroups;
 use crate::replica_read::{
@@ -54,7 +53,7 @@ impl EpochReader {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicaReader for EpochReader {
     async fn query(
         &self,

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::cursor::SnapshotPosition;
@@ -18,7 +17,7 @@ use tetrarch_model::control_record::{
 };
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange, data_key};
 use tetrarch_placement::{Catalog, Lineage};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_storage::state::Change;
 
 pub(crate) const NAMESPACE: NamespaceId = NamespaceId(1);
@@ -208,7 +207,7 @@ impl TestLogs {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicaReader for TestLogs {
     /// Returns two entries at a time.
     async fn query(

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -15,10 +14,10 @@ use crate::ceil_ms;
 use tetrarch_eventual::{ConvergenceReport, NamespaceSync, Shard, Shards, Streams};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::LinkMode;
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 
 /// The shards of this node.
-#[async_trait]
+#[boxed]
 pub trait LocalShards: Send + Sync {
     /// Returns the shard of a namespace, once it is open on this node.
     fn shard(&self, namespace: NamespaceId) -> Option<Shard>;
@@ -57,7 +56,7 @@ pub trait LocalShards: Send + Sync {
     ) -> Option<ConvergenceReport>;
 }
 
-#[async_trait]
+#[boxed]
 impl LocalShards for (Arc<Shards>, Arc<Streams>) {
     fn shard(&self, namespace: NamespaceId) -> Option<Shard> {
         self.0.get(namespace)
@@ -128,7 +127,7 @@ impl Default for NoLocalShards {
 }
 
 #[cfg(any(test, feature = "testing"))]
-#[async_trait]
+#[boxed]
 impl LocalShards for NoLocalShards {
     fn shard(&self, _: NamespaceId) -> Option<Shard> {
         None

@@ -4,10 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
-
 use tetrarch_model::{CHANGE_PUT, NodeId};
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{Env, Instant, boxed};
 use tetrarch_storage::state::Change;
 
 use super::*;
@@ -23,7 +21,7 @@ struct Replicas {
     all_respond: bool,
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicaReader for Replicas {
     async fn query(
         &self,

@@ -24,7 +24,6 @@ pub(super) mod remote;
 pub(super) mod serve;
 pub mod ttl_states;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
@@ -99,7 +98,7 @@ pub fn scan_error(error: ReplicaReadError) -> ServiceError {
 }
 
 /// Reads of groups, wherever their replicas are.
-#[async_trait]
+#[boxed]
 pub trait ReplicaReader: Send + Sync {
     /// Executes a query on a replica: the nearest, or another one when that one cannot.
     /// Cancel-safe.

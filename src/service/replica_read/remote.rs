@@ -9,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::messages::{ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use super::parts::joined;
 use super::serve::serve_query;
@@ -24,7 +22,7 @@ use crate::routing::route::likeliest_first;
 use crate::rpc_channels::REPLICA_READ;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{Env, Instant, boxed};
 
 /// Reads through the local groups and the peer transport.
 #[derive(Debug)]
@@ -187,7 +185,7 @@ impl ReplicaPass {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicaReader for RoutedReplicaReader {
     async fn query(
         &self,

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tracing::Instrument;
 
@@ -33,7 +32,7 @@ pub struct ServiceRpcServer {
     service: Service,
 }
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for ServiceRpcServer {
     fn takes(&self, channel: Channel) -> bool {
         rpc_channels::is_own(channel)

@@ -4,7 +4,6 @@ mod memory;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
 use proptest::prelude::*;
 
 use super::range::after;
@@ -13,6 +12,7 @@ use crate::cursor::SnapshotPosition;
 use crate::replica_read::{PageItem, PageResponse, ReplicaResponse};
 use crate::replica_read::{ReplicaQuery, ReplicaReadError, ReplicaReader};
 use tetrarch_model::{NamespaceId, end_of_prefix};
+use tetrarch_runtime::boxed;
 
 const NAMESPACE: NamespaceId = NamespaceId(3);
 
@@ -23,7 +23,7 @@ struct Groups {
     page_max: usize,
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicaReader for Groups {
     async fn query(
         &self,

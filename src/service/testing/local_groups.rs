@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 
@@ -17,7 +16,7 @@ use tetrarch_consensus::{
 };
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Clock, Env, Instant};
+use tetrarch_runtime::{Clock, Env, Instant, boxed};
 use tetrarch_storage::state::{CheckpointRows, Digest};
 
 use super::{World, status};
@@ -60,7 +59,7 @@ impl FakeLocalGroups {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl LocalGroups for FakeLocalGroups {
     fn expected_work(&self, _: NamespaceId, _: tetrarch_model::work::WorkKind) -> usize {
         0

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use tokio::sync::watch;
@@ -16,7 +15,7 @@ use tetrarch_peer::{
     CallChannel, Channel, PeerError, PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion,
     Transport,
 };
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 
 #[derive(Debug)]
 pub(super) struct FakeTransport {
@@ -51,7 +50,7 @@ impl World {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Transport for FakeTransport {
     async fn call(
         &self,

@@ -1,6 +1,5 @@
 //! Tests of namespaces that are created and deleted, used through nodes with an old catalog.
 
-use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::*;
@@ -10,6 +9,7 @@ use crate::usage::UsageSource;
 use tetrarch_consensus::maintenance::usage_reports::GroupUsage;
 use tetrarch_model::NamespaceId;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
+use tetrarch_runtime::boxed;
 
 const NAME: &str = "jobs";
 
@@ -308,7 +308,7 @@ async fn rejection_is_replayed() {
 #[derive(Debug)]
 struct OneKeyInEachGroup(watch::Receiver<Option<Arc<Catalog>>>);
 
-#[async_trait]
+#[boxed]
 impl UsageSource for OneKeyInEachGroup {
     fn local_usage(&self, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
         let catalog = self.0.borrow().clone().unwrap();

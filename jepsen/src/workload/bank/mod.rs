@@ -24,10 +24,10 @@ mod scans;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
+use tetrarch_boxed::boxed;
 
 use self::mirror::{MirrorChecker, Mirrors};
 use super::requests;
@@ -141,7 +141,7 @@ fn word(name: &str) -> Value {
     Value::Keyword(name.into())
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Bank {
     fn name(&self) -> &'static str {
         match (self.is_hot, self.is_spread) {

@@ -15,9 +15,9 @@ pub mod check;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::requests;
 use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Request};
@@ -45,7 +45,7 @@ pub struct Counter {
     adds: AtomicU64,
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Counter {
     fn name(&self) -> &'static str {
         "counter"

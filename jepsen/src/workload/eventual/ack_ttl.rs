@@ -22,11 +22,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::Value as Json;
+use tetrarch_boxed::boxed;
 
 use super::{Spaces, eventual_requests, node_and_type};
 use crate::api::{Api, ApiError, REQUEST_TIMEOUT, RepeatPolicy, Reply, Request};
@@ -75,7 +75,7 @@ pub(crate) const fn type_of(key: i64) -> &'static str {
     if key % 2 == 0 { "lww" } else { "mv" }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for AckTtl {
     fn name(&self) -> &'static str {
         "ack-ttl"

@@ -12,8 +12,8 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::{Spaces, eventual_requests, node_and_type};
 use crate::api::{Api, ApiError, RepeatPolicy, Request};
@@ -43,7 +43,7 @@ impl Default for Converge {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Converge {
     fn name(&self) -> &'static str {
         "converge"

@@ -12,10 +12,10 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use async_trait::async_trait;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::{Spaces, eventual_requests, node_and_type};
 use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
@@ -56,7 +56,7 @@ impl Default for Crdt {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Crdt {
     fn name(&self) -> &'static str {
         "crdt"

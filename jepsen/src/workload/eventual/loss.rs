@@ -23,10 +23,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::Value as Json;
+use tetrarch_boxed::boxed;
 use tokio::time::Instant;
 
 use super::{Spaces, eventual_requests};
@@ -99,7 +99,7 @@ impl Loss {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Loss {
     fn name(&self) -> &'static str {
         if self.blind { "loss-blind" } else { "loss" }

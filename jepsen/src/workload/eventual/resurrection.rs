@@ -15,9 +15,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
+use tetrarch_boxed::boxed;
 
 use super::{Spaces, eventual_requests, node_and_type};
 use crate::api::{Api, ApiError, RepeatPolicy, Reply};
@@ -69,7 +69,7 @@ impl Default for Resurrection {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Resurrection {
     fn name(&self) -> &'static str {
         "resurrection"

@@ -14,9 +14,9 @@ pub mod check;
 
 use std::collections::VecDeque;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::requests;
 use crate::api::{Api, ApiError, Outcome, RepeatPolicy};
@@ -77,7 +77,7 @@ fn draw(list: &VecDeque<(i64, u64)>, rng: &mut fastrand::Rng) -> Option<i64> {
     list.get(list.len() - 1 - rng.usize(..within)).map(|entry| entry.0)
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Idempotency {
     fn name(&self) -> &'static str {
         "idempotency"

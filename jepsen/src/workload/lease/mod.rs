@@ -17,10 +17,10 @@ mod etcd;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
+use tetrarch_boxed::boxed;
 
 use super::etcd::{EtcdLayout, compaction_flags};
 use super::test_namespace::{PAUSE, TestNamespace, foreign, harmless};
@@ -257,7 +257,7 @@ fn read_or_look(lease: &str, keys: &[String], rng: &mut fastrand::Rng) -> Task {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Lease {
     fn name(&self) -> &'static str {
         match self.etcd {

@@ -15,10 +15,10 @@ mod check;
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::{TestNamespace, foreign, harmless, repeat_until_ok};
 use super::{ClientId, Task, Workload};
@@ -146,7 +146,7 @@ impl Lock {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Lock {
     fn name(&self) -> &'static str {
         "lock"

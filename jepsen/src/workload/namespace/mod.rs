@@ -14,10 +14,10 @@ mod check;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::{foreign, harmless};
 use super::{ClientId, Task, Workload};
@@ -90,7 +90,7 @@ fn request(api: &Api, task: &Task) -> Option<Request> {
     })
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Namespace {
     fn name(&self) -> &'static str {
         "namespace"

@@ -31,9 +31,9 @@ mod send;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::foreign;
 use super::{ClientId, Task, Workload, requests};
@@ -115,7 +115,7 @@ impl Restore {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Restore {
     fn name(&self) -> &'static str {
         "restore"

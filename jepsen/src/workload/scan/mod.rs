@@ -15,10 +15,10 @@ mod check;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::{TestNamespace, foreign, harmless};
 use super::{ClientId, Task, Workload};
@@ -181,7 +181,7 @@ impl Scan {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Scan {
     fn name(&self) -> &'static str {
         "scan"

@@ -12,8 +12,8 @@ mod check;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::{TestNamespace, foreign};
 use super::{ClientId, Task, Workload, register_requests};
@@ -50,7 +50,7 @@ fn has_session(thread: u64) -> bool {
     thread % 4 != 3
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Sessions {
     fn name(&self) -> &'static str {
         "sessions"

@@ -10,8 +10,8 @@
 mod check;
 mod register;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::{TestNamespace, foreign};
 use super::{ClientId, Task, Workload, register_requests};
@@ -41,7 +41,7 @@ impl Default for Stale {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Stale {
     fn name(&self) -> &'static str {
         "stale"

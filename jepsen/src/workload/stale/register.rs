@@ -11,8 +11,8 @@
 
 use std::collections::HashMap;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use tetrarch_boxed::boxed;
 
 use super::super::register::etcd::EtcdRegister;
 use super::super::test_namespace::{TestNamespace, foreign};
@@ -70,7 +70,7 @@ impl RegisterStale {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for RegisterStale {
     fn name(&self) -> &'static str {
         if self.etcd.is_some() { "etcd-register-stale" } else { "register-stale" }

@@ -21,10 +21,10 @@ mod follow;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::{PAUSE, TestNamespace, foreign};
 use super::{ClientId, EtcdLayout, Task, Workload};
@@ -175,7 +175,7 @@ impl Watch {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for Watch {
     fn name(&self) -> &'static str {
         match self.etcd {

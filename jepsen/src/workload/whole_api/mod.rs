@@ -21,11 +21,11 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::OnceLock;
 
-use async_trait::async_trait;
 use fastrand::Rng;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::Value as Json;
+use tetrarch_boxed::boxed;
 
 use super::test_namespace::{PAUSE, TRIES, foreign, repeat_until_ok};
 use crate::api::{Api, ApiError, RepeatPolicy, Request};
@@ -294,7 +294,7 @@ impl WholeApi {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Workload for WholeApi {
     fn name(&self) -> &'static str {
         "api"

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
-
 use super::*;
 use crate::arrivals::tests::stepping_env;
+use tetrarch_runtime::boxed;
 use tetrarch_runtime::clock::ManualClock;
 
 /// The errors of a store.
@@ -76,7 +75,7 @@ impl MemoryConnection {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl LoadConnection for MemoryConnection {
     fn is_local_key(&self, key: &str) -> bool {
         u64::from(*key.as_bytes().last().unwrap()) % 3 == self.site

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::*;
@@ -18,7 +17,7 @@ use crate::load::operation_source::WorkloadLoad;
 use crate::load::workload::OperationPicker;
 use crate::oracle::{OracleBug, WriteOracle};
 use crate::targets::{Change, ReadValue, Replaces, StoreLossCount, Target, WriteAck};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 
 /// An error of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,7 +106,7 @@ impl Memory {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Target for Memory {
     fn sites(&self) -> u64 {
         3

@@ -5,7 +5,6 @@
 
 use std::error::Error;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt, try_unfold};
 use reqwest::{Method, RequestBuilder, Response};
@@ -18,7 +17,7 @@ use tetrarch_etcd_client::messages::{
     WatchCreateRequest, WatchRequest,
 };
 use tetrarch_etcd_client::{EtcdClient, Receiver, Sender};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// The namespace of a Tetrarch cluster that gets the load: the one that every cluster has.
 pub(crate) const NAMESPACE: &str = "default";
@@ -33,7 +32,7 @@ pub(crate) type Called<T> = Result<T, Box<dyn Error + Send + Sync>>;
 pub(crate) type Events = BoxStream<'static, Called<usize>>;
 
 /// A client with one request at a time.
-#[async_trait]
+#[boxed]
 pub(crate) trait ApplicationClient: Send {
     /// Reads a range with its values, and returns the keys. A limit of 0 is the store's default.
     async fn scan(&mut self, start: String, end: String, limit: u16) -> Called<Vec<Bytes>>;
@@ -91,7 +90,7 @@ async fn complete(request: RequestBuilder) -> Called<()> {
     Ok(send(request).await?.bytes().await.map(drop)?)
 }
 
-#[async_trait]
+#[boxed]
 impl ApplicationClient for HttpClient {
     async fn scan(&mut self, start: String, end: String, limit: u16) -> Called<Vec<Bytes>> {
         #[derive(Deserialize)]
@@ -171,7 +170,7 @@ pub(super) async fn of_etcd(urls: &[String], count: usize, env: &Env) -> Called<
     Ok(clients)
 }
 
-#[async_trait]
+#[boxed]
 impl ApplicationClient for GrpcClient {
     async fn scan(&mut self, start: String, end: String, limit: u16) -> Called<Vec<Bytes>> {
         let (key, range_end, limit) = (start.into(), end.into(), limit.into());

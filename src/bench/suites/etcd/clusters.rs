@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -25,7 +24,7 @@ use crate::targets::tetrarch::TetrarchTarget;
 use crate::test_cluster::{self, TestCluster};
 use tetrarch_client::{Client, ClientOptions};
 use tetrarch_local_cluster::{Protection, pause_process};
-use tetrarch_runtime::{Env, Instant};
+use tetrarch_runtime::{Env, Instant, boxed};
 use tetrarch_wire::{ClusterView, GroupView};
 
 /// The usual number of nodes of each cluster.
@@ -49,7 +48,7 @@ pub(crate) struct KeyPlacement {
 }
 
 /// A cluster of one store.
-#[async_trait]
+#[boxed]
 pub(crate) trait StoreCluster: Send + Sync {
     /// Returns the target for the load.
     fn target(&self) -> Arc<dyn Target>;
@@ -222,7 +221,7 @@ impl TetrarchCluster {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl StoreCluster for TetrarchCluster {
     fn target(&self) -> Arc<dyn Target> {
         Arc::new(TetrarchTarget::new(Arc::clone(&self.clients), NAMESPACE, Mode::Linearizable))

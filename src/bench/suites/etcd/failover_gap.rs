@@ -167,18 +167,18 @@ impl GapClock<'_> {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
     use tokio::time::Instant as TokioInstant;
 
     use super::*;
     use crate::targets::OperationError;
+    use tetrarch_runtime::boxed;
 
     /// A store that answers the writes of an outage only after seven seconds, with an error.
     struct Store {
         outage: std::ops::Range<TokioInstant>,
     }
 
-    #[async_trait]
+    #[boxed]
     impl LoadConnection for Store {
         async fn put(&mut self, _key: &str, _value: &[u8]) -> Result<(), OperationError> {
             if !self.outage.contains(&TokioInstant::now()) {

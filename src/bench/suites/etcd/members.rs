@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
@@ -23,7 +22,7 @@ use crate::targets::etcd::{Etcd, connect};
 use crate::targets::etcd_json::Gateway;
 use crate::test_cluster::{advertised, free_addresses};
 use tetrarch_local_cluster::processors_of_node;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// The cluster of etcd members.
 #[derive(Debug)]
@@ -168,7 +167,7 @@ fn member(
         .map_err(|error| not_started(program, &error))
 }
 
-#[async_trait]
+#[boxed]
 impl StoreCluster for EtcdCluster {
     fn target(&self) -> Arc<dyn Target> {
         match self.api {

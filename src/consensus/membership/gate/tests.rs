@@ -4,7 +4,6 @@ use std::assert_matches;
 use std::io;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
@@ -21,6 +20,7 @@ use tetrarch_model::{ClusterId, Incarnation};
 use tetrarch_peer::memory::AcceptAllPeers;
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream};
 use tetrarch_placement::CatalogCommand;
+use tetrarch_runtime::boxed;
 
 const TICK: Duration = Duration::from_millis(10);
 
@@ -34,7 +34,7 @@ struct Release {
     server: Arc<ConsensusRpcServer>,
 }
 
-#[async_trait]
+#[boxed]
 impl PeerRequestHandler for Release {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         if channel == REFUSE_LEADERSHIP.number() {

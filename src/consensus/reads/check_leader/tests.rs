@@ -1,7 +1,6 @@
 //! Tests what counts as a quorum, how votes confirm a leader, and what happens when a replica is
 //! removed or too many reads wait.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use proptest::prelude::*;
@@ -17,7 +16,7 @@ use crate::raft::types::{LogId, Membership, Vote, VoteRequest};
 use crate::rpc_server::check_leader;
 use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
 use tetrarch_peer::{Channel, MemoryNetwork, PeerError, PeerStream, Priority};
-use tetrarch_runtime::Instant;
+use tetrarch_runtime::{Instant, boxed};
 
 fn pending_check(configs: &[&[u64]]) -> PendingCheck {
     let configs: Vec<BTreeSet<u64>> =
@@ -38,7 +37,7 @@ fn claim(index: u64, configs: Vec<BTreeSet<u64>>) -> LeadershipClaim {
 #[derive(Debug)]
 struct Silent;
 
-#[async_trait]
+#[boxed]
 impl Transport for Silent {
     async fn call(
         &self,

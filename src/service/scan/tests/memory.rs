@@ -35,7 +35,7 @@ impl Drop for Counted {
 #[derive(Debug)]
 struct LongValues(Groups, Arc<Usage>);
 
-#[async_trait]
+#[boxed]
 impl ReplicaReader for LongValues {
     async fn query(
         &self,

@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
@@ -44,7 +44,7 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(Access))
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Access {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(3)

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tetrarch_backup::{
     Archived, BackupError, Change, CutPolicy, HomeError, Location, Manifest, Part, Repository,
     Source, Wanted,
@@ -143,7 +143,7 @@ pub(super) async fn restore(user: &User, repository: &Repository, parts: &[Part<
     .await
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Backups {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(4)

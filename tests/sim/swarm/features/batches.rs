@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::http::Method;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
@@ -88,7 +88,7 @@ impl Batches {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Batches {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(1)

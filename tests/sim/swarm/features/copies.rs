@@ -5,8 +5,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -26,7 +26,7 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(Copies(snapshots)))
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Copies {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(12)

@@ -16,7 +16,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use tetrarch::runtime::boxed;
 use tetrarch_backup::Repository;
 
 use self::archive::Archiver;
@@ -165,7 +165,7 @@ async fn delete_namespace(user: &User, name: &str) {
     user.send(user.node(), &Call::delete(&format!("/v1/namespaces/{name}"))).await;
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for CopyOracle {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(1)

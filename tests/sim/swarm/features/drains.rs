@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -23,7 +23,7 @@ async fn change(user: &User, route: &str, node: u64) -> Verdict {
     user.decide(&call).await.map(drop)
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Drains {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(6)

@@ -7,10 +7,10 @@ mod mirror;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
@@ -91,7 +91,7 @@ impl Etcd {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Etcd {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let ((), mirrored, step) =

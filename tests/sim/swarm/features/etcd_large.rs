@@ -7,9 +7,9 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::etcd::{create_namespace, encode, kv, number, text};
@@ -89,7 +89,7 @@ impl Large {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Large {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(if self.is_deleted.get() { 12 } else { 6 })

@@ -6,8 +6,8 @@ mod retries;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use self::retries::Retries;
@@ -72,7 +72,7 @@ pub async fn converges(user: &User, namespace: &str) -> Verdict {
     .await
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Eventual {
     fn pause(&self, user: &User) -> Duration {
         user.world.lost_disk.lock().busy_site.map_or(RETRY, |(_, pause)| pause)

@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
@@ -64,7 +64,7 @@ impl EventualTtls {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for EventualTtls {
     fn pause(&self, _user: &User) -> Duration {
         Duration::from_millis(1_500)

@@ -4,9 +4,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
 use tetrarch::client::ClientError;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::node_run::chain;
@@ -38,7 +38,7 @@ async fn copy(user: &User) -> Result<(), ClientError> {
     user.client(true).import_copy_as_new(TARGET, export.into_stream()).await.map(drop)
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Exports {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_millis(1_500)

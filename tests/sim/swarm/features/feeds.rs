@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use async_trait::async_trait;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 
 use self::resets::Resets;
 use super::{Feature, Step};
@@ -212,7 +212,7 @@ impl Feeds {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Feeds {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let (first, second) = tokio::join!(self.change(user), self.change(user));

@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -118,7 +118,7 @@ async fn exhausted_beside_lost_disk(user: &User) {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for FullDisks {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(8)

@@ -5,9 +5,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::http::Method;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 use tetrarch_backup::time_text;
 use tokio::time::sleep;
 
@@ -165,7 +165,7 @@ async fn write_and_undo(user: &User) -> Verdict<Step> {
     Ok(Step::Done)
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for History {
     fn pause(&self, _user: &User) -> Duration {
         Duration::from_secs(2)

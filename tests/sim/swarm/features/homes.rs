@@ -7,9 +7,9 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::http::Method;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, HOMES, Step};
@@ -123,7 +123,7 @@ async fn recreate(user: &User) -> Verdict {
     Ok(())
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Homes {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(2)

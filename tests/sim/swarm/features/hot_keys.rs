@@ -8,9 +8,9 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -140,7 +140,7 @@ impl Dataset for Orders {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Orders {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(2)

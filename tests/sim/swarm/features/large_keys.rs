@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::{Map, Value, json};
+use tetrarch::runtime::boxed;
 
 use super::eventual::converges;
 use super::{Feature, Step};
@@ -60,7 +60,7 @@ impl LargeKeys {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for LargeKeys {
     fn pause(&self, _user: &User) -> Duration {
         Duration::from_secs(4)

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::http::{Request, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,6 +16,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tetrarch::client::connections::RequestBody;
 use tetrarch::client::{BatchOp, BatchOrder, BatchSequence, Client, Transport, ops};
+use tetrarch::runtime::boxed;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -111,7 +111,7 @@ async fn deliver(
     Ok(())
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for LateBatches {
     async fn step(&self, user: &User) -> Verdict<Step> {
         self.check_value(user).await?;

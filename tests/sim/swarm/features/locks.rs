@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -72,7 +72,7 @@ impl Locks {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Locks {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let (one, other) = tokio::try_join!(self.contend(user), self.contend(user))?;

@@ -35,8 +35,8 @@ mod watches;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
+use tetrarch::runtime::boxed;
 
 use super::user::{User, Verdict};
 
@@ -125,7 +125,7 @@ pub const ALL: &[(&str, SetUp)] = features![
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.
-#[async_trait(?Send)]
+#[boxed(?Send)]
 pub trait Feature {
     /// Returns the longest pause before the next step.
     fn pause(&self, _user: &User) -> Duration {

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::join_all;
 use serde_json::json;
 use tetrarch::model::NodeId;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, REFUSED_FOR_OVERLOAD, Step};
 use crate::simulation::call::Call;
@@ -57,7 +57,7 @@ impl Overload {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Overload {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(6)

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
@@ -24,7 +24,7 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(Resharding { groups: view["groups"].as_u64().unwrap().into() }))
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Resharding {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(6)

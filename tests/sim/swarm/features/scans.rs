@@ -4,8 +4,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -69,7 +69,7 @@ impl Scans {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Scans {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let began = user.now();

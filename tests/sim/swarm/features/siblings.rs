@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
@@ -65,7 +65,7 @@ impl Siblings {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Siblings {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let (added, first, second) = tokio::join!(self.add(user), resolve(user), resolve(user));

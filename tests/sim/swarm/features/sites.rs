@@ -4,9 +4,9 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::{Call, Read};
@@ -23,7 +23,7 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(Sums::default()))
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Sums {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let key = user.rng().usize(0..self.0.len());

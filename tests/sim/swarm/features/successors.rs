@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step, homes};
 use crate::simulation::call::Call;
@@ -48,7 +48,7 @@ async fn create(user: &User) -> Verdict {
     Ok(())
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Successors {
     fn pause(&self, _user: &User) -> Duration {
         Duration::from_secs(4)

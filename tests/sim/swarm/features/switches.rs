@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::successors::LastToken;
@@ -117,7 +117,7 @@ impl Switches {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Switches {
     async fn step(&self, user: &User) -> Verdict<Step> {
         tokio::select! {

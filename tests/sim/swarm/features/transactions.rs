@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::TryStreamExt;
 use serde_json::json;
 use tetrarch::client::{ClientError, Exported, ScanRequest, Snapshot, Transaction};
+use tetrarch::runtime::boxed;
 use tokio::time::{sleep, timeout};
 
 use super::{Feature, Step};
@@ -180,7 +180,7 @@ impl Dataset for Bank {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Bank {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let snapshot = async {

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::http::Method;
 use futures_util::TryStreamExt;
 use serde_json::json;
 use tetrarch::client::{Exported, ScanRequest};
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::{Call, duration_text};
@@ -81,7 +81,7 @@ impl Ttls {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Ttls {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let ttl = *pick(&mut user.rng(), &[Duration::from_secs(1), Duration::from_secs(3), LONG]);

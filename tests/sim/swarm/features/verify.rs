@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::runtime::boxed;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
@@ -17,7 +17,7 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(Verify))
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Verify {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(3)

@@ -6,9 +6,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::join;
 use serde_json::{Value, json};
+use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -80,7 +80,7 @@ impl Watcher {
     }
 }
 
-#[async_trait(?Send)]
+#[boxed(?Send)]
 impl Feature for Watches {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let mut rng = user.rng();
