@@ -359,7 +359,7 @@ last_steps() {
   once "manifest for Kubernetes" tests/packages/statefulset.py "$TETRARCH_BINARY"
   once "Helm chart" tests/packages/helm.py "$TETRARCH_BINARY" "$(tests/kit/older_binary.sh "$LAST_RELEASE")"
   once "pods of the Helm chart" tests/packages/pods.py "$TETRARCH_BINARY"
-  once "Compose file" tests/packages/compose.py target/static/*/release/tetrarch
+  once "Compose file" tests/packages/compose.py target/static/*/dist/tetrarch
   local system
   for system in macos arm64 loopback; do once "other systems: $system" tests/packages/cross.sh "$system"; done
   once "generated clients" tests/clients/run.sh "$TETRARCH_BINARY"

@@ -60,10 +60,10 @@ if [ -z "$binary" ]; then
   # build FLAG...: builds the server with further flags of the compiler.
   build() {
     local all=("${flags[@]}" "$@")
-    (cd "$root" && CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${all[*]}") cargo build --locked --release \
+    (cd "$root" && CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${all[*]}") cargo build --locked --profile dist \
       --target "$target" --target-dir target/static -p tetrarch --bin tetrarch)
   }
-  binary=$root/target/static/$target/release/tetrarch
+  binary=$root/target/static/$target/dist/tetrarch
   profdata=''
   if [ -z "$profile" ] && [ "$trains" = 1 ]; then profdata=$(find_profdata); fi
   if [ -n "$profdata" ]; then

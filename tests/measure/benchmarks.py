@@ -373,7 +373,7 @@ def security(report: Json) -> str:
 def build_method(is_guided: bool) -> str:
     """Returns the commands that write the pages, and says which build they measure."""
     build = "TETRARCH_COMMIT=$(git rev-parse --short HEAD) src/packaging/build.sh"
-    script = "tests/measure/benchmarks.py target/static/*/release/tetrarch"
+    script = "tests/measure/benchmarks.py target/static/*/dist/tetrarch"
     link = "[profile-guided optimization](#profile-guided-optimization)"
     if is_guided:
         commands = [f"{build} --require-profile", f"{script} --profile-guided"]
