@@ -29,8 +29,8 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::Env;
 use tetrarch_storage::Disk;
 
-/// The reason in the identity of a directory that is being discarded.
-const DISCARDED: &str = "it is being emptied to join a cluster; start the node again";
+/// The reason in the identity of a directory that is being discarded. It is stored and compared, so it must not change.
+const DISCARDED: &str = "it is being emptied to join a cluster; start release 0.3.0 or later on it";
 
 /// Returns the setting that names other nodes than this one, if there is one.
 pub(super) fn naming_others(config: &Config, address: &str) -> Option<&'static str> {
