@@ -274,3 +274,21 @@ async fn with_deadline_when<T>(
 fn has_failed(client: &Client, endpoint: &str) -> bool {
     !client.inner.selector.is_available(endpoint, client.inner.env.clock.now())
 }
+
+#[tokio::test]
+async fn body_that_arrives_in_two_halves_is_read_whole() {
+    let half = || async {
+        // A pause without data, in which the previous bytes are sent.
+        tokio::task::yield_now().await;
+        Ok::<_, std::io::Error>("ab")
+    };
+    let router = axum::Router::new().fallback(move || async move {
+        let halves =
+            futures_util::StreamExt::then(futures_util::stream::iter(0..2), move |_| half());
+        ([("content-length", "4"), (wire::REQUEST_ID, "r")], axum::body::Body::from_stream(halves))
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    assert_eq!(client(&[&url], 60_000).metrics(&url).await.unwrap(), "abab");
+}

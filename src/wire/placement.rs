@@ -47,7 +47,7 @@ pub struct FinalizeRequest {
     /// The nodes that are gone for good, and need not answer: one id, or a list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(serialize_with = "NodeIds::write", deserialize_with = "NodeIds::read")]
-    #[cfg_attr(feature = "openapi", schema(value_type = NodeIds, inline, required = false))]
+    #[cfg_attr(feature = "openapi", schema(value_type = NodeIds, required = false))]
     pub without: Vec<u64>,
 }
 

@@ -87,23 +87,6 @@ async fn lock_name_that_a_proxy_would_change_goes_into_the_query() {
 }
 
 #[tokio::test]
-async fn body_that_arrives_in_two_halves_is_read_whole() {
-    let half = || async {
-        // A pause without data, in which the previous bytes are sent.
-        tokio::task::yield_now().await;
-        Ok::<_, std::io::Error>("ab")
-    };
-    let router = axum::Router::new().fallback(move || async move {
-        let halves = futures_util::StreamExt::then(stream::iter(0..2), move |_| half());
-        ([("content-length", "4"), (wire::REQUEST_ID, "r")], axum::body::Body::from_stream(halves))
-    });
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move { axum::serve(listener, router).await });
-    assert_eq!(client(&[&url], 60_000).metrics(&url).await.unwrap(), "abab");
-}
-
-#[tokio::test]
 async fn a_redirect_is_no_success() {
     let (url, _) = serve(vec![Step::Answer(302, "moved"), Step::Answer(308, "moved")]).await;
     let client = client(&[&url], 60_000);

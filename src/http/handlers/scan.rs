@@ -255,8 +255,8 @@ fn lines(
 /// Deletes all keys with a prefix.
 ///
 /// This is not atomic: keys that are written meanwhile may remain. With an `Idempotency-Key`, neither
-/// the request nor a retry deletes a key that was written after the first attempt began. Eventual
-/// namespaces ignore the key.
+/// the request nor a retry deletes a key that was written after the first attempt began. In an eventual
+/// namespace that holds at the nodes which have received that attempt.
 #[cfg_attr(test, utoipa::path(
     delete,
     path = "/v1/ns/{ns}/keys",

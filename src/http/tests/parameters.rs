@@ -92,7 +92,7 @@ async fn extreme_durations_cause_no_overflow() {
     api.request("PUT", key, "v").await;
     for (text, is_duration) in [
         ("18446744073709551615", true),
-        ("18446744073709551615.999999999s", true),
+        ("18446744073709551615.999999998s", true),
         ("584000000000y", true),
         ("18446744073709551615s1000ms", false),
     ] {

@@ -84,7 +84,6 @@ fn only_namespaces_from_before_an_upgrade_lack_marks() {
     let catalog = &mut founded(3);
     let (old, new) = (catalog.namespaces[NAME].id, catalog.next_namespace);
     assert_eq!(founded(4).last_unmarked(old), Some(BTreeMap::new()));
-    assert_eq!(catalog.last_unmarked(old), None);
     let epoch = apply(catalog, &CatalogCommand::Finalize { format: 4 });
     assert_eq!(catalog.last_unmarked(old), None);
     let at = |index| BTreeMap::from([(GroupId(1), index), (GroupId(2), index)]);

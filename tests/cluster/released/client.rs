@@ -107,6 +107,7 @@ async fn watches(client: &Client) -> Result<(), ClientError> {
     let mut watch = client.watch("default", request);
     let event = watch.next().await.unwrap();
     assert!(!matches!(event, Ok(Event::Restarted) | Err(ClientError::Gone { .. })), "{event:?}");
+    while !matches!(watch.next().await.unwrap()?, Event::Synced { .. }) {}
     assert!(!watch.is_stale() && watch.error().is_none() && !watch.status().is_stale());
     Ok(())
 }

@@ -214,10 +214,14 @@ fn node_that_pauses_again_and_again_stays_without_leadership() {
 fn deposed_leader_states_the_true_age_of_a_read() {
     run_with(busy(), async |cluster| {
         let (_, leader) = prepare(cluster).await;
+        let call = Call::get(&format!("{}?read=stale", key_path("k")));
+        // The age is unknown until the first commit report of a new group.
+        while cluster.decide_at(leader, &call).await.age().is_none() {
+            sleep(ms(50)).await;
+        }
         let _outage = cluster.fail(leader, Failure::Partition);
         gap(cluster, cluster.next_node(leader)).await;
         let replaced = Instant::now();
-        let call = Call::get(&format!("{}?read=stale", key_path("k")));
         for _ in 0..20 {
             sleep(ms(50)).await;
             let outdated_for = replaced.elapsed().as_millis();
