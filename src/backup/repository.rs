@@ -435,7 +435,7 @@ mod tests {
         for damage in [b"".as_slice(), b"no zstd", &other] {
             std::fs::write(&stored, damage).unwrap();
             let found = repository.chunk(&chunk).await;
-            assert!(matches!(found, Err(BackupError::Damaged { .. })), "{found:?}");
+            std::assert_matches!(found, Err(BackupError::Damaged { .. }));
             put(&repository, &content).await;
             assert_eq!(repository.chunk(&chunk).await.unwrap(), content);
         }

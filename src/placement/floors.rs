@@ -167,7 +167,7 @@ mod tests {
         };
         let switch = CatalogCommand::SwitchNamespace { name: "default".to_owned(), to };
         let reply = catalog.apply(&switch);
-        assert!(matches!(reply, CatalogReply::Namespace { made: true, .. }), "{reply:?}");
+        std::assert_matches!(reply, CatalogReply::Namespace { made: true, .. });
         assert_eq!(catalog.floors, [(NamespaceId(1), floor), (NamespaceId(2), floor)].into());
         assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
         let only = OnlyNode { node, address, incarnation };

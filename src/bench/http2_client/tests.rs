@@ -71,11 +71,11 @@ async fn refused_stream_is_certain_and_keeps_connection() {
     let (node, _paths) = node().await;
     let mut caller = node.caller(0);
     let refused = send(&mut caller, "/refused").await;
-    assert!(matches!(refused, Err(OperationError::NotApplied(_))), "{refused:?}");
+    std::assert_matches!(refused, Err(OperationError::NotApplied(_)));
     for path in ["/failed", "/closed"] {
         assert_eq!(send(&mut caller, "/").await, from(1));
         let failed = send(&mut caller, path).await;
-        assert!(matches!(failed, Err(OperationError::Unknown(_))), "{failed:?}");
+        std::assert_matches!(failed, Err(OperationError::Unknown(_)));
     }
     assert_eq!(send(&mut caller, "/").await, from(2));
 }
@@ -123,5 +123,5 @@ async fn refused_connection_is_not_applied() {
     let mut caller =
         Http2Node::new(NodeAddress::new(&url, None, "h2").unwrap(), &Env::tokio()).caller(0);
     let failed = send(&mut caller, "/").await;
-    assert!(matches!(failed, Err(OperationError::NotApplied(_))), "{failed:?}");
+    std::assert_matches!(failed, Err(OperationError::NotApplied(_)));
 }

@@ -43,5 +43,5 @@ async fn response_that_names_no_cluster_is_refused() {
     let (url, script) = serve(vec![Step::Answer(200, "theirs")]).await;
     belong_to(&script, "a");
     let refused = bound(&url, ExpectedCluster::new("a"), true).metrics(&url).await;
-    assert!(matches!(refused, Err(ClientError::NoAnswer { .. })), "{refused:?}");
+    std::assert_matches!(refused, Err(ClientError::NoAnswer { .. }));
 }

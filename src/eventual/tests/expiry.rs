@@ -104,7 +104,7 @@ async fn clock_that_is_a_year_behind_sets_no_early_deadline() {
     for answering in 1..=2 {
         compare_clocks(&all[..answering]);
         let refused = all[0].write("k", put_of("w", Ttl::of_ms(HOUR_MS))).await;
-        assert!(matches!(refused, Err(WriteError::ClockBehind { .. })), "{refused:?}");
+        std::assert_matches!(refused, Err(WriteError::ClockBehind { .. }));
     }
     compare_clocks(&all);
     all[0].put_for("k", "w", HOUR_MS).await;
@@ -119,7 +119,7 @@ async fn offline_node_notices_that_its_clock_has_fallen_behind() {
     all[0].put_for("k", "v", HOUR_MS).await;
     all[0].host.clock.jump_hours(-2);
     let refused = all[0].write("k", put_of("w", Ttl::of_ms(HOUR_MS))).await;
-    assert!(matches!(refused, Err(WriteError::ClockBehind { .. })), "{refused:?}");
+    std::assert_matches!(refused, Err(WriteError::ClockBehind { .. }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -121,7 +121,7 @@ async fn interrupted_deletion_says_so_and_its_retry_finishes_it() {
         here.shard.set_settings(ShardSettings { is_reader: true, ..settings(2) });
     };
     let (first, ()) = tokio::join!(here.shard.write(delete_once(&here)), interrupt);
-    assert!(matches!(first, Err(WriteError::PartlyDeleted { .. })), "{first:?}");
+    std::assert_matches!(first, Err(WriteError::PartlyDeleted { .. }));
     let here = here.crash(1).await.open();
     assert!((1..300).contains(&here.shard.stats().cells));
     assert!(!here.shard.write(delete_once(&here)).await.unwrap().replayed);

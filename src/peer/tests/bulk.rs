@@ -56,7 +56,7 @@ async fn rejected_bulk_transfer_reads_nothing_of_its_body() {
     let body = stream::poll_fn(|_| panic!("the body was read")).boxed();
     let send = bulk::send(upgraded(ours), &options, HOLD, Bytes::new(), body);
     let (sent, _) = tokio::join!(send, bulk::receive(upgraded(theirs), &options, A, handler, None));
-    assert!(matches!(sent, Err(PeerError::Refused { .. })), "{sent:?}");
+    std::assert_matches!(sent, Err(PeerError::Refused { .. }));
 }
 
 #[tokio::test(start_paused = true)]

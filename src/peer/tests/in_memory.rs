@@ -28,12 +28,12 @@ async fn one_way_cut_loses_replies_then_connection() {
     network.cut(B, A);
     let second = Duration::from_secs(1);
     let lost = a.call(B, ECHO, Priority::Data, Bytes::new(), second).await;
-    assert!(matches!(lost, Err(PeerError::Unknown { .. })), "{lost:?}");
+    std::assert_matches!(lost, Err(PeerError::Unknown { .. }));
     assert_eq!(handler.started.load(Ordering::SeqCst), 1, "the request arrived, its reply did not");
     let lost = b.call(A, ECHO, Priority::Data, Bytes::new(), TIME).await;
     assert!(matches!(lost, Err(PeerError::Unknown { .. })), "broken by silence: {lost:?}");
     let unsent = a.call(B, ECHO, Priority::Data, Bytes::new(), second).await;
-    assert!(matches!(unsent, Err(PeerError::NotSent { .. })), "{unsent:?}");
+    std::assert_matches!(unsent, Err(PeerError::NotSent { .. }));
     assert!(!a.is_connected(B) && !b.is_connected(A));
     network.heal(B, A);
     assert!(a.call(B, ECHO, Priority::Data, Bytes::new(), second).await.is_ok());
@@ -70,7 +70,7 @@ async fn removed_node_breaks_calls_in_flight() {
     let ((a, _), (_b, _)) = (attach(&network, A), attach(&network, B));
     let call = a.call(B, ECHO, Priority::Data, Bytes::new(), TIME);
     let (broken, ()) = tokio::join!(call, async { network.detach(B) });
-    assert!(matches!(broken, Err(PeerError::Unknown { .. })), "{broken:?}");
+    std::assert_matches!(broken, Err(PeerError::Unknown { .. }));
     let gone = a.call(B, ECHO, Priority::Data, Bytes::new(), TIME).await;
-    assert!(matches!(gone, Err(PeerError::NotSent { .. })), "{gone:?}");
+    std::assert_matches!(gone, Err(PeerError::NotSent { .. }));
 }

@@ -152,10 +152,7 @@ async fn candidate_whose_lookup_is_late_passes_at_its_next_request() {
     });
     let check = CandidateCheck { lookups, ..CandidateCheck::default() };
     let first = check.connect(&b.env, A, B, "b.example:7101").await;
-    assert!(
-        matches!(&first, Err(CandidateError::Unreachable(why)) if why.contains("DNS")),
-        "{first:?}"
-    );
+    std::assert_matches!(&first, Err(CandidateError::Unreachable(why)) if why.contains("DNS"));
     answer.send_replace(true);
     assert_eq!(check.connect(&b.env, A, B, "b.example:7101").await, Ok(()));
 }

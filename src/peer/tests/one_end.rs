@@ -53,13 +53,13 @@ async fn full_queue_rejects_and_queued_calls_are_not_sent() {
         tokio::join!(join_all(calls), cut).0
     };
     let (first, rest) = tokio::join!(first, rest);
-    assert!(matches!(first, Err(PeerError::Unknown { .. })), "{first:?}");
+    std::assert_matches!(first, Err(PeerError::Unknown { .. }));
     let full = |r: &Result<_, PeerError>| r.as_ref().is_err_and(|e| e.to_string().contains("full"));
     assert_eq!(rest.iter().filter(|r| full(r)).count(), 12);
     assert!(rest.iter().all(|r| matches!(r, Err(PeerError::NotSent { .. }))), "{rest:?}");
     done.await.unwrap();
     let closed = connection.call(ECHO, Priority::Data, Bytes::new(), TIME).await;
-    assert!(matches!(closed, Err(PeerError::NotSent { .. })), "{closed:?}");
+    std::assert_matches!(closed, Err(PeerError::NotSent { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,7 +101,7 @@ async fn call_expired_in_queue_is_never_written() {
         eventually("the writer took the first", || connection.queues.queued_bytes() == 0).await;
         let short = Duration::from_millis(20);
         let late = connection.call(ECHO, Priority::Data, Bytes::from_static(b"late"), short).await;
-        assert!(matches!(late, Err(PeerError::NotSent { .. })), "{late:?}");
+        std::assert_matches!(late, Err(PeerError::NotSent { .. }));
         let mut reader = FrameReader::new(theirs, &[]);
         let last = connection.call(ECHO, Priority::Data, Bytes::from_static(b"last"), TIME);
         let read = async {
@@ -118,7 +118,7 @@ async fn call_expired_in_queue_is_never_written() {
     };
     let (stuck, last) = tokio::join!(stuck, rest);
     for call in [stuck, last] {
-        assert!(matches!(call, Err(PeerError::Unknown { .. })), "{call:?}");
+        std::assert_matches!(call, Err(PeerError::Unknown { .. }));
     }
 }
 
@@ -131,7 +131,7 @@ async fn connection_to_a_silent_peer_is_closed() {
     };
     let (connection, _theirs, done) = end(&options);
     let call = connection.call(ECHO, Priority::Data, Bytes::new(), TIME).await;
-    assert!(matches!(call, Err(PeerError::Unknown { .. })), "{call:?}");
+    std::assert_matches!(call, Err(PeerError::Unknown { .. }));
     done.await.unwrap();
     assert!(connection.queues.closed().unwrap().contains("nothing received"));
 }

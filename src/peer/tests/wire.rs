@@ -135,7 +135,7 @@ async fn connection_without_a_handshake_times_out() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     a.policy.addresses.lock().insert(B, silent.local_addr().unwrap().to_string());
     let call = a.peers.call(B, ECHO, Priority::Data, Bytes::new(), TIME).await;
-    assert!(matches!(call, Err(PeerError::NotSent { .. })), "{call:?}");
+    std::assert_matches!(call, Err(PeerError::NotSent { .. }));
     let mut status = a.peers.watch(B);
     let timed_out = ConnectError::TimedOut.to_string();
     status.wait_for(|s| s.last_error.as_ref() == Some(&timed_out)).await.unwrap();
@@ -154,7 +154,7 @@ async fn calls_in_flight_end_when_the_node_stops() {
         a.env.tasks.stop();
     };
     let (ended, ()) = tokio::time::timeout(TIME, async { tokio::join!(call, stop) }).await.unwrap();
-    assert!(matches!(ended, Err(PeerError::Unknown { .. })), "{ended:?}");
+    std::assert_matches!(ended, Err(PeerError::Unknown { .. }));
 }
 
 #[tokio::test]
@@ -180,5 +180,5 @@ async fn broken_bulk_body_is_never_complete() {
         b.env.tasks.stop();
     };
     let (cut, ()) = tokio::join!(send, stop);
-    assert!(matches!(cut, Err(PeerError::Unknown { .. })), "{cut:?}");
+    std::assert_matches!(cut, Err(PeerError::Unknown { .. }));
 }

@@ -34,7 +34,7 @@ fn make_reader(id: u64) -> CatalogCommand {
 fn assert_refused(catalog: &mut Catalog, command: &CatalogCommand, wanted: RejectionCode) {
     let before = catalog.clone();
     let reply = catalog.apply(command);
-    assert!(matches!(reply, CatalogReply::Refused { code, .. } if code == wanted), "{reply:?}");
+    std::assert_matches!(reply, CatalogReply::Refused { code, .. } if code == wanted);
     assert_eq!(*catalog, before);
 }
 

@@ -140,7 +140,7 @@ fn nothing_begins_without_space_or_beside_a_silent_node() {
     ] {
         facts.nodes.insert(NodeId(2), node);
         let next = next_operation(&catalog, &facts);
-        assert!(matches!(&next, NextOperation::Waits(why) if why.starts_with(reason)), "{next:?}");
+        std::assert_matches!(&next, NextOperation::Waits(why) if why.starts_with(reason));
     }
 }
 

@@ -78,11 +78,11 @@ fn source_must_exist_and_be_named_once() {
     let root = tempfile::tempdir().unwrap();
     let (old, new) = (root.path().join("old"), root.path().join("new"));
     let missing = check_paths(std::slice::from_ref(&old), &new);
-    assert!(matches!(missing, Err(RecoveryError::Directory { .. })), "{missing:?}");
+    std::assert_matches!(missing, Err(RecoveryError::Directory { .. }));
 
     std::fs::create_dir(&old).unwrap();
     let twice = check_paths(&[old.clone(), old.join("../old")], &new);
-    assert!(matches!(twice, Err(RecoveryError::Twice(_))), "{twice:?}");
+    std::assert_matches!(twice, Err(RecoveryError::Twice(_)));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn new_directory_must_be_outside_the_sources() {
     std::fs::create_dir(&from[0]).unwrap();
     for inside in [from[0].clone(), from[0].join("does/not/exist")] {
         let refused = check_paths(&from, &inside);
-        assert!(matches!(refused, Err(RecoveryError::Inside(_))), "{refused:?}");
+        std::assert_matches!(refused, Err(RecoveryError::Inside(_)));
     }
     check_paths(&from, &root.path().join("old-recovered")).unwrap();
 }

@@ -252,10 +252,7 @@ async fn trimmed_history_returns_a_restart_cursor() {
     assert_eq!(change.row.as_ref().unwrap().value, "3");
     // The first watch was not read from meanwhile: its next changes are trimmed.
     let ended = event(&mut watch).await;
-    assert!(
-        matches!(ended, WatchEvent::End { reason: EndReason::HistoryTrimmed, .. }),
-        "{ended:?}"
-    );
+    std::assert_matches!(ended, WatchEvent::End { reason: EndReason::HistoryTrimmed, .. });
     assert!(watch.next().await.is_none());
 }
 

@@ -71,6 +71,7 @@ fn partitioned_site_serves_only_eventual_requests() {
 }
 
 #[test]
+#[ignore = "long: runs a comparison"]
 fn only_requests_for_the_homes_of_other_sites_travel() {
     let dir = tempfile::tempdir().unwrap();
     let choice = "--overview --modes linearizable-home --faults none --nodes 2 --home-share 0.5,1 \
@@ -172,6 +173,7 @@ fn bench_sites_measures_both_binaries() {
 }
 
 #[test]
+#[ignore = "long: runs a comparison"]
 fn linearizable_updates_are_atomic_and_never_retried() {
     let dir = tempfile::tempdir().unwrap();
     let choice = "--modes linearizable --workloads counter,cart,profile,inventory --faults none --rtt-ms 0 \

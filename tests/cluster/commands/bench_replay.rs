@@ -138,6 +138,7 @@ async fn eventual_requests_are_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for a frozen node"]
 async fn recording_has_each_node_once_and_ends_beside_a_frozen_one() {
     let cluster = Cluster::start(&Shape::steady()).await;
     let dir = tempfile::tempdir().unwrap();

@@ -232,14 +232,14 @@ async fn a_stopped_copy_leaves_the_one_that_has_taken_over() {
         stop.notify_one();
     };
     let stopped = copy_etcd(&etcd.0, &client, &namespace, &take_over, stop.notified()).await;
-    assert!(matches!(stopped, Err(EtcdCopyError::NotDeleted(_))), "{stopped:?}");
+    std::assert_matches!(stopped, Err(EtcdCopyError::NotDeleted(_)));
     assert_eq!(client.restores().await.unwrap().unfinished.len(), 1);
 
     // A copy that nothing has taken over deletes what it has written.
     let stop = Notify::new();
     let stopped =
         copy_etcd(&etcd.0, &client, &namespace, &|_, _| stop.notify_one(), stop.notified()).await;
-    assert!(matches!(stopped, Err(EtcdCopyError::Stopped)), "{stopped:?}");
+    std::assert_matches!(stopped, Err(EtcdCopyError::Stopped));
     assert!(client.restores().await.unwrap().unfinished.is_empty());
 
     let copy = ["etcd", "copy", "--from", &from, "--endpoint", &at, "copy"];

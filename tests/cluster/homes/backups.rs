@@ -218,6 +218,7 @@ async fn home_that_is_down_is_missing_and_comes_from_its_last_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for a home that is down"]
 async fn continuous_backup_takes_up_new_homes_and_those_that_are_back() {
     let fixture = Fixture::start(&ONE_FULL_REGION).await;
     fixture.run("backup create LOCATION").await;
@@ -247,6 +248,7 @@ async fn continuous_backup_takes_up_new_homes_and_those_that_are_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for several scheduled backups"]
 async fn schedule_reports_a_missing_home_and_keeps_its_last_copy() {
     let location = TempDir::with_prefix("tetrarch-test-").unwrap();
     let path: &'static str = location.path().display().to_string().leak();

@@ -407,6 +407,7 @@ async fn command_ends_with_its_lock_without_proc() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for a program that hangs"]
 async fn command_ends_with_a_lost_lock_while_ps_fails_or_hangs() {
     let Some(()) = require_capability(Capability::SysAdmin) else { return };
     let cluster = Cluster::start(&Shape::one_node()).await;

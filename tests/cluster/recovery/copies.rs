@@ -164,6 +164,7 @@ async fn recover_does_not_mix_two_histories() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for several scheduled backups"]
 async fn copy_neither_counts_nor_deletes_the_backups_of_its_original() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let place = &*root.path().join("backups").display().to_string().leak();

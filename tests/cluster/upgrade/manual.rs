@@ -1,14 +1,30 @@
-//! The commands in the manual of the last release work with this one, and print what its pages show.
+//! The commands in the manual of the last release work with this one, and print what its pages show,
+//! apart from the listed differences.
 
 use super::{LAST_RELEASE, ROOT, require_commit};
 use crate::manual::{Start, run_text};
 use crate::support::command::tool;
 
+/// The end of the output of a transaction without `else` whose condition fails. The changelog names its exit code.
+const UNMET: &str = "\nerror: a condition did not hold";
+
+/// What differs from a page: a part of its output, and what follows that part now.
+const DIFFERENCES: [(&str, &str, &str); 4] = [
+    ("guides/locks.md", "a condition did not hold; revision …", UNMET),
+    ("guides/recipes.md", "a condition did not hold; revision 10", UNMET),
+    ("guides/tutorial.md", "a condition did not hold; revision 7", UNMET),
+    ("guides/recovery.md", "and this --data-dir", "…"),
+];
+
 /// Runs a page, whose name is relative to the manual's folder.
 async fn run_released_page(page: &str, start: Start<'_>) {
     let Some(()) = require_commit(LAST_RELEASE) else { return };
     let name = format!("{LAST_RELEASE}:./{page}");
-    let text = tool("git", &["-C", &format!("{ROOT}/docs"), "show", &name]).unwrap();
+    let mut text = tool("git", &["-C", &format!("{ROOT}/docs"), "show", &name]).unwrap();
+    for (_, part, addition) in DIFFERENCES.iter().filter(|(changed, ..)| *changed == page) {
+        assert!(text.contains(part), "{name} lacks {part:?}");
+        text = text.replace(part, &format!("{part}{addition}"));
+    }
     run_text(&name, &text, start).await;
 }
 

@@ -208,7 +208,7 @@ fn namespace_without_restore_points_keeps_the_leases_of_its_backup() {
         attach().await;
         cluster.expect(200, &Call::delete(&format!("/v1/leases/{old}"))).await;
         let archived = write_and_archive(&user, 0, &repository, Some(archive)).await.1;
-        assert!(matches!(archived, Archived::Changes(_)), "{archived:?}");
+        std::assert_matches!(archived, Archived::Changes(_));
 
         let id = repository.backup(None).await.unwrap().id;
         let manifest = repository.at(&id, u64::MAX).await.unwrap();

@@ -146,7 +146,7 @@ async fn read_fails_after_follower_votes_for_another() {
     pair.leader.barrier.wait(env, pair.deadline()).await.unwrap();
     let deadline = env.clock.now() + Duration::from_millis(100);
     let read = pair.leader.barrier(deadline).await;
-    assert!(matches!(read, Err(ReadError::TimedOut | ReadError::NotLeader { .. })), "{read:?}");
+    std::assert_matches!(read, Err(ReadError::TimedOut | ReadError::NotLeader { .. }));
 }
 
 #[tokio::test(start_paused = true)]

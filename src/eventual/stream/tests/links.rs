@@ -122,7 +122,7 @@ fn node_without_outgoing_link_is_read_only() {
             world.add(n, "k", 1).await;
         }
         let refused = world.write(3, "k", KeyChange::Add(1)).await;
-        assert!(matches!(refused, Err(WriteError::Reader)), "{refused:?}");
+        std::assert_matches!(refused, Err(WriteError::Reader));
         until("the reader has it", || world.value(3, "k").as_deref() == Some("2")).await;
         world.converge().await;
         let own = world.shard(3).actor();

@@ -86,10 +86,7 @@ fn forgotten_addition_to_a_deleted_counter_is_refused() {
                 original.trim(1);
             }
             let refused = carry_with(&original, &copy, ImportOptions::default()).await;
-            assert!(
-                matches!(&refused, Err(ImportErrorKind::Revives(key)) if key == "hits"),
-                "{refused:?}"
-            );
+            std::assert_matches!(&refused, Err(ImportErrorKind::Revives(key)) if key == "hits");
             assert_eq!(copy.value(1, "hits"), None);
             let accepting = ImportOptions { is_same: true, ..ImportOptions::default() };
             carry_with(&original, &copy, accepting).await.unwrap();

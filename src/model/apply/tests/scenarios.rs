@@ -190,9 +190,9 @@ fn rejection_for_capacity_is_not_remembered() {
         request_once("k", 1, Action::Key(space, put("a", "value")))
     };
     let full = group.run(&request(0));
-    assert!(matches!(full, Reply::Key(KeyReply::Rejected(_))), "{full:?}");
+    std::assert_matches!(full, Reply::Key(KeyReply::Rejected(_)));
     let done = group.run(&request(1_000));
-    assert!(matches!(done, Reply::Key(KeyReply::Put { .. })), "{done:?}");
+    std::assert_matches!(done, Reply::Key(KeyReply::Put { .. }));
     assert!(matches!(group.run(&request(0)), Reply::Replayed { .. }));
 }
 

@@ -14,7 +14,7 @@ async fn assert_idle(watch: &mut Watch, time: Duration) {
     let end = tokio::time::Instant::now() + time;
     while tokio::time::Instant::now() < end {
         let next = watch.next().await;
-        assert!(matches!(next, Some(WatchEvent::Bookmark { .. })), "{next:?}");
+        std::assert_matches!(next, Some(WatchEvent::Bookmark { .. }));
     }
 }
 

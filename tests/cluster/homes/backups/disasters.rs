@@ -45,6 +45,7 @@ async fn restore_keeps_gives_or_takes_a_home() {
 
 /// The steps are those of `docs/guides/regions.md`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for the nodes of a lost region"]
 async fn home_of_a_lost_region_is_restored_in_another_one() {
     let mut fixture = Fixture::start(&["eu", "eu", "eu", "us", "us", "us", "ap"]).await;
     fixture.run("backup create LOCATION").await;
