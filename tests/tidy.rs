@@ -371,9 +371,12 @@ mod planted;
 #[test]
 fn the_tests_of_the_guarantees_exist() {
     let files = files();
-    let (_, page) = files.iter().find(|(path, _)| path == "docs/internals/guarantees.md").unwrap();
+    let (_, page) = files.iter().find(|(path, _)| path == "docs/internals/testing.md").unwrap();
     let (_, section) = page.split_once("# Tests of the guarantees").unwrap();
-    let rows = section.lines().filter(|line| line.starts_with('|'));
+    let rows = section
+        .lines()
+        .take_while(|line| !line.starts_with("## "))
+        .filter(|line| line.starts_with('|'));
     let names: Vec<&str> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
     assert!(!names.is_empty());
     for name in names {
