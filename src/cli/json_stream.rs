@@ -13,6 +13,9 @@ use super::records::RecordError;
 
 pub(super) const CUT_OFF: &str = "the input ends within a JSON document, so it is incomplete";
 
+/// The bytes that the parser gets at a time. What it has not read of them at the end of a value was copied in vain.
+const OFFERED_BYTES: usize = 512;
+
 /// An input with JSON.
 #[derive(Debug)]
 pub(super) struct JsonStream<R> {
@@ -36,7 +39,7 @@ impl<R: Read> JsonStream<R> {
     pub(super) fn peek(&mut self) -> Result<Option<u8>, RecordError> {
         loop {
             match self.next_byte().map_err(|error| unread(self.line, &error))? {
-                Some(byte) if byte.is_ascii_whitespace() => self.consume(byte),
+                Some(byte) if byte.is_ascii_whitespace() => self.consume(1),
                 other => return Ok(other),
             }
         }
@@ -46,17 +49,16 @@ impl<R: Read> JsonStream<R> {
     pub(super) fn accept(&mut self, byte: u8) -> Result<bool, RecordError> {
         let is_next = self.peek()?.ok_or_else(|| self.invalid(CUT_OFF))? == byte;
         if is_next {
-            self.consume(byte);
+            self.consume(1);
         }
         Ok(is_next)
     }
 
     /// Skips the rest of this line, unless it has been read to its end.
     pub(super) fn leave_line(&mut self, line: u64) -> Result<(), RecordError> {
-        while self.line == line
-            && let Some(byte) = self.next_byte().map_err(|error| unread(line, &error))?
+        while self.line == line && self.next_byte().map_err(|error| unread(line, &error))?.is_some()
         {
-            self.consume(byte);
+            self.consume(1);
         }
         Ok(())
     }
@@ -66,15 +68,17 @@ impl<R: Read> JsonStream<R> {
         let is_number = matches!(self.peek()?, Some(b'-' | b'0'..=b'9'));
         let line = self.line;
         let bytes_max = *bytes_left;
-        let mut copier = Copier { stream: self, text: Vec::new(), bytes_max, offered: None };
-        let scanned = IgnoredAny::deserialize(&mut Deserializer::from_reader(&mut copier));
+        let mut copier = Copier { stream: self, text: Vec::new(), bytes_max, offered: 0 };
+        let mut reader = BufReader::with_capacity(OFFERED_BYTES, &mut copier);
+        let scanned = IgnoredAny::deserialize(&mut Deserializer::from_reader(&mut reader));
+        let unread_bytes = reader.buffer().len();
+        // An invalid byte stays in the stream, since it may begin the next record. So does the byte after a number.
+        let has_read_ahead = scanned.is_err() || is_number;
+        copier.keep(copier.offered.saturating_sub(unread_bytes + usize::from(has_read_ahead)));
         match scanned {
-            // Only the byte after a number shows its end.
-            Ok(IgnoredAny) if is_number => {}
-            Ok(IgnoredAny) => copier.take_offered(),
+            Ok(IgnoredAny) => {}
             Err(error) if error.is_io() => return Err(unread(self.line, &error.into())),
-            Err(_) if copier.offered.is_none() => return Err(self.invalid(CUT_OFF)),
-            // The invalid byte stays in the stream, since it may begin the next record.
+            Err(_) if copier.offered == 0 => return Err(self.invalid(CUT_OFF)),
             Err(error) => return Err(not_json(line, &error)),
         }
         *bytes_left = bytes_max.saturating_sub(copier.text.len());
@@ -91,39 +95,45 @@ impl<R: Read> JsonStream<R> {
         Ok(self.input.fill_buf()?.first().copied())
     }
 
-    fn consume(&mut self, byte: u8) {
-        self.input.consume(1);
-        self.line += u64::from(byte == b'\r' || (byte == b'\n' && self.previous_byte != b'\r'));
-        self.previous_byte = byte;
+    /// Consumes bytes that have arrived, and counts their line ends.
+    fn consume(&mut self, count: usize) {
+        let (bytes, _) = self.input.buffer().split_at(count);
+        for at in memchr::memchr2_iter(b'\r', b'\n', bytes) {
+            let (before, from_here) = bytes.split_at(at);
+            let follows_return = *before.last().unwrap_or(&self.previous_byte) == b'\r';
+            self.line += u64::from(from_here.starts_with(b"\r") || !follows_return);
+        }
+        self.previous_byte = *bytes.last().unwrap_or(&self.previous_byte);
+        self.input.consume(count);
     }
 }
 
-/// Offers the bytes of a stream one by one, and consumes each only when the next one is asked for.
+/// Offers the bytes of a stream in pieces, and consumes a piece only when the next one is asked for.
 struct Copier<'a, R> {
     stream: &'a mut JsonStream<R>,
-    /// The consumed bytes, up to one more than `bytes_max`.
+    /// The consumed bytes, until they exceed `bytes_max`.
     text: Vec<u8>,
     bytes_max: usize,
-    /// The last byte that was read; `None` at the end of the input.
-    offered: Option<u8>,
+    /// The length of the last piece; 0 at the end of the input.
+    offered: usize,
 }
 
 impl<R: Read> Copier<'_, R> {
-    fn take_offered(&mut self) {
-        let Some(byte) = self.offered.take() else { return };
-        self.stream.consume(byte);
+    /// Consumes the first bytes of the last piece.
+    fn keep(&mut self, count: usize) {
         if self.text.len() <= self.bytes_max {
-            self.text.push(byte);
+            self.text.extend_from_slice(self.stream.input.buffer().split_at(count).0);
         }
+        self.stream.consume(count);
     }
 }
 
 impl<R: Read> Read for Copier<'_, R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        self.take_offered();
-        self.offered = self.stream.next_byte()?;
-        let mut offered = self.offered.as_slice();
-        offered.read(to)
+        let previous_piece = std::mem::take(&mut self.offered);
+        self.keep(previous_piece);
+        self.offered = self.stream.input.fill_buf()?.read(to)?;
+        Ok(self.offered)
     }
 }
 
