@@ -240,9 +240,11 @@ fn upgrade(facts: &Facts) -> Option<Problem> {
         subject: Subject::default(),
         title: "The upgrade is not finalized".to_owned(),
         since_ms: None,
-        effect: "All requests are served, and every node can still go back to the older release. What that release \
-                 does not know is off."
-            .to_owned(),
+        effect: format!(
+            "All requests are served, and every node can still go back to release 0.{}.0. What that release does not \
+             know is off.",
+            upgrade.format
+        ),
         remedy: match &upgrade.waits_for {
             Some(reason) => format!("It cannot be finalized yet: {reason}."),
             None => "Finalize it when you are sure that no node must go back.".to_owned(),

@@ -13,11 +13,23 @@ const WARNING: u8 = 10;
 pub(super) const CRITICAL: u8 = 11;
 pub(super) const UNKNOWN: u8 = 12;
 
+/// The releases from which there is no rolling upgrade. Their nodes advise one, and take a new node that refuses all
+/// requests for healthy.
+const TOO_OLD: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+
 /// Returns the overview of a node, or why there is none.
 async fn overview(client: &Client) -> Result<ClusterOverview, String> {
-    match client.cluster_overview().await {
-        Ok(document) => Ok(document.overview),
-        Err(error) => Err(CommandError::read(&error).text),
+    let document = client.cluster_overview().await;
+    let overview = document.map_err(|error| CommandError::read(&error).text)?.overview;
+    let view = &overview.status.view;
+    let answering = view.nodes.iter().find(|node| node.id == view.answered_by);
+    match answering.and_then(|node| node.version.as_deref()) {
+        Some(release) if TOO_OLD.contains(&release) => Err(format!(
+            "node {} runs release {release}, from which there is no rolling upgrade: start all nodes with the new \
+             release, or put the upgraded ones back and use the `tetrarch` of {release}",
+            view.answered_by
+        )),
+        _ => Ok(overview),
     }
 }
 

@@ -28,15 +28,24 @@ fn loss(name: &str) -> Option<&'static str> {
     }
 }
 
+/// Returns what may help with a line that is not JSON, as the end of a sentence.
+fn advice_for(line: &[u8]) -> &'static str {
+    if seems_tsv(line) {
+        "; if a tab separates key and value, use --format tsv"
+    } else if line.trim_ascii().contains(&b'\r') {
+        "; lines that end with a lone carriage return must come from a file, not from a pipe"
+    } else {
+        ""
+    }
+}
+
 pub(super) fn ndjson(
     line: &[u8],
     number: u64,
     omissions: &mut Omissions,
 ) -> Result<Record, String> {
-    let object: Value = serde_json::from_slice(line).map_err(|error| match seems_tsv(line) {
-        true => format!("not JSON: {error}; if a tab separates key and value, use --format tsv"),
-        false => format!("not JSON: {error}"),
-    })?;
+    let object: Value = serde_json::from_slice(line)
+        .map_err(|error| format!("not JSON: {error}{}", advice_for(line)))?;
     let fields = object.as_object();
     let fields =
         fields.ok_or("not a JSON object; each record must be an object on its own line")?;

@@ -8,6 +8,7 @@ use tetrarch::placement::SERVING_FORMAT_MIN;
 
 use super::{accepted, change, older_binary, refused, start, wait_upgrade};
 use crate::support::cluster::Cluster;
+use crate::support::command::tetrarch;
 use crate::support::wait::wait_until;
 
 /// The commit of release 0.5.0.
@@ -87,6 +88,8 @@ async fn rolling_upgrade_from_0_5_0_is_refused_and_can_be_undone() {
     log_failed_calls(&mut cluster, 2, &older).await;
     wait_for_log(&cluster, 2, "node 1 serves nothing until the upgrade").await;
     write_keys(&cluster, 2, "beside").await;
+    let health = tetrarch(&["cluster", "health", "--endpoint", &cluster.url(2)]).await;
+    assert!(!health.success && health.stdout.contains(ADVICE), "{health:?}");
 
     change(&mut cluster, 1, Some(&older)).await;
     assert_keys(&cluster, 1, "beside").await;

@@ -164,7 +164,7 @@ pub(crate) const EXTENDED: QueryParameter<bool> = flag("extended").describe(
     "Has no effect: every export has the lengths of TTLs and the records of counter resets.",
 );
 pub(crate) const REQUESTS: QueryParameter<bool> = flag("requests").describe(
-    "`1`: a file of rows has the idempotency records of its writes. Release 0.6.0 cannot import these.",
+    "`1`: a file of rows has the idempotency records of its writes. Older releases cannot import these.",
 );
 pub(crate) const KNOWN_TIME: QueryParameter<bool> = flag("known_time")
     .describe("`1`: a node that does not know the cluster time responds with 503.");
