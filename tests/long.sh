@@ -271,7 +271,7 @@ cluster_steps() {
     # .ci/run has these, and a seed does not change them.
     [ -n "$soak" ] || apart+=' | (test(/^ui::/) - test(/^ui::outages::/)) | test(/^manual::filtered::/)'
     local -x TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-$(size 4 20)} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-$(size 3 10)}
-    once "real processes" cluster_tests "not ($apart)" "$ignored" --test-threads 4
+    once "real processes" cluster_tests "not ($apart)" "$ignored"
     [ -n "$soak" ] || once "kills and power cuts" cluster_tests 'test(/^(failures::everyone_dies|power_cut)::/)'
   fi
   if wants upgrades; then

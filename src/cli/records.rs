@@ -364,6 +364,14 @@ mod tests {
     }
 
     #[test]
+    fn piped_lines_that_end_with_carriage_returns_get_advice() {
+        let text = &b"{\"key\":\"a\",\"value\":\"1\"}\r{\"key\":\"b\",\"value\":\"2\"}\r"[..];
+        let mut records = Records::new(text, Format::Ndjson, Dialect::default());
+        let reason = records.next().unwrap().unwrap_err().reason;
+        assert!(reason.contains("lone carriage return"), "{reason}");
+    }
+
+    #[test]
     fn malformed_line_is_reported_and_skipped() {
         let text = b"a\t1\nno tab\r\n\nb\t\t2\r\n\tempty key\nc\t";
         let seen = read(text, Format::Tsv);
