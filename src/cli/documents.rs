@@ -285,6 +285,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn value_beyond_the_buffer_is_skipped_and_its_lines_are_counted() {
+        let elements = "1,\n".repeat(100_000);
+        let text = format!("[{{\"a\":[{elements}1]}},\n{{\"a\":1}}]");
+        let mut documents = Documents::new(text.as_bytes());
+        documents.bytes_max = 24;
+        assert_eq!(documents.next().unwrap().unwrap().content, None);
+        let next = documents.next().unwrap().unwrap();
+        assert_eq!((next.line, next.content), (100_002, Some(json!({"a": 1}))));
+    }
+
+    #[test]
+    fn number_may_arrive_in_any_pieces() {
+        for at_a_time in 1..12 {
+            let objects = all(br#"{"a":-12.5e-1,"b":true}"#, at_a_time).unwrap();
+            assert_eq!(objects[0].content, Some(json!({"a": -1.25, "b": true})), "{at_a_time}");
+        }
+    }
+
     proptest! {
         #[test]
         fn objects_are_those_that_serde_wrote(
