@@ -55,7 +55,10 @@ fn hash_of(name: &str) -> u64 {
 impl Catalog {
     /// Returns the base that is added to a log index to get the id of a version in this namespace.
     pub fn version_id_base(&self, namespace: NamespaceId) -> u64 {
-        if self.is_successor(namespace) && !planted::active(Bug::VersionIdsRepeat) {
+        if planted::active(Bug::VersionIdsRepeat) {
+            return 0;
+        }
+        if self.is_successor(namespace) {
             let range = (self.cluster.0 % RANGES + namespace.0 % RANGES) % RANGES;
             return (range + 1) * RANGE_IDS;
         }

@@ -275,6 +275,11 @@ const FOUND_BY_SCENARIO_OF_HOMES: &[Detection] = &[
         message: "a new session is refused",
     },
     Detection {
+        bug: "history-gap-ignored",
+        scenario: "copy_oracle::copies_of_homes_equal_the_model",
+        message: "differs from the closest state",
+    },
+    Detection {
         bug: "scan-includes-homes",
         scenario: "homes::partitions::other_regions_work_without_a_cut_off_home",
         message: "a request waits for a home that it does not need",
@@ -443,12 +448,6 @@ fn swarm_finds_a_copy_with_a_shorter_ttl() {
 
 #[test]
 fn swarm_finds_positions_of_another_history() {
-    plans_find(
-        COPY_ORACLE,
-        "history-gap-ignored",
-        is_quiet_and_long,
-        "differs from the closest state",
-    );
     plans_find(
         COPY_ORACLE,
         "version-ids-repeat",

@@ -59,10 +59,11 @@ fn reshardings_change_nothing_in_a_home() {
 }
 
 /// Grants a lease in the home, writes keys with TTLs, and returns the ids of all these leases.
-async fn lease_ids(cluster: &Cluster) -> BTreeSet<String> {
-    let mut ids = BTreeSet::from([text_of(&cluster.expect(201, &grant()).await.json()["id"])]);
+async fn lease_ids(cluster: &Cluster, home: &str) -> BTreeSet<String> {
+    let grant = Call::post("/v1/leases", &json!({"ttl": "1h", "near": {"ns": home}}));
+    let mut ids = BTreeSet::from([text_of(&cluster.expect(201, &grant).await.json()["id"])]);
     for key in 0..16 {
-        let path = order_path(&key.to_string());
+        let path = format!("/v1/ns/{home}/keys/{key}");
         cluster.expect(201, &Call::put(&format!("{path}?ttl=1h"), "v")).await;
         let read = cluster.expect(200, &Call::get(&path)).await;
         ids.insert(read.header("kv-lease").unwrap().to_owned());
@@ -75,7 +76,7 @@ fn no_lease_id_recurs_in_the_slot_of_a_deleted_home() {
     run_with(one_region(), async |cluster| {
         let slots = || Vec::from_iter(cluster.world.catalog().unwrap().homes.keys().copied());
         create_home(cluster, ORDERS, HOME).await;
-        let (slot, old_ids) = (slots(), lease_ids(cluster).await);
+        let (slot, old_ids) = (slots(), lease_ids(cluster, ORDERS).await);
         assert!(
             cluster.decide(&Call::delete(&format!("/v1/namespaces/{ORDERS}"))).await.status < 300
         );
@@ -87,9 +88,10 @@ fn no_lease_id_recurs_in_the_slot_of_a_deleted_home() {
         for numbers in Vec::from_iter(1..Slot::HOMES).chunks(16) {
             join_all(numbers.iter().copied().map(&create)).await;
         }
-        create_home(cluster, ORDERS, HOME).await;
+        // Under the same name, the floor of a successor would raise the indexes anyway.
+        create_home(cluster, "invoices", HOME).await;
         assert_eq!(slots(), slot, "the new home has another slot");
-        let new_ids = lease_ids(cluster).await;
+        let new_ids = lease_ids(cluster, "invoices").await;
         assert!(new_ids.is_disjoint(&old_ids), "a lease id recurs: {old_ids:?} and {new_ids:?}");
         for id in old_ids {
             let revoked = cluster.decide(&Call::delete(&format!("/v1/leases/{id}"))).await;
