@@ -12,6 +12,8 @@
 //! Relies on: tokio, getrandom, fastrand.
 
 mod backoff;
+#[cfg(test)]
+mod boxed_tests;
 pub mod buffers;
 pub mod clock;
 mod cluster_clock;
