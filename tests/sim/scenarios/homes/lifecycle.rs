@@ -12,8 +12,8 @@ use tetrarch_recovery::{RecoveryPlan, RecoveryRequest};
 
 use super::moves::{Kept, Load};
 use super::{
-    ABROAD, HOME, ORDERS, back_up, create_home, grant, nodes_in, order_path, regions, restore,
-    text_of, use_home_locally, voters,
+    ABROAD, HOME, ORDERS, back_up, create_home, nodes_in, order_path, regions, restore, text_of,
+    use_home_locally, voters,
 };
 use crate::scenarios::call::{Call, key_path};
 use crate::scenarios::cluster::Cluster;
