@@ -47,6 +47,7 @@ SOURCES = {
     "debootstrap": "`apt-get install debootstrap`",
     "qemu-system-x86_64": "`apt-get install qemu-system-x86`",
     "minio": "`micromamba create -p DIR -c conda-forge minio-server` puts it into DIR/bin",
+    "systemd-run": "a cap on memory needs systemd, or control groups of version 1",
     "patroni": "`pip install 'patroni[etcd3]==4.1.5' psycopg2-binary`",
     **dict.fromkeys(
         ("initdb", "pg_basebackup", "pg_ctl", "postgres", "psql"),
@@ -91,6 +92,12 @@ def kill(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
+def memory_mib(process: subprocess.Popen[bytes], field: str = "VmHWM") -> float:
+    """Returns a size in the /proc status of a process: by default the peak of its resident memory."""
+    lines = Path(f"/proc/{process.pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"{field}:")) / 1024
+
+
 class Servers:
     """Starts processes, each with a log in `directory`, and kills them when `cleanup` closes."""
 
@@ -98,8 +105,34 @@ class Servers:
         self.directory = directory
         self.cleanup = cleanup
 
-    def start(self, name: str, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
-        """`options` are those of `subprocess.Popen`."""
+    def memory_cap(self, mib: int) -> list[str]:
+        """Returns the words before a command that give it a control group of its own with this much memory.
+
+        As in a container, the cap includes the page cache, and the kernel kills a process that exceeds it.
+        """
+        memberships = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
+        own_group = next((group for _, controllers, group in memberships if controllers == "memory"), None)
+        if own_group is None:
+            # Version 2 allows no group below one that has processes, so systemd has to make it.
+            require("systemd-run")
+            manager = "--system" if os.geteuid() == 0 else "--user"
+            limits = [f"--property=MemoryMax={mib}M", "--property=MemorySwapMax=0"]
+            return ["systemd-run", manager, "--scope", "--quiet", *limits]
+        try:
+            group = Path(tempfile.mkdtemp(prefix="tetrarch-", dir=f"/sys/fs/cgroup/memory{own_group}"))
+        except OSError as error:
+            raise Failure(f"cannot create a control group to cap the memory, which needs root: {error}") from error
+        self.cleanup.callback(group.rmdir)
+        (group / "memory.limit_in_bytes").write_text(f"{mib}M")
+        (group / "memory.swappiness").write_text("0")
+        return ["sh", "-c", 'echo $$ >"$0" && exec "$@"', str(group / "cgroup.procs")]
+
+    def start(
+        self, name: str, command: list[str], memory_cap: int | None = None, **options: Any
+    ) -> subprocess.Popen[bytes]:
+        """`memory_cap` is in MiB. `options` are those of `subprocess.Popen`."""
+        if memory_cap:
+            command = self.memory_cap(memory_cap) + command
         options.setdefault("stdin", subprocess.DEVNULL)
         with (self.directory / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(command, stdout=log, stderr=log, **options)
