@@ -149,7 +149,6 @@ pages! {
     recipes_run_as_printed: "guides/recipes.md", Dev;
     multi_master_runs_as_printed: "guides/multi-master.md", Dev;
     import_runs_as_printed: "guides/import.md", Dev;
-    sizing_runs_as_printed: "guides/sizing.md", Dev;
     monitoring_runs_as_printed: "guides/monitoring.md", Dev;
     backups_run_as_printed: "guides/backups.md", Dev;
     web_ui_runs_as_printed: "guides/web-ui.md", Dev;

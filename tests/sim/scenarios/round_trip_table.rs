@@ -16,7 +16,7 @@ use super::run_with;
 use crate::simulation::plan::Plan;
 use crate::simulation::request::ETCD_NAMESPACE;
 
-const GUIDE: &str = include_str!("../../../docs/guides/sizing.md");
+const GUIDE: &str = include_str!("../../../docs/reference/operations.md");
 
 /// Returns a request for each row of the table.
 async fn requests(cluster: &Cluster) -> Vec<(&'static str, Call)> {
