@@ -23,7 +23,7 @@ const HEALED_WITHIN: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a node that ends by itself is started again before the run fails.
 const STARTS_MAX: u32 = 6;
-/// The messages of a node that, according to `docs/reference/startup-errors.md`, must be replaced.
+/// The messages of a node that, according to `docs/guides/troubleshooting.md`, must be replaced.
 const REFUSAL_TEXTS: &[&str] = &[
     "corrupt at offset",
     "data directory is not the one",
