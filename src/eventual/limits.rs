@@ -157,7 +157,7 @@ pub const SNAPSHOT_PAGE_BYTES: usize = 1024 * 1024;
 /// Rows that one step of a scan over a shard reads.
 pub const SHARD_SCAN_ROWS: usize = 512;
 
-/// Bytes of rows that a client's request reads at a time.
+/// Bytes of rows that a client's request, an audit or the opening of a shard reads at a time.
 pub const SHARD_SCAN_BYTES: usize = 1024 * 1024;
 
 /// Bytes after which a page of losses ends.
