@@ -6,30 +6,39 @@ use std::time::Duration;
 
 pub use log::*;
 
-/// Most bytes of all memtables of a node before they are flushed to the working index: about
-/// 200,000 small changes, so that a frequently changed row is flushed once and not each time.
-pub const MEMTABLE_BYTES: usize = 64 * 1024 * 1024;
+/// Most bytes of all memtables of a node before they are flushed: about 200,000 short rows, so that a frequently
+/// changed row is flushed once and not each time.
+pub const MEMTABLE_BYTES: usize = 32 * 1024 * 1024;
 
 /// Most bytes of all memtables of a node before `apply` waits: the flusher is seconds behind.
 pub const MEMTABLE_BYTES_MAX: usize = 4 * MEMTABLE_BYTES;
 
-/// Bytes that a row costs in a memtable beside its content: entries of a hash table and a tree,
-/// allocations.
-pub const MEMTABLE_ROW_OVERHEAD: usize = 192;
+/// Bytes that a row costs in a memtable beside its content: its entry in a hash table, and its number in the order.
+pub const MEMTABLE_ROW_OVERHEAD: usize = 56;
 
-/// Rows for which a new memtable has space from the start, if the previous one had as many: about
-/// 1.5 MiB a group. Growing beyond takes milliseconds under the group's lock, but space that stays
-/// empty is not part of the memory budget.
-pub const MEMTABLE_CAPACITY_ROWS_MAX: usize = 16 * 1024;
+/// Bytes that a key or value costs there in addition if it has an allocation of its own.
+pub const MEMTABLE_BUFFER_OVERHEAD: usize = 96;
 
-/// Most keys of a memtable with the same first byte that are sorted at once, possibly under the group's lock.
-pub const MEMTABLE_UNSORTED_ROWS_MAX: usize = 64 * 1024;
+/// Bytes that a row costs there in addition if it is added after a scan, and so gets an entry in a tree.
+pub const MEMTABLE_TREE_OVERHEAD: usize = 112;
 
-/// Bytes of a block of a memtable that holds short keys and values. One that is still in use elsewhere keeps its block.
+/// Bytes of a block of a memtable that holds short keys and values.
 pub const MEMTABLE_BLOCK_BYTES: usize = 4 * 1024;
 
-/// Most bytes of a key or value in such a block. A value that is replaced stays there, uncounted.
-pub const MEMTABLE_PACKED_BYTES_MAX: usize = 96;
+/// Most bytes of a key or value in such a block. Each read copies it.
+pub const MEMTABLE_PACKED_BYTES_MAX: usize = 256;
+
+/// Time with hardly any writes after which a node frees the memory of earlier ones.
+pub const IDLE_AFTER: Duration = Duration::from_secs(15);
+
+/// Most bytes of rows that are applied in such a time: the entries of timers, and a few writes each second.
+pub const IDLE_APPLIED_BYTES: usize = 64 * 1024;
+
+/// An idle node keeps changes of this part of the memtables' limit in memory, and as many bytes of log entries.
+pub const IDLE_KEPT_PART: usize = 16;
+
+/// Most checkpoints that an idle node writes in one tick, which has other work.
+pub const IDLE_CHECKPOINTS_MAX: usize = 16;
 
 /// Bytes of the working index that are cached. It holds recent changes only, so a useful part fits.
 pub const INDEX_CACHE_BYTES: u64 = 64 * 1024 * 1024;
@@ -212,9 +221,22 @@ pub const CHECKPOINT_DUE_EARLY_PERCENT: u64 = 10;
 /// `MEMTABLE_BYTES_MAX`, so that writers slow down long before they have to stop.
 pub const APPLY_DELAY_MAX: Duration = Duration::from_millis(4);
 
-/// Most bytes of the histories of all groups in a node's memory. From half of it on they are written to
-/// the disk. If the disk has no space, the group with the longest history drops its oldest changes instead.
+/// Most bytes of the histories of all groups in a node's memory. If the disk has no space for them, the group with the
+/// longest history then drops its oldest changes.
 pub const HISTORY_BYTES: usize = 256 * 1024 * 1024;
+
+/// Bytes of these histories above which the longest is written to files: about 30,000 changes of short values.
+pub const HISTORY_FLUSH_BYTES: usize = 12 * 1024 * 1024;
+
+/// Groups with a history in memory above which that threshold grows with their number, so that files do not get tiny.
+/// It ends at half of [`HISTORY_BYTES`].
+pub const HISTORY_FLUSH_GROUPS: usize = 24;
+
+/// History files of a node above which it grows with their number, so that [`HISTORY_FILES_MAX`] files hold terabytes.
+pub const HISTORY_FLUSH_FILES: usize = 3 * 1024;
+
+/// Bytes by which the histories may exceed the threshold before `apply` waits for the flusher.
+pub const HISTORY_BACKLOG_BYTES: usize = 64 * 1024 * 1024;
 
 /// Bytes at the beginning of a key that name its partition: the unit whose history has a time of its own.
 pub const HISTORY_PARTITION_BYTES: usize = 9;

@@ -108,7 +108,7 @@ pub(crate) struct Parts {
     pub(crate) applied: Applied,
     /// The base, and then the increments from the oldest on.
     pub(crate) rows: Vec<RowsFile>,
-    /// The history files, from the oldest on.
+    /// The history files, from the oldest on. In the layers of a group, the last ones may be after `applied`.
     pub(crate) history: Vec<Arc<HistoryFile>>,
     pub(crate) floors: HistoryFloors,
     /// Whether it is one file without a manifest.
@@ -129,6 +129,23 @@ impl Parts {
         self.applied == other.applied
             && self.rows.len() == other.rows.len()
             && pairs.all(|(own, other)| own.is(other) && own.has_vector_of(other))
+    }
+
+    /// Returns whether the history has files after the applied index, or has had some that were removed since.
+    pub(crate) fn has_later_history(&self) -> bool {
+        let last_file = self.history.last().map(|file| &file.index);
+        self.floors.partitions.values().chain(last_file).any(|index| *index > self.applied.index)
+    }
+
+    /// Returns the parts that a manifest may name. Applying the log from its index records the later changes again, so it
+    /// has neither their files nor a floor above them.
+    fn without_later_history(&self) -> Self {
+        let (mut parts, applied) = (self.clone(), self.applied.index);
+        parts.history.retain(|file| file.index <= applied);
+        for floor in parts.floors.partitions.values_mut() {
+            *floor = applied.min(*floor);
+        }
+        parts
     }
 
     fn files(&self) -> impl Iterator<Item = &StoredFile> {
@@ -173,6 +190,21 @@ impl Checkpoint {
     /// Returns a handle that keeps only the files of the rows.
     pub(crate) fn without_history(&self) -> Self {
         Self::new(Parts { history: Vec::new(), ..self.parts().clone() })
+    }
+
+    /// Returns a handle that also has these newer history files. No manifest names them.
+    pub(crate) fn with_later_history(&self, files: Vec<Arc<HistoryFile>>) -> Self {
+        let mut parts = self.parts().clone();
+        parts.history.extend(files);
+        Self::new(parts)
+    }
+
+    /// Returns the checkpoint that a start would find in place of this one.
+    fn durable_part(&self) -> Self {
+        match self.0.has_later_history() {
+            true => Self::new(self.0.without_later_history()),
+            false => self.clone(),
+        }
     }
 
     pub(crate) fn base(&self) -> &RowsFile {
@@ -229,7 +261,8 @@ impl Checkpoint {
 
     /// Returns the index up to which the history is in history files; 0 if it is in the base.
     pub(crate) fn history_stored_up_to(&self) -> u64 {
-        if self.0.floors.is_in_base { 0 } else { self.0.applied.index }
+        let last_file = self.0.history.last().map_or(0, |file| file.index);
+        if self.0.floors.is_in_base { 0 } else { self.0.applied.index.max(last_file) }
     }
 
     /// Returns the index of the history file that has this path, or a link with it.

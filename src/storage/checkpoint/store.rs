@@ -248,11 +248,12 @@ impl CheckpointStore {
     }
 
     /// Makes an incremental checkpoint current; it is durable when this returns. Its files must be synced.
+    /// History after its applied index stays out of the current checkpoint, and only the result has it.
     pub(crate) fn commit(&self, parts: Parts) -> Result<Checkpoint, StorageError> {
         let (files, group) = (&*self.files, parts.group);
         assert!(self.is_incremental(group), "group {group} may have no manifest");
-        let (dir, checkpoint) =
-            (directory(group), Checkpoint::new(Parts { is_whole: false, ..parts }));
+        let complete = Checkpoint::new(Parts { is_whole: false, ..parts });
+        let (dir, checkpoint) = (directory(group), complete.durable_part());
         for path in checkpoint.parts().files().map(StoredFile::path) {
             // A manifest has only the names of its files.
             assert!(
@@ -284,7 +285,7 @@ impl CheckpointStore {
             tracing::info!(group, "the manifest that had no room is written");
         }
         self.make_current(&checkpoint);
-        Ok(checkpoint)
+        Ok(complete)
     }
 
     /// Writes a whole checkpoint and makes it current. A failed write leaves no file.
@@ -390,7 +391,7 @@ impl CheckpointStore {
                 "the disk has no room for a manifest: removing history files that the old one names; make room while the node runs, or its next start shortens all histories of this replica"
             );
         }
-        self.make_current(&checkpoint);
+        self.make_current(&checkpoint.durable_part());
         checkpoint
     }
 

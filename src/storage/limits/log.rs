@@ -23,7 +23,7 @@ pub const LOG_CACHE_BYTES: usize = 64 * 1024 * 1024;
 pub const LOG_CACHE_FEW_ENTRIES: usize = 512;
 
 /// A cache with more entries takes only this part of them.
-pub const LOG_CACHE_MANY_ENTRIES_PART: usize = 4;
+pub const LOG_CACHE_MANY_ENTRIES_PART: usize = 8;
 
 /// One eviction takes this part of a group's cached entries. The allocator would return the memory of a larger
 /// part to the system before new entries use it.

@@ -57,6 +57,14 @@ impl DurableEntries {
         }
     }
 
+    /// Evicts durable entries from the log's cache until it has at most so many bytes.
+    pub(crate) fn evict_above(&self, cache_bytes: usize) {
+        let Some(shared) = self.0.upgrade() else { return };
+        let mut queue = shared.queue.lock();
+        queue.evict_above(cache_bytes);
+        shared.metrics.cache_bytes.set(i64::try_from(queue.cache_size.bytes()).unwrap_or(0));
+    }
+
     /// Returns the segment, the offset and the length of an entry, if it is durable and not purged.
     pub(crate) fn locate(&self, group: GroupId, index: u64) -> Option<(Arc<Segment>, u32, u32)> {
         let shared = self.0.upgrade()?;

@@ -418,6 +418,11 @@ impl WriteQueue {
                 group.flushed = group.flushed.max(next);
             }
         }
+        self.evict_above(cache_bytes);
+    }
+
+    /// Evicts durable entries until the cache is within a limit, or has only others.
+    pub(super) fn evict_above(&mut self, cache_bytes: usize) {
         let mut idle = 0;
         while self.cache_size.exceeds(cache_bytes) && idle <= self.groups.len() {
             if self.evict_cached() { idle = 0 } else { idle += 1 }

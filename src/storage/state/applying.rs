@@ -113,25 +113,26 @@ impl Applying<'_> {
                 let spare = || self.inner.stored_chunks.take_block();
                 self.layers.history.record(&change, is_shared, &spare);
                 if is_row {
-                    self.layers.active.put(change.key, change.after);
+                    self.layers.active.put(&change.key, change.after);
                 }
             } else {
-                self.layers.active.put(key, value);
+                self.layers.active.put(&key, value);
             }
         }
         // One change of the shared counter for all effects; a negative difference wraps.
         let grown = self.layers.active.bytes().wrapping_sub(before);
         self.inner.memtable_bytes.fetch_add(grown, Ordering::Relaxed);
         self.inner.space.applied.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.inner.activity.count(bytes);
     }
 
-    /// Returns whether a replaced value is long, and was written since the last checkpoint. The change that
+    /// Returns whether a replaced value is long, and was written since the last history file. The change that
     /// wrote it has the same buffer, and their history file will have it once too.
     fn is_shared(&self, key: &[u8], before: Option<&Bytes>) -> bool {
         before.is_some_and(|before| {
             before.len() >= HISTORY_SHARED_BYTES_MIN
                 && self.inner.checkpoints.is_incremental(self.group)
-                && matches!(self.layers.active.get(key), Some(Some(row)) if row.as_ptr() == before.as_ptr())
+                && self.layers.active.shares(key, before)
         })
     }
 

@@ -252,7 +252,7 @@ impl Inner {
     /// Enforces the node's limit for all histories. The caller holds no lock.
     pub(super) fn make_history_space(&self) {
         let used = self.history_bytes.load(Ordering::Relaxed);
-        self.stored_chunks.free_above((self.options.history_bytes / 2).saturating_sub(used));
+        self.stored_chunks.free_above(self.history_flush_bytes().saturating_sub(used));
         if !self.stores_history() {
             self.forget_history_above(self.options.history_bytes);
         }

@@ -206,7 +206,7 @@ impl Inner {
         }
     }
 
-    /// Makes a checkpoint of these files, the history files of the last one, and the history in memory.
+    /// Makes a checkpoint of these files, the history files so far, and the history in memory.
     fn commit_rows(
         &self,
         group: &Group,
@@ -216,14 +216,8 @@ impl Inner {
         let old = view.base.as_ref().map(Checkpoint::parts);
         let (mut history, floors) =
             old.map_or_else(Default::default, |old| (old.history.clone(), old.floors.clone()));
-        let (floor, now_ms) = (view.history.floor, self.env.cluster_time().ms);
-        let changes = view.history.chunks.iter().flat_map(|chunk| chunk.since(floor));
-        let expiry = self.expiry(group, floor);
-        let added = self.store_history(group.id, changes, &expiry, view.applied.index, now_ms)?;
-        let written = added.iter().map(|file| file.written_bytes()).sum::<u64>();
-        history.extend(added);
-        self.metrics.checkpoint_written_bytes.inc_by(written);
-        let mut floors = HistoryFloors { all: floor, is_in_base: false, ..floors };
+        history.extend(self.write_history_files(group, &view.history, view.applied.index)?);
+        let mut floors = HistoryFloors { all: view.history.floor, is_in_base: false, ..floors };
         self.date_floors(&mut floors, view.history.floor_ms);
         let applied = view.applied.clone();
         self.checkpoints.commit(Parts {

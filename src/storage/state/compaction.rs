@@ -154,7 +154,7 @@ impl Inner {
         }
     }
 
-    /// Removes expired history, and finds the groups with much garbage.
+    /// Removes expired history, frees the memory of an idle node, and finds the groups with much garbage.
     pub(super) fn check_groups(&self) -> Result<(), StorageError> {
         self.lacks_space.store(false, Ordering::Relaxed);
         self.stored_chunks.tick();
@@ -168,6 +168,8 @@ impl Inner {
             self.estimate(group, groups.len())
         });
         let checked = checked.and_then(|()| self.free_history_space(&groups));
+        let checked = checked.and_then(|()| self.free_memory_if_idle(&groups));
+        self.update_history_threshold(&groups);
         self.measure();
         if !self.is_above_budget() {
             self.is_flush_refused.store(false, Ordering::Relaxed);

@@ -6,7 +6,8 @@
 //! the *working index*, an on-disk tree between the memtables and the checkpoint, which takes several times the space.
 //!
 //! ```text
-//! many changes, a long history, or little free disk space     incremental checkpoint
+//! only the histories exceed their budget                      the rows stay, and the history goes to files
+//! many changes, flushed history, or little free disk space    incremental checkpoint
 //! few changes, checkpoints are whole, or one does not fit     working index
 //! neither fits, or rows already wait for a checkpoint to fit  the rows stay in memory
 //! ```
@@ -44,7 +45,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Inner {
     pub(super) fn is_above_budget(&self) -> bool {
-        self.has_full_memtables() || self.has_history_above(self.options.history_bytes / 2)
+        self.has_full_memtables() || self.has_history_above(self.history_flush_bytes())
     }
 
     fn has_full_memtables(&self) -> bool {
@@ -91,7 +92,7 @@ impl Inner {
         self.check()?;
         let max = self.options.memtable_bytes_max;
         let above = self.memtable_bytes.load(Ordering::Relaxed).saturating_sub(max / 2);
-        let has_full_history = || self.has_history_above(self.options.history_bytes);
+        let has_full_history = || self.has_history_above(self.history_stall_bytes());
         if !self.background || (above == 0 && !has_full_history()) {
             return Ok(());
         }
@@ -194,11 +195,18 @@ impl Inner {
         let frees_space = matches!(form, CheckpointForm::Base | CheckpointForm::VectorIncrement);
         let least = INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2);
         // The working index takes several times the disk space of a checkpoint.
-        let is_due =
-            is_for_history || bytes >= least as u64 || self.pressure() > DiskPressure::None;
+        let is_due = is_for_history
+            || bytes >= least as u64
+            || self.pressure() > DiskPressure::None
+            || group.layers.read().has_flushed_history();
         if self.checkpoints.is_incremental(group.id) && is_due {
-            match self.check_space(bytes).and_then(|()| self.checkpoint(group)) {
-                Ok(_) => return Ok(true),
+            // History files too must leave the space that the rows need later.
+            let written = self.check_space(bytes).and_then(|()| match is_for_history {
+                true => self.flush_history(group),
+                false => self.checkpoint(group).map(drop),
+            });
+            match written {
+                Ok(()) => return Ok(true),
                 // The index would take the disk space that deletions are freeing for the checkpoint.
                 Err(StorageError::NoSpace { .. })
                     if (self.has_waiting_rows() || frees_space) && self.can_keep_rows() =>

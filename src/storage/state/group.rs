@@ -79,6 +79,7 @@ pub(super) struct Layers {
     pub(super) delta: RowTotals,
     /// Bytes of values in `frozen` and the working index that were deleted since, as far as they have been counted.
     pub(super) deleted_bytes: u64,
+    /// The current checkpoint, with the history files that were written since (`history_flush`).
     pub(super) base: Option<Checkpoint>,
     /// The recorded changes up to `applied` that the history files of `base` do not have.
     pub(super) history: History,
@@ -117,6 +118,11 @@ impl Layers {
 
     pub(super) fn base_row_bytes(&self) -> u64 {
         self.base.as_ref().map_or(0, Checkpoint::row_bytes)
+    }
+
+    /// Returns whether changes have left the memory since the checkpoint, so that only a new one can store the history.
+    pub(super) fn has_flushed_history(&self) -> bool {
+        self.base.as_ref().is_some_and(|base| base.parts().has_later_history())
     }
 
     /// Returns about how many bytes an incremental checkpoint would add.
@@ -187,11 +193,11 @@ impl Layers {
         if let Some(found) = self.active.get(key)
             && (found.is_some() || !reappears)
         {
-            return Ok(Some(found.clone()));
+            return Ok(Some(found));
         }
         for table in self.frozen.iter().rev() {
             if let Some(found) = table.get(key) {
-                return Ok(Some(found.clone()));
+                return Ok(Some(found));
             }
         }
         if self.delta.rows > 0
@@ -205,8 +211,7 @@ impl Layers {
     /// Freezes the active memtable; takes the same time for any size.
     pub(super) fn freeze(&mut self) {
         if self.active.len() > 0 {
-            let next = Memtable::for_rows(self.active.len());
-            self.frozen.push_back(Arc::new(std::mem::replace(&mut self.active, next)));
+            self.frozen.push_back(Arc::new(std::mem::take(&mut self.active)));
         }
     }
 

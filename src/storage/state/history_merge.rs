@@ -82,7 +82,8 @@ impl Inner {
         if !self.has_times() || self.pressure() > DiskPressure::None {
             return Ok(false);
         }
-        let base = group.layers.read().base.clone();
+        // Not the one of the layers: with changes of later files, the output could not be in the manifest.
+        let base = self.checkpoints.current(group.id);
         let has_many = |base: &Checkpoint| base.parts().history.len() > HISTORY_MERGE_FILES_MIN;
         let Some(base) = base.filter(has_many) else { return Ok(false) };
         let error = match self.try_merge_history(group, &base) {

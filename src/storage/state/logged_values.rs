@@ -98,21 +98,23 @@ impl Inner {
         Some(())
     }
 
-    /// Returns the segments to which some history files link, each with the bytes that these files use.
+    /// Returns the segments to which some history files link, each with the bytes that these files use. The
+    /// caller holds no lock of a group but `moving`.
     fn linked_segments(
         &self,
         counts: impl Fn(&HistoryFile) -> bool,
     ) -> BTreeMap<u64, LinkedSegment> {
         let mut linked = BTreeMap::new();
-        self.checkpoints.for_each_history(|file| {
-            if file.segments.is_empty() || !counts(file) {
-                return;
+        for group in self.all_groups() {
+            let layers = group.layers.read();
+            let files = layers.base.iter().flat_map(|base| &base.parts().history);
+            for file in files.filter(|file| !file.segments.is_empty() && counts(file)) {
+                for segment in &file.segments {
+                    let known = linked.entry(segment.number);
+                    known.or_insert(LinkedSegment { used: 0, ..*segment }).used += segment.used;
+                }
             }
-            for segment in &file.segments {
-                let known = linked.entry(segment.number);
-                known.or_insert(LinkedSegment { used: 0, ..*segment }).used += segment.used;
-            }
-        });
+        }
         linked
     }
 

@@ -1,33 +1,26 @@
 //! A memtable: the newest changes of a group's rows, in memory.
 //!
-//! Why a hash table beside an ordered map: each applied command reads and changes single rows. A
+//! Why a hash table beside an order of the keys: each applied command reads and changes single rows. A
 //! hash table finds a row, or that there is none, with two or three accesses to uncached memory,
 //! and an ordered map of many rows needs dozens. So the order of the keys is separate, and changes
 //! only with a new key. Rows keep their numbers, so that an ordered pass hashes no key.
 //!
-//! Many kinds of rows are never scanned, and one sort at the flush costs less than an insert for each
-//! key. So the keys with the same first byte are sorted only when a pass first reaches them.
+//! Many kinds of rows are never scanned, and one sort at the flush costs less time and memory than an insert for each
+//! key. So the keys with the same first byte are sorted only when a pass first reaches them. Later keys go into a tree.
 //!
 //! Promises: a removed row stays as `None`, because it hides that of older layers. The hash table's
-//! order is never visible.
+//! order is never visible. A pass does not change [`Memtable::bytes`].
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 use std::sync::OnceLock;
 
-use ahash::RandomState;
-use bytes::{Bytes, BytesMut};
-use indexmap::IndexMap;
-use indexmap::map::raw_entry_v1::{RawEntryApiV1, RawEntryMut};
+use bytes::Bytes;
 
+use super::packed_rows::{PackedRows, Put, RowNumber};
 use crate::changed_row::Layered;
-use crate::limits::{
-    LONG_KEY_BYTES, MEMTABLE_BLOCK_BYTES, MEMTABLE_CAPACITY_ROWS_MAX, MEMTABLE_PACKED_BYTES_MAX,
-    MEMTABLE_ROW_OVERHEAD, MEMTABLE_UNSORTED_ROWS_MAX,
-};
+use crate::limits::{LONG_KEY_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_TREE_OVERHEAD};
 use crate::window::{Window, long_key_head};
-
-type Rows = IndexMap<Bytes, Option<Bytes>, RandomState>;
 
 /// A key with its first bytes as numbers, so that most comparisons read no other memory.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,75 +35,59 @@ impl OrderedKey {
     }
 }
 
-/// The keys with the same first byte.
+/// The rows whose keys have the same first byte.
 #[derive(Debug, Default)]
 struct Section {
-    /// The numbers of the rows that were added before `sorted` was set.
-    unsorted: Vec<usize>,
-    /// All keys, with the numbers of their rows.
-    sorted: OnceLock<BTreeMap<OrderedKey, usize>>,
+    /// The rows that were added before the first pass.
+    unsorted: Vec<RowNumber>,
+    /// The same rows in the order of their keys, from the first pass on.
+    sorted: OnceLock<Vec<RowNumber>>,
+    /// The rows that were added since.
+    later: BTreeMap<OrderedKey, RowNumber>,
 }
 
 impl Section {
-    fn add(&mut self, rows: &Rows, number: usize) {
-        if let Some(sorted) = self.sorted.get_mut() {
-            sorted.insert(OrderedKey::of(row_at(rows, number).0), number);
-            return;
-        }
-        self.unsorted.push(number);
-        if self.unsorted.len() >= MEMTABLE_UNSORTED_ROWS_MAX {
-            self.sort(rows);
-        }
+    fn sort(&self, rows: &PackedRows) -> &[RowNumber] {
+        self.sorted.get_or_init(|| {
+            let with_head = |number: &RowNumber| (long_key_head(rows.key(*number)), *number);
+            let mut heads: Vec<_> = self.unsorted.iter().map(with_head).collect();
+            heads.sort_unstable_by(|(head, number), (other_head, other)| {
+                head.cmp(other_head).then_with(|| rows.key(*number).cmp(rows.key(*other)))
+            });
+            heads.iter().map(|(_, number)| *number).collect()
+        })
     }
-
-    fn sort(&self, rows: &Rows) -> &BTreeMap<OrderedKey, usize> {
-        let entry = |number: usize| (OrderedKey::of(row_at(rows, number).0), number);
-        self.sorted.get_or_init(|| self.unsorted.iter().copied().map(entry).collect())
-    }
-}
-
-fn row_at(rows: &Rows, number: usize) -> (&Bytes, &Option<Bytes>) {
-    rows.get_index(number).expect("no row leaves a memtable")
 }
 
 /// The changed rows of a group since the previous memtable was frozen.
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
-    rows: Rows,
-    /// The keys of `rows`, by their first byte.
+    rows: PackedRows,
+    /// The order of `rows`, by the first byte of their keys.
     sections: BTreeMap<Option<u8>, Section>,
-    expected_rows: usize,
-    bytes: usize,
+    /// The memory of the trees in `sections`.
+    tree_bytes: usize,
+    row_bytes: usize,
     /// The bytes of the keys of removed rows.
     tombstone_bytes: usize,
     /// See [`Memtable::long_key_bytes`].
     long_key_bytes: usize,
-    /// The free part of the block that [`pack`] fills.
-    block: BytesMut,
 }
 
 impl Memtable {
-    /// Creates an empty memtable with space for about this many rows, but at most
-    /// [`MEMTABLE_CAPACITY_ROWS_MAX`]. If it fills that space, it grows for the others in one step.
-    pub(super) fn for_rows(expected_rows: usize) -> Self {
-        let free_space = expected_rows.min(MEMTABLE_CAPACITY_ROWS_MAX);
-        let rows = Rows::with_capacity_and_hasher(free_space, RandomState::new());
-        Self { rows, expected_rows, ..Self::default() }
-    }
-
     /// Returns the number of rows, including removed ones.
     pub(super) fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Returns the bytes of keys and values, with the overhead of each row.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    /// Returns about the memory that the table takes.
+    pub(super) fn bytes(&self) -> usize {
+        self.rows.bytes() + self.tree_bytes
     }
 
     /// Returns the bytes of keys and values.
-    pub(super) fn row_bytes(&self) -> usize {
-        self.bytes - self.len() * MEMTABLE_ROW_OVERHEAD
+    pub(super) const fn row_bytes(&self) -> usize {
+        self.row_bytes
     }
 
     /// Returns the bytes of the keys of removed rows.
@@ -124,42 +101,49 @@ impl Memtable {
     }
 
     /// Returns the changed row of a key; `Some(None)` if the row was removed.
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.rows.get(key)
     }
 
     /// Returns the keys of the removed rows.
-    pub(super) fn removed_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.rows.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key)
+    pub(super) fn removed_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.rows.removed_keys()
+    }
+
+    /// Records that the changes which wrote the present values leave the memory.
+    pub(super) const fn end_sharing(&mut self) {
+        self.rows.next_generation();
+    }
+
+    /// Returns whether a key has this very buffer as its value, and got it after the last [`Self::end_sharing`].
+    pub(super) fn shares(&self, key: &[u8], value: &Bytes) -> bool {
+        self.rows.has_recent_buffer(key, value)
     }
 
     /// Changes a row; `None` removes it.
-    pub(super) fn put(&mut self, key: Bytes, value: Option<Bytes>) {
-        let value_len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
-        let tombstone_len = |value: &Option<Bytes>| if value.is_none() { key.len() } else { 0 };
-        self.bytes += value_len(&value);
-        self.tombstone_bytes += tombstone_len(&value);
-        match self.rows.raw_entry_mut_v1().from_key(&key) {
-            RawEntryMut::Occupied(mut row) => {
-                let replaced = row.insert(value);
-                self.bytes -= value_len(&replaced);
-                self.tombstone_bytes -= tombstone_len(&replaced);
-            }
-            RawEntryMut::Vacant(row) => {
-                self.bytes += key.len() + MEMTABLE_ROW_OVERHEAD;
-                if key.len() >= LONG_KEY_BYTES {
-                    self.long_key_bytes += key.len();
-                }
-                let key = pack(&mut self.block, key);
-                let value = value.map(|value| pack(&mut self.block, value));
-                let (section, number) = (key.first().copied(), row.index());
-                row.insert(key, value);
-                self.sections.entry(section).or_default().add(&self.rows, number);
-                if self.rows.len() == MEMTABLE_CAPACITY_ROWS_MAX {
-                    self.rows
-                        .reserve(self.expected_rows.saturating_sub(MEMTABLE_CAPACITY_ROWS_MAX));
-                }
-            }
+    pub(super) fn put(&mut self, key: &Bytes, value: Option<Bytes>) {
+        match &value {
+            Some(value) => self.row_bytes += value.len(),
+            None => self.tombstone_bytes += key.len(),
+        }
+        match self.rows.put(key, value) {
+            Put::Replaced(Some(value_bytes)) => self.row_bytes -= value_bytes,
+            Put::Replaced(None) => self.tombstone_bytes -= key.len(),
+            Put::Added(number) => self.add_key(key, number),
+        }
+    }
+
+    fn add_key(&mut self, key: &Bytes, number: RowNumber) {
+        self.row_bytes += key.len();
+        if key.len() >= LONG_KEY_BYTES {
+            self.long_key_bytes += key.len();
+        }
+        let section = self.sections.entry(key.first().copied()).or_default();
+        if section.sorted.get().is_some() {
+            section.later.insert(OrderedKey::of(key), number);
+            self.tree_bytes += MEMTABLE_TREE_OVERHEAD + key.len().min(MEMTABLE_PACKED_BYTES_MAX);
+        } else {
+            section.unsorted.push(number);
         }
     }
 
@@ -174,48 +158,60 @@ impl Memtable {
             rows: &self.rows,
             window: window.clone(),
             sections: self.sections.range((Bound::Included(window.from.first().copied()), end)),
-            keys: btree_map::Range::default(),
+            sorted: std::slice::Iter::default(),
+            later: btree_map::Range::default(),
+            heads: (None, None),
         }
     }
-}
-
-/// Copies a short key or value of a new row into a block that many rows share. To free a block costs the flusher
-/// much less than to free each row.
-fn pack(block: &mut BytesMut, bytes: Bytes) -> Bytes {
-    if bytes.len() > MEMTABLE_PACKED_BYTES_MAX {
-        return bytes;
-    }
-    if block.capacity() < bytes.len() {
-        *block = BytesMut::with_capacity(MEMTABLE_BLOCK_BYTES);
-    }
-    block.extend_from_slice(&bytes);
-    block.split().freeze()
 }
 
 /// The rows of a window of a memtable, in the window's direction.
 #[derive(Debug)]
 pub(super) struct MemtableRange<'a> {
-    rows: &'a Rows,
+    rows: &'a PackedRows,
     window: Window,
     /// The sections that the pass has not reached.
     sections: btree_map::Range<'a, Option<u8>, Section>,
-    /// The rest of the present section.
-    keys: btree_map::Range<'a, OrderedKey, usize>,
+    /// The rest of the two parts of the present section.
+    sorted: std::slice::Iter<'a, RowNumber>,
+    later: btree_map::Range<'a, OrderedKey, RowNumber>,
+    /// The next row of each part, which was taken from it.
+    heads: (Option<RowNumber>, Option<RowNumber>),
+}
+
+impl<'a> MemtableRange<'a> {
+    fn enter(&mut self, section: &'a Section) {
+        let (Window { from, to, .. }, rows) = (&self.window, self.rows);
+        let sorted = section.sort(rows);
+        let below = |bound: &Bytes| sorted.partition_point(|number| rows.key(*number) < &bound[..]);
+        let within = below(from)..to.as_ref().map_or(sorted.len(), below);
+        self.sorted = sorted.get(within).unwrap_or_default().iter();
+        let end = to.as_ref().map(OrderedKey::of).map_or(Bound::Unbounded, Bound::Excluded);
+        self.later = section.later.range((Bound::Included(OrderedKey::of(from)), end));
+    }
+
+    fn next_in_section(&mut self) -> Option<RowNumber> {
+        let ((sorted, later), reverse) = (&mut self.heads, self.window.reverse);
+        *sorted = sorted.or_else(|| step(&mut self.sorted, reverse).copied());
+        *later = later.or_else(|| step(&mut self.later, reverse).map(|(_, number)| *number));
+        let is_sorted_first = match (*sorted, *later) {
+            (Some(one), Some(other)) => (self.rows.key(one) < self.rows.key(other)) != reverse,
+            (one, _) => one.is_some(),
+        };
+        if is_sorted_first { sorted.take() } else { later.take() }
+    }
 }
 
 impl Iterator for MemtableRange<'_> {
     type Item = Layered;
 
     fn next(&mut self) -> Option<Layered> {
-        let Window { from, to, reverse } = &self.window;
         loop {
-            if let Some((_, number)) = step(&mut self.keys, *reverse) {
-                let (key, value) = row_at(self.rows, *number);
-                return Some((key.clone(), value.clone()));
+            if let Some(number) = self.next_in_section() {
+                return Some(self.rows.row(number));
             }
-            let (_, section) = step(&mut self.sections, *reverse)?;
-            let end = to.as_ref().map(OrderedKey::of).map_or(Bound::Unbounded, Bound::Excluded);
-            self.keys = section.sort(self.rows).range((Bound::Included(OrderedKey::of(from)), end));
+            let (_, section) = step(&mut self.sections, self.window.reverse)?;
+            self.enter(section);
         }
     }
 }
@@ -235,33 +231,15 @@ mod tests {
     }
 
     #[test]
-    fn section_is_sorted_only_by_a_pass_or_at_its_limit() {
+    fn section_is_sorted_only_by_a_pass() {
         let mut table = Memtable::default();
-        let is_sorted = |table: &Memtable| {
-            [0_u8, 1, 2].map(|byte| table.sections[&Some(byte)].sorted.get().is_some())
-        };
         for byte in 0..3_u8 {
-            table.put(vec![byte].into(), None);
+            table.put(&vec![byte].into(), None);
         }
         let window = Window { from: vec![1].into(), to: Some(vec![2].into()), reverse: false };
         assert_eq!(table.range(&window).count(), 1);
-        assert_eq!(is_sorted(&table), [false, true, false]);
-        for number in 0..MEMTABLE_UNSORTED_ROWS_MAX {
-            table.put(Bytes::copy_from_slice(&number.to_be_bytes()), None);
-        }
-        assert_eq!(is_sorted(&table), [true, true, false]);
-        assert_eq!(table.range(&Window::all()).count(), table.len());
-    }
-
-    #[test]
-    fn table_that_fills_its_space_grows_to_the_expected_rows() {
-        let expected = 4 * MEMTABLE_CAPACITY_ROWS_MAX;
-        let mut table = Memtable::for_rows(expected);
-        for number in 0..MEMTABLE_CAPACITY_ROWS_MAX {
-            assert!(table.rows.capacity() < expected);
-            table.put(Bytes::copy_from_slice(&number.to_be_bytes()), None);
-        }
-        assert!(table.rows.capacity() >= expected);
+        let is_sorted = |byte: u8| table.sections[&Some(byte)].sorted.get().is_some();
+        assert_eq!([0, 1, 2].map(is_sorted), [false, true, false]);
     }
 
     proptest! {
@@ -273,7 +251,7 @@ mod tests {
             for (key, to, choice) in steps {
                 let window = Window { from: key.clone(), to: Some(to), reverse: choice == 0 };
                 if choice > 1 || window.is_empty() {
-                    table.put(key.clone(), None);
+                    table.put(&key, None);
                     keys.insert(key);
                     continue;
                 }
@@ -292,19 +270,22 @@ mod tests {
         ) {
             let [one, other] = ends.map(|end| Bytes::from([&prefix[..], &end].concat()));
             prop_assert_eq!(OrderedKey::of(&one).cmp(&OrderedKey::of(&other)), one.cmp(&other));
+            let mut table = Memtable::default();
+            table.put(&one, None);
+            table.put(&other, None);
+            prop_assert!(table.range(&Window::all()).is_sorted());
         }
 
         #[test]
         fn rows_bytes_and_order_are_those_of_an_ordered_map(
-            puts in proptest::collection::vec((any::<u8>(), proptest::option::of(0..120usize)), 0..500),
-            free_space in 0..100usize,
+            puts in proptest::collection::vec((any::<u8>(), proptest::option::of(0..500usize)), 0..500),
             bounds: (u8, Option<u8>),
         ) {
-            let mut table = Memtable::for_rows(free_space);
+            let mut table = Memtable::default();
             let mut expected = BTreeMap::new();
             for (key, value) in puts {
                 let (key, value) = (Bytes::from(vec![key]), value.map(|len| vec![key; len].into()));
-                table.put(key.clone(), value.clone());
+                table.put(&key, value.clone());
                 expected.insert(key, value);
             }
             let content = |(key, value): (&Bytes, &Option<Bytes>)| {
@@ -312,11 +293,10 @@ mod tests {
             };
             prop_assert_eq!(table.len(), expected.len());
             prop_assert_eq!(table.row_bytes(), expected.iter().map(content).sum::<usize>());
-            prop_assert_eq!(
-                table.bytes() - table.row_bytes(),
-                expected.len() * MEMTABLE_ROW_OVERHEAD
-            );
-            prop_assert!((0..=u8::MAX).all(|key| table.get(&[key]) == expected.get(&[key][..])));
+            let removed = expected.iter().filter(|(_, value)| value.is_none()).count();
+            prop_assert_eq!((table.tombstone_bytes(), table.removed_keys().count()), (removed, removed));
+            prop_assert!(table.bytes() >= table.row_bytes());
+            prop_assert!((0..=u8::MAX).all(|key| table.get(&[key]).as_ref() == expected.get(&[key][..])));
             let (from, to) = (Bytes::from(vec![bounds.0]), bounds.1.map(|to| vec![to].into()));
             let window = Window { from, to, reverse: false };
             if !window.is_empty() {

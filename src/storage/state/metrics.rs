@@ -17,6 +17,7 @@ pub struct StateMetrics {
     pub(super) history_bytes: Gauge,
     pub(super) history_changes: Gauge,
     pub(super) history_forgotten: Counter,
+    pub(super) history_flushes: Counter,
     pub(super) flush_seconds: Histogram,
     pub(super) checkpoint_seconds: Histogram,
     pub(super) checkpoint_written_bytes: Counter,
@@ -112,9 +113,13 @@ impl StateMetrics {
                     "state_history_forgotten",
                     "Times that recorded changes were dropped for lack of memory or disk space",
                 ),
+                history_flushes: counter(
+                    "state_history_flushes",
+                    "Times that the history of a group was written to files without a checkpoint",
+                ),
                 checkpoint_written_bytes: counter(
                     "state_checkpoint_written_bytes",
-                    "Bytes that checkpoints have written",
+                    "Bytes that checkpoints and flushes of histories have written",
                 ),
                 merge_written_bytes: counter(
                     "state_merge_written_bytes",

@@ -31,9 +31,11 @@ mod formats;
 mod garbage;
 mod group;
 mod history;
+mod history_flush;
 mod history_format;
 mod history_index;
 mod history_merge;
+mod idle;
 mod key_changes;
 mod logged_values;
 mod memtable;
@@ -42,6 +44,7 @@ mod merge_choice;
 mod metrics;
 mod open;
 mod options;
+mod packed_rows;
 mod page;
 mod prefetch;
 mod retention;
@@ -66,6 +69,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use self::checkpoint_policy::GroupSize;
 use self::group::{Group, Layers};
 use self::history_index::HistoryIndex;
+use self::idle::Activity;
 use self::space::Space;
 use self::stored_chunks::StoredChunks;
 use super::checkpoint::{Applied, Checkpoint, CheckpointReceiver, CheckpointStore};
@@ -115,6 +119,9 @@ struct Inner {
     memtable_bytes: AtomicUsize,
     /// Bytes of the histories of all groups.
     history_bytes: AtomicUsize,
+    /// The number of these bytes above which a history is flushed.
+    history_flush_bytes: AtomicUsize,
+    activity: Activity,
     stored_chunks: StoredChunks,
     history_index: HistoryIndex,
     /// See [`State::allow_current_formats`].
@@ -333,7 +340,7 @@ impl State {
 impl Inner {
     fn is_overloaded(&self) -> bool {
         self.memtable_bytes.load(Ordering::Relaxed) > 2 * self.options.memtable_bytes
-            || self.has_history_above(self.options.history_bytes / 8 * 7)
+            || self.has_history_above(self.history_stall_bytes() / 8 * 7)
     }
 
     fn find(&self, group: GroupId) -> Option<Arc<Group>> {

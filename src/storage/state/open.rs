@@ -17,8 +17,10 @@ use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::group::{Group, Layers};
+use super::history_flush::flush_threshold;
 use super::history_format::{self, FrozenHistory};
 use super::history_index::HistoryIndex;
+use super::idle::Activity;
 use super::options::{IndexRebuild, RebuildProgress, StateOptions};
 use super::snapshot::from_checkpoint;
 use super::stored_chunks::StoredChunks;
@@ -108,6 +110,8 @@ impl State {
             has_current_formats: false.into(),
             has_times: (checkpoints.has_increments() && groups.values().any(has_times)).into(),
             history_index: HistoryIndex::new(real_root.as_deref()),
+            history_flush_bytes: flush_threshold(&options, 0, 0).into(),
+            activity: Activity::new(env.clock.now()),
             disk,
             env: env.clone(),
             options,
@@ -150,7 +154,8 @@ impl State {
         let mut histories = Vec::new();
         for group in groups {
             let _moving = group.moving.lock();
-            if !inner.flush(&group, false)? {
+            // The next start would remove the history files that no checkpoint has taken.
+            if !inner.flush(&group, false)? || group.layers.read().has_flushed_history() {
                 tracing::warn!(
                     "the disk has no room for the rows in memory: the next start applies the log again"
                 );

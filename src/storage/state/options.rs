@@ -6,22 +6,24 @@ use bytes::Bytes;
 
 use super::times::TimeOf;
 use crate::limits::{
-    HISTORY_BYTES, HISTORY_FILES_MAX, INDEX_CACHE_BYTES, LINK_UNUSED_BYTES, MEMTABLE_BYTES,
-    MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
+    HISTORY_BYTES, HISTORY_FILES_MAX, HISTORY_FLUSH_BYTES, INDEX_CACHE_BYTES, LINK_UNUSED_BYTES,
+    MEMTABLE_BYTES, MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
 };
 use crate::log::DurableEntries;
 
 /// Limits of the state.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
-    /// Bytes of all memtables above which they are flushed to the working index.
+    /// Bytes of all memtables above which they are flushed.
     pub memtable_bytes: usize,
     /// Bytes of all memtables above which `apply` waits.
     pub memtable_bytes_max: usize,
     /// Bytes of the working index that are cached.
     pub index_cache_bytes: u64,
-    /// Bytes of all histories in memory.
+    /// Most bytes of all histories in memory.
     pub history_bytes: usize,
+    /// Bytes of them above which they are written to files, if the node has few groups and files.
+    pub history_flush_bytes: usize,
     /// Free bytes beyond the reserve of the disk below which histories are given up.
     pub headroom_bytes: u64,
     /// History files above which histories are given up.
@@ -48,6 +50,7 @@ impl Default for StateOptions {
             memtable_bytes_max: MEMTABLE_BYTES_MAX,
             index_cache_bytes: INDEX_CACHE_BYTES,
             history_bytes: HISTORY_BYTES,
+            history_flush_bytes: HISTORY_FLUSH_BYTES,
             headroom_bytes: 0,
             history_files_max: HISTORY_FILES_MAX,
             verify_at_start_bytes: VERIFY_AT_START_BYTES,

@@ -103,6 +103,14 @@ pub(super) fn flush_all(state: &State) {
     while inner.flush_largest().unwrap() {}
 }
 
+/// Writes the history of a group to files as the flusher does, if checkpoints are incremental.
+pub(super) fn flush_history(state: &State, group: u64) -> Result<(), StorageError> {
+    let inner = &*state.0.inner;
+    let found = inner.find(group).unwrap();
+    let _moving = found.moving.lock();
+    inner.flush(&found, true).map(drop)
+}
+
 /// Writes a checkpoint as on a full disk, with its deletions in deletion vectors.
 pub(super) fn checkpoint_on_full_disk(
     state: &State,

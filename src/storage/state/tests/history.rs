@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::fixture::{Fixture, applied, flush_all, merge, send, value_at};
+use super::fixture::{Fixture, applied, flush_all, flush_history, merge, send, value_at};
 use crate::state::page::PageLimits;
 use crate::state::{Change, HistoryTrimmed, Page, State, StateMetrics, StateOptions};
 use crate::{Effect, Recorded};
@@ -23,6 +23,7 @@ enum Step {
     /// Applies entries; each one puts (with a value) or removes some keys.
     Apply(Vec<Vec<(u8, Option<u8>)>>),
     Flush,
+    FlushHistory,
     Checkpoint,
     /// Installs the group's own checkpoint again, as if it came from another node.
     Reinstall,
@@ -46,6 +47,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => proptest::collection::vec(entry, 1..6).prop_map(Step::Apply),
         2 => Just(Step::Flush),
+        4 => Just(Step::FlushHistory),
         4 => Just(Step::Checkpoint),
         1 => (0..3usize, 2..5usize).prop_map(|(from, count)| Step::Merge(from, count)),
         2 => Just(Step::AllowIncrements),
@@ -83,6 +85,15 @@ impl Model {
 
     fn at(&self, index: u64) -> &Rows {
         &self.versions[usize::try_from(index).unwrap()]
+    }
+
+    /// Notes the checkpoint that a step may have written.
+    fn note_checkpoint(&mut self, state: &State) {
+        let index = state.current_checkpoint(GROUP).map_or(0, |found| found.applied().index);
+        if self.durable < index {
+            assert_eq!(index, self.index());
+            (self.durable, self.durable_floor) = (index, self.floor);
+        }
     }
 
     /// Returns the effects of the next entry.
@@ -204,8 +215,8 @@ fn compare(state: &State, model: &Model) {
         };
         // One call reads the files of one checkpoint, or all changes in memory.
         let all = all.unwrap();
-        let stored =
-            state.current_checkpoint(GROUP).map_or(0, |found| found.history_stored_up_to());
+        let base = state.0.inner.find(GROUP).and_then(|group| group.layers.read().base.clone());
+        let stored = base.map_or(0, |base| base.history_stored_up_to());
         assert!(all.applied == now && (all.upto == now || all.upto <= stored));
         let first: Vec<_> = after(b"").take_while(|change| change.index <= all.upto).collect();
         assert_eq!(all.changes, first);
@@ -252,6 +263,7 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
             Step::AllowIncrements => state.allow_increments(),
             _ if before == 0 => {}
             Step::Merge(from, count) => merge(&state, GROUP, (from, count)).unwrap(),
+            Step::FlushHistory => flush_history(&state, GROUP).unwrap(),
             Step::Expire => state.0.inner.check_groups().unwrap(),
             Step::Forget => {
                 let inner = &*state.0.inner;
@@ -268,9 +280,7 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
                     !checkpoint.parts().is_whole
                         || checkpoint.rows() == model.at(before).len() as u64
                 );
-                if model.durable < before {
-                    (model.durable, model.durable_floor) = (before, model.floor);
-                }
+                assert_eq!(checkpoint.applied().index, before);
             }
             Step::Reinstall => {
                 if let Some(checkpoint) = state.current_checkpoint(GROUP) {
@@ -285,6 +295,7 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
                 let clean = matches!(step, Step::Reopen);
                 if clean {
                     state.close().unwrap();
+                    model.note_checkpoint(&state);
                 }
                 drop(state);
                 state = fixture.open();
@@ -297,6 +308,7 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
                 }
             }
         }
+        model.note_checkpoint(&state);
         if state.0.inner.checkpoints.has_increments() {
             // The removal of history files stores the floor, also in the background.
             model.durable_floor = model.durable_floor.max(model.floor.min(model.durable));

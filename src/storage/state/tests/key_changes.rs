@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::fixture::{applied, send};
+use super::fixture::{applied, flush_history, send};
 use super::increments::flip;
 use super::retention::{LONG, SHORT, Times};
 use crate::disk::SimDisk;
@@ -164,7 +164,8 @@ fn searches_by_key_and_time_agree_with_a_model() {
         for _ in 0..250 {
             let (inner, group) = (&state.0.inner, state.0.inner.find(1).unwrap());
             match rng.u8(..50) {
-                0..9 => drop(state.checkpoint(1).unwrap()),
+                0..5 => drop(state.checkpoint(1).unwrap()),
+                5..9 => flush_history(&state, 1).unwrap(),
                 9..13 => group.layers.write().history.seal(),
                 13..16 => merges += u32::from(inner.merge_history(&group).unwrap()),
                 16..21 => _ = inner.index_history_step(),

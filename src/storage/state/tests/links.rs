@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::fixture::{applied, send};
+use super::fixture::{applied, flush_history, send};
 use super::increments::{flip, incremental, open_with};
 use super::retention::{LONG, SHORT, Times};
 use crate::checkpoint::examine;
@@ -187,6 +187,22 @@ fn long_values_are_written_once_and_outlive_the_log() {
     assert_eq!((node.segments(1).len(), check_history(&node.state, 2)), (0, 0));
     node.state.drop_group(2).unwrap();
     assert_eq!((node.segments(2).len(), node.state.stats().history_disk_bytes), (0, 0));
+}
+
+#[test]
+fn flushed_history_links_to_the_log_and_shares_no_later_value() {
+    let node = Node::filled(1);
+    let (written, linked) = (node.history_bytes(1), node.state.0.inner.linked_bytes().0);
+    (0..10).for_each(|_| node.write(1, SHORT).unwrap());
+    node.drive().unwrap();
+    flush_history(&node.state, 1).unwrap();
+    assert!(node.history_bytes(1) - written < 3 * ENTRY_BYTES);
+    assert!(node.state.0.inner.linked_bytes().0 - linked > 8 * ENTRY_BYTES);
+    node.write(1, SHORT).unwrap();
+    assert_eq!(node.state.stats().history_bytes / ENTRY_BYTES, 2, "the next file has both values");
+    node.checkpoint_and_purge(1).unwrap();
+    node.check_links();
+    assert_eq!(check_history(&node.state, 1), 0);
 }
 
 #[test]

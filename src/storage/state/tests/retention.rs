@@ -392,7 +392,11 @@ fn clean_restart_keeps_a_history_whose_values_were_shared() {
 #[test]
 fn history_in_memory_leaves_space_for_the_rows() {
     let disk = SimDisk::new();
-    let options = StateOptions { headroom_bytes: 16 << 20, ..Default::default() };
+    let options = StateOptions {
+        headroom_bytes: 16 << 20,
+        history_flush_bytes: 32 << 20,
+        ..Default::default()
+    };
     let state = open_with(&disk, options).unwrap();
     state.allow_increments();
     (0..60).for_each(|key| _ = write(&state, &format!("{LONG}{key}"), VALUE_BYTES));
