@@ -40,6 +40,7 @@ mod gray_failures;
 mod history_times;
 mod homes;
 mod increments;
+mod large_ranges;
 mod lasting_faults;
 mod leases;
 mod locks;
