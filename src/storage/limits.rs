@@ -1,10 +1,12 @@
 //! Limits of storage.
 
 mod log;
+mod pages;
 
 use std::time::Duration;
 
 pub use log::*;
+pub use pages::*;
 
 /// Most bytes of all memtables of a node before they are flushed: about 200,000 short rows, so that a frequently
 /// changed row is flushed once and not each time.
@@ -55,15 +57,19 @@ pub const CHECKPOINT_BLOCK_BYTES: usize = 2 * 1024;
 /// Keys from this length on count twice for the space that a checkpoint needs, since the block index repeats many.
 pub const LONG_KEY_BYTES: usize = CHECKPOINT_BLOCK_BYTES / 4;
 
-/// Largest target size of a block. Each block has an index entry in memory, which is then about a
-/// hundredth of its bytes.
+/// Largest target size of a block with short keys. Its index entry is then about a hundredth of its bytes.
 pub const CHECKPOINT_BLOCK_BYTES_MAX: usize = 8 * 1024;
+
+/// A block may be so many times as long as its first key, which the index repeats. This is part of the format.
+pub const LONG_BLOCK_KEY_FACTOR: usize = 8;
+
+/// Most bytes of such a block. This is part of the format.
+pub const LONG_BLOCK_BYTES_MAX: usize = 64 * 1024;
+
+const _: () = assert!(LONG_BLOCK_BYTES_MAX <= CHECKPOINT_READ_BUFFER_BYTES_MAX);
 
 /// Blocks of a node's checkpoints above which new files get larger blocks: about 20 MiB of indexes.
 pub const CHECKPOINT_BLOCKS_USUAL: u64 = 256 * 1024;
-
-/// Blocks whose first keys are compared after their common prefix: eight cache lines of heads.
-pub const SEARCH_RUN_BLOCKS: usize = 64;
 
 /// Bytes of the checkpoints that are checked before a node serves after an unclean stop. The rest is
 /// checked in the background; every read checks its block anyway.
@@ -76,8 +82,9 @@ pub const FILTER_BITS_PER_KEY: u64 = 12;
 /// as many.
 pub const BASE_FILTER_BITS_PER_KEY: u64 = 8;
 
-/// Most bytes of one filter.
-pub const FILTER_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// Most bytes of one filter, which is in memory while its file is written. With 90 million keys, one lookup in 14
+/// reads a block in vain.
+pub const FILTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Changes of a group below which they leave memory for the working index, and not for an increment,
 /// which costs five syncs.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::block_index::BlockEntry;
 use super::{RowsFile, Table};
 use crate::StorageError;
 use crate::changed_row::{Layered, untag};
@@ -17,31 +18,57 @@ use crate::window::Window;
 pub(crate) struct TableCursor {
     table: Arc<Table>,
     window: Window,
-    next_block: Option<usize>,
-    /// The rest of the present block in a forward pass, with the block's number.
-    payload: (usize, Bytes),
+    next_block: NextBlock,
+    /// The rest of the present block in a forward pass, with the block's offset.
+    payload: (u64, Bytes),
     /// The rest of the present block in a backward pass.
     rows: Vec<(Bytes, Bytes)>,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum NextBlock {
+    /// The one in which the window begins.
+    First,
+    Number(usize),
+    /// The pass has ended.
+    None,
+}
+
 impl TableCursor {
-    pub(crate) fn new(table: Arc<Table>, window: Window) -> Self {
-        let next_block = match &window.to {
-            _ if !window.reverse => Some(table.block_of(&window.from)),
-            Some(to) => Some(table.block_of(to)),
-            None => table.blocks().checked_sub(1),
-        };
+    pub(crate) const fn new(table: Arc<Table>, window: Window) -> Self {
+        let next_block = NextBlock::First;
         Self { table, window, next_block, payload: (0, Bytes::new()), rows: Vec::new() }
+    }
+
+    /// Returns the next block, without passing it.
+    fn peek_block(&self) -> Result<Option<BlockEntry>, StorageError> {
+        let Self { table, window, .. } = self;
+        let numbered = |number| (number < table.blocks()).then(|| table.entry(number)).transpose();
+        match (self.next_block, &window.to) {
+            (NextBlock::None, _) => Ok(None),
+            (NextBlock::Number(number), _) => numbered(number),
+            (NextBlock::First, _) if !window.reverse => match table.entry_of(&window.from)? {
+                None => numbered(0),
+                block => Ok(block),
+            },
+            (NextBlock::First, Some(to)) => table.entry_of(to),
+            (NextBlock::First, None) => table.last_entry(),
+        }
+    }
+
+    /// Returns the block that follows one in the direction of the pass.
+    fn block_after(&self, block: &BlockEntry) -> NextBlock {
+        match self.window.reverse {
+            true => block.number.checked_sub(1).map_or(NextBlock::None, NextBlock::Number),
+            false => NextBlock::Number(block.number + 1),
+        }
     }
 
     /// Returns the next row of the window.
     pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, StorageError> {
         while self.payload.1.is_empty() && self.rows.is_empty() {
-            let Some(number) = self.next_block.filter(|number| *number < self.table.blocks())
-            else {
-                return Ok(None);
-            };
-            self.read_block(number)?;
+            let Some(block) = self.peek_block()? else { return Ok(None) };
+            self.read_block(&block)?;
         }
         let row = match self.rows.pop() {
             Some(row) => row,
@@ -54,37 +81,32 @@ impl TableCursor {
     fn next_unread(&mut self) -> Result<Option<(Bytes, Value)>, StorageError> {
         while self.payload.1.is_empty()
             && self.rows.is_empty()
-            && let Some(number) = self.next_block.filter(|number| *number < self.table.blocks())
+            && let Some(block) = self.peek_block()?
         {
-            let key = self.table.first_key_of(number);
-            if self.table.has_large_value(number) && self.window.contains(key) {
-                self.next_block =
-                    if self.window.reverse { number.checked_sub(1) } else { Some(number + 1) };
-                return Ok(Some((Bytes::copy_from_slice(key), Value::InBlock(number))));
+            if block.has_large_value() && self.window.contains(&block.first_key) {
+                self.next_block = self.block_after(&block);
+                return Ok(Some((Bytes::copy_from_slice(&block.first_key), Value::InBlock(block))));
             }
-            self.read_block(number)?;
+            self.read_block(&block)?;
         }
         Ok(self.next()?.map(|(key, value)| (key, Value::Read(value))))
     }
 
     /// Reads a block without the rows before the window, unless the index shows that it has none of it.
-    fn read_block(&mut self, number: usize) -> Result<(), StorageError> {
-        let Self { table, window, .. } = self;
-        let first = table.first_key_of(number);
-        let is_above = window.to.as_ref().is_some_and(|to| first >= &to[..]);
-        let starts_below = first < &window.from[..];
-        self.next_block = match window.reverse {
-            true => number.checked_sub(1).filter(|_| !starts_below),
-            false => (!is_above).then_some(number + 1),
-        };
-        if is_above || (starts_below && table.has_one_large_row(number)) {
+    fn read_block(&mut self, block: &BlockEntry) -> Result<(), StorageError> {
+        let Self { table, window, .. } = &*self;
+        let is_above = window.to.as_ref().is_some_and(|to| block.first_key >= to);
+        let starts_below = block.first_key < window.from;
+        let is_last = if window.reverse { starts_below } else { is_above };
+        self.next_block = if is_last { NextBlock::None } else { self.block_after(block) };
+        if is_above || (starts_below && block.has_one_large_row()) {
             return Ok(());
         }
         if window.reverse {
-            self.rows = table.block(number)?;
+            self.rows = table.rows_of(block)?;
             self.rows.retain(|(key, _)| window.to.as_ref().is_none_or(|to| key < to));
         } else {
-            self.payload = (number, table.payload_from(number, &window.from)?);
+            self.payload = (block.at, table.payload_from(block, &window.from)?);
         }
         Ok(())
     }
@@ -105,8 +127,8 @@ pub(crate) struct Cursor {
 #[derive(Debug)]
 enum Value {
     Read(Bytes),
-    /// It is the only one in the block with this number.
-    InBlock(usize),
+    /// It is the only one in this block.
+    InBlock(BlockEntry),
 }
 
 #[derive(Debug)]
@@ -133,10 +155,10 @@ impl DeletedKeys {
     }
 
     fn contains(&mut self, key: &Bytes) -> Result<bool, StorageError> {
-        let number = self.file.table.block_of(key);
-        if self.block != Some(number) {
-            self.keys = self.file.deleted_keys(number)?;
-            self.block = Some(number);
+        let Some(block) = self.file.table.entry_of(key)? else { return Ok(false) };
+        if self.block != Some(block.number) {
+            self.keys = self.file.deleted_keys(&block)?;
+            self.block = Some(block.number);
         }
         Ok(self.keys.binary_search(key).is_ok())
     }
@@ -154,8 +176,8 @@ impl FilePosition {
         let stored = match self.next.1 {
             Value::Read(ref stored) => stored.clone(),
             Value::InBlock(_) if skips_large => return Ok(Some(Bytes::new())),
-            Value::InBlock(number) => {
-                table.take_row(number, &mut table.payload_from(number, &[])?)?.1
+            Value::InBlock(ref block) => {
+                table.take_row(block.at, &mut table.payload_from(block, &[])?)?.1
             }
         };
         if self.is_increment { untag(&stored) } else { Ok(Some(stored)) }

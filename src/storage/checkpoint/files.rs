@@ -15,8 +15,10 @@ use super::format::corrupt;
 use super::history_file::HistoryTables;
 use super::manifest::{FileEntry, Manifest};
 use super::open_files::OpenFiles;
+use super::pages::PageBudget;
 use super::stored_file::{StoredFile, remove_quietly};
 use super::{Applied, Parts, RowsFile, Table};
+use crate::limits::{FILTERS_PER_INDEX_BYTE, HISTORY_TABLE_BUDGET_PART};
 use crate::{Disk, GroupId, StorageError};
 
 /// Keeps the directory of a group from being removed.
@@ -29,6 +31,12 @@ pub(super) struct Files {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) open: Arc<OpenFiles>,
     pub(super) history: Arc<HistoryTables>,
+    /// The size of `indexes`, from which the other limits on the memory of indexes and filters derive.
+    pub(super) index_bytes_max: usize,
+    /// The memory of the block indexes of all files with rows.
+    pub(super) indexes: Arc<PageBudget>,
+    /// The memory of their Bloom filters.
+    pub(super) filters: Arc<PageBudget>,
     pub(super) next_number: AtomicU64,
     /// Locked while directories are removed.
     guards: Mutex<BTreeMap<GroupId, Weak<DirectoryGuard>>>,
@@ -36,10 +44,20 @@ pub(super) struct Files {
 
 impl Files {
     /// Creates the files of a disk, of which at most `open_max` are open.
-    pub(super) fn new(disk: Arc<dyn Disk>, open_max: usize) -> Self {
+    pub(super) fn new(disk: Arc<dyn Disk>, open_max: usize, index_bytes_max: usize) -> Self {
         let open = OpenFiles::new(open_max);
-        let history = HistoryTables::new(Arc::clone(&open));
-        Self { disk, open, history, next_number: AtomicU64::new(0), guards: Mutex::default() }
+        let history =
+            HistoryTables::new(Arc::clone(&open), index_bytes_max / HISTORY_TABLE_BUDGET_PART);
+        Self {
+            disk,
+            open,
+            history,
+            index_bytes_max,
+            indexes: PageBudget::new(index_bytes_max),
+            filters: PageBudget::new(FILTERS_PER_INDEX_BYTE * index_bytes_max),
+            next_number: AtomicU64::new(0),
+            guards: Mutex::default(),
+        }
     }
 
     /// Returns the handle of a future file, which is removed unless a checkpoint keeps it. The group's directory is
@@ -109,8 +127,8 @@ impl Files {
         stored: StoredFile,
         is_increment: bool,
     ) -> Result<RowsFile, StorageError> {
-        let table = Table::stored(&stored, &self.open)?;
-        RowsFile::of(stored, table, is_increment)
+        let table = Table::stored(&stored, &self.open, Arc::clone(&self.indexes))?;
+        RowsFile::of(stored, table, is_increment, Arc::clone(&self.filters))
     }
 
     /// Opens the files of a manifest in its order. `without_history` gets the index and the error of each
@@ -173,7 +191,7 @@ mod tests {
     fn directory_stays_for_a_file_that_is_not_created_yet() {
         let disk = Arc::new(SimDisk::new());
         disk.create_dir(&directory(0)).unwrap();
-        let files = Files::new(disk.clone(), 1);
+        let files = Files::new(disk.clone(), 1, 0);
         let future = files.new_file(1, ROWS_FILE).unwrap();
         files.remove_empty_directories(&[0]).unwrap();
         disk.open(future.path(), OpenMode::Create).unwrap();

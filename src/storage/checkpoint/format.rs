@@ -18,13 +18,17 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Applied;
-use crate::limits::CHECKPOINT_PART_BYTES_MAX;
+use crate::limits::{CHECKPOINT_PART_BYTES_MAX, LONG_BLOCK_BYTES_MAX, LONG_BLOCK_KEY_FACTOR};
 use crate::{GroupId, StorageError};
 
 pub(super) const MAGIC: &[u8; 8] = b"TTRCKPT\n";
 pub(super) const END_MAGIC: &[u8; 8] = b"TTRCKEND";
-/// Version 1 had no history.
-pub(super) const VERSION: u8 = 2;
+/// The newest version, whose blocks may have several rows up to [`long_block_bytes`]. Version 1 had no history.
+pub(super) const VERSION: u8 = 3;
+/// The version that is written until an upgrade is finalized.
+pub(super) const SHORT_BLOCKS_VERSION: u8 = 2;
+/// Bytes of an index entry before its key.
+pub(super) const INDEX_ENTRY_HEAD: usize = 12;
 /// First byte of the keys of history rows; keys of other rows are below it.
 pub(crate) const HISTORY: u8 = 0x80;
 /// Bytes of the header before the mark.
@@ -76,10 +80,22 @@ pub(super) fn length(len: usize) -> u32 {
     u32::try_from(len).expect("keys, values and marks are bounded far below 4 GiB")
 }
 
-pub(super) fn encode_header(group: GroupId, applied: &Applied) -> Bytes {
+/// Returns up to how many bytes a block with such a first key may have several rows, if that is more than the usual
+/// size. The index repeats that key, and so stays a small part of the file.
+pub(super) fn long_block_bytes(first_key_len: usize) -> usize {
+    first_key_len.saturating_mul(LONG_BLOCK_KEY_FACTOR).min(LONG_BLOCK_BYTES_MAX)
+}
+
+/// Returns the block's offset and the key's length of the index entry with which some bytes begin.
+pub(super) fn index_entry(mut bytes: &[u8]) -> Option<(u64, usize)> {
+    let offset = bytes.try_get_u64_le().ok()?;
+    Some((offset, bytes.try_get_u32_le().ok()? as usize))
+}
+
+pub(super) fn encode_header(version: u8, group: GroupId, applied: &Applied) -> Bytes {
     let mut out = BytesMut::with_capacity(HEADER_FIXED + applied.metadata.len() + 4);
     out.put_slice(MAGIC);
-    out.put_u8(VERSION);
+    out.put_u8(version);
     out.put_u64_le(group);
     out.put_u64_le(applied.index);
     out.put_u32_le(length(applied.metadata.len()));

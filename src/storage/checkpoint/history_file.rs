@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::directory::number_of;
 use super::format::{FOOTER_BYTES, corrupt};
 use super::open_files::OpenFiles;
+use super::pages::PageBudget;
 use super::stored_file::StoredFile;
 use super::{LinkedSegment, Table, reader};
 use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_FUTURE_MS_MAX, HISTORY_INDEX_BYTES_MAX};
@@ -103,6 +104,8 @@ pub(crate) struct HistoryFile {
 #[derive(Debug)]
 pub(super) struct HistoryTables {
     files: Arc<OpenFiles>,
+    /// The budget for the pages of one index.
+    table_bytes_max: usize,
     loaded: Mutex<Loaded>,
 }
 
@@ -110,8 +113,14 @@ pub(super) struct HistoryTables {
 type Loaded = (VecDeque<(Weak<HistoryFile>, usize)>, usize);
 
 impl HistoryTables {
-    pub(super) fn new(files: Arc<OpenFiles>) -> Arc<Self> {
-        Arc::new(Self { files, loaded: Mutex::default() })
+    pub(super) fn new(files: Arc<OpenFiles>, table_bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { files, table_bytes_max, loaded: Mutex::default() })
+    }
+
+    /// Returns the bytes of the block indexes in memory.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let (files, _) = &*self.loaded.lock();
+        files.iter().filter(|(file, _)| file.strong_count() > 0).map(|(_, bytes)| bytes).sum()
     }
 
     /// Reads the header of a file.
@@ -209,7 +218,9 @@ impl HistoryFile {
 
     /// Reads the block index, without keeping it.
     pub(crate) fn read_table(&self) -> Result<Table, StorageError> {
-        Table::stored(&self.stored, &self.tables.files).inspect_err(|_| self.stored.suspect())
+        let budget = PageBudget::new(self.tables.table_bytes_max);
+        Table::stored(&self.stored, &self.tables.files, budget)
+            .inspect_err(|_| self.stored.suspect())
     }
 }
 

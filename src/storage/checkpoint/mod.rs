@@ -11,7 +11,7 @@
 //! place. A file is removed once a durable checkpoint does without it and no handle is left.
 //! Relies on: `Disk`, whose rename is atomic.
 
-mod block_search;
+mod block_index;
 mod bundle;
 mod change_page;
 mod cursor;
@@ -23,9 +23,12 @@ mod filter;
 mod format;
 mod frozen_rows;
 mod history_file;
+mod index_page;
+mod index_writer;
 mod linked_file;
 mod manifest;
 mod open_files;
+mod pages;
 mod patched_file;
 mod reader;
 mod receive;

@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn many_groups_are_read_with_few_open_files() {
-        let checkpoints = CheckpointStore::with_files_open(Arc::new(SimDisk::new()), 3);
+        let checkpoints = CheckpointStore::with_limits(Arc::new(SimDisk::new()), 3, 1 << 20);
         let open = || {
             let open = checkpoints.open_files().open.lock();
             let slots = open.iter().filter_map(Weak::upgrade);

@@ -3,12 +3,14 @@
 //! Promises: a file that is missing, or shorter than expected, is reported as corrupt, with path and
 //! offset.
 
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use super::format::{self, FOOTER_BYTES, Footer};
+use super::stored_file::StoredFile;
 use super::{Applied, LinkedSegment, linked_file};
 use crate::{Disk, DiskFile, GroupId, OpenMode, StorageError};
 
@@ -20,6 +22,77 @@ pub(super) struct CheckpointHeader {
     pub(super) first_block: u64,
     pub(super) footer_offset: u64,
     pub(super) footer: Footer,
+}
+
+/// Bytes of a file that were found to be valid, with their checksum.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CheckedRange {
+    at: u64,
+    len: u32,
+    crc: u32,
+}
+
+impl CheckedRange {
+    /// Describes the bytes that a file has at an offset.
+    pub(super) fn of(at: u64, bytes: &[u8]) -> Self {
+        Self { at, len: format::length(bytes.len()), crc: crc32c::crc32c(bytes) }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.len as usize
+    }
+}
+
+/// An open file, from which a table reads its blocks and the pages of its index and filter.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) file: Arc<dyn DiskFile>,
+    pub(super) path: PathBuf,
+    /// The file's handle, if it is in a checkpoint's directory.
+    pub(super) stored: Option<StoredFile>,
+}
+
+impl Source {
+    /// Reads bytes again, and checks that they are the same.
+    pub(super) fn read_again(&self, range: CheckedRange) -> Result<Vec<u8>, StorageError> {
+        let mut bytes = vec![0; range.len()];
+        fill(&*self.file, &self.path, range.at, &mut bytes).map_err(|e| self.record_damage(e))?;
+        if crc32c::crc32c(&bytes) != range.crc {
+            let reason = "the checksum of a page of the index or the filter does not match";
+            return Err(self.record_damage(format::corrupt(&self.path, range.at, reason)));
+        }
+        Ok(bytes)
+    }
+
+    /// Reads a range in pieces of so many bytes, and calls `visit` with the offset and the bytes of each.
+    pub(super) fn read_in_pieces(
+        &self,
+        range: Range<u64>,
+        piece_bytes: usize,
+        visit: &mut dyn FnMut(u64, &[u8]),
+    ) -> Result<(), StorageError> {
+        let mut piece = Vec::new();
+        for at in range.clone().step_by(piece_bytes) {
+            let left = usize::try_from(range.end - at).unwrap_or(piece_bytes);
+            piece.resize(left.min(piece_bytes), 0);
+            fill(&*self.file, &self.path, at, &mut piece)?;
+            visit(at, &piece);
+        }
+        Ok(())
+    }
+
+    /// Makes the next start check the file if an error shows that it is damaged; returns that error.
+    pub(super) fn record_damage(&self, mut error: StorageError) -> StorageError {
+        if let (StorageError::Corrupt { reason, .. }, Some(stored)) = (&mut error, &self.stored) {
+            if stored.paths().len() > 1 {
+                reason.push_str(
+                    "; the damage may be in a .segment file whose name begins with the same number",
+                );
+            }
+            stored.suspect();
+        }
+        error
+    }
 }
 
 pub(super) fn read_header(

@@ -291,7 +291,7 @@ mod tests {
     fn stream(rows: &Rows) -> Vec<u8> {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let applied = Applied { index: 9, metadata: Bytes::from_static(b"mark") };
-        let store = CheckpointStore::with_files_open(disk.clone(), 1);
+        let store = CheckpointStore::with_limits(disk.clone(), 1, 1 << 20);
         let mut writer = Writer::create(&*disk, store.temporary(7).unwrap(), 7, applied).unwrap();
         for (key, value) in rows {
             writer.push(key, value).unwrap();

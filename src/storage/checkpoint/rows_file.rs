@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::block_index::BlockEntry;
 use super::deletion_vector::{DeletionVector, RowPosition};
 use super::filter::{BASE_FILTER, Filter, FilterBuilder, KeyHash};
+use super::pages::PageBudget;
 use super::stored_file::StoredFile;
 use super::{HISTORY, Table, Writer};
 use crate::StorageError;
@@ -32,9 +34,13 @@ impl RowsFile {
         stored: StoredFile,
         table: Table,
         is_increment: bool,
+        filters: Arc<PageBudget>,
     ) -> Result<Self, StorageError> {
-        let has_filter = is_increment || table.first_key_of(table.blocks()) == BASE_FILTER;
-        let filter = has_filter.then(|| Filter::read(&table)).transpose()?;
+        let after_rows =
+            table.history_blocks().next().map(|number| table.entry(number)).transpose()?;
+        let has_filter =
+            is_increment || after_rows.is_some_and(|block| block.first_key == BASE_FILTER);
+        let filter = has_filter.then(|| Filter::read(&table, filters)).transpose()?;
         Ok(Self { stored, table: Arc::new(table), is_increment, filter, vector: None })
     }
 
@@ -89,23 +95,19 @@ impl RowsFile {
 
     /// Returns where the file has the row or the tombstone of a key.
     pub(super) fn position_of(&self, key: &[u8]) -> Result<Option<RowPosition>, StorageError> {
-        let number = self.table.block_of(key);
-        if number >= self.table.blocks() {
-            return Ok(None);
-        }
-        let block_offset = self.table.offset_of(number);
-        let row = self.table.keys_of(number)?.iter().position(|found| found == key);
-        Ok(row.map(|row| RowPosition { block_offset, row }))
+        let Some(block) = self.table.entry_of(key)? else { return Ok(None) };
+        let row = self.table.keys_of(&block)?.iter().position(|found| found == key);
+        Ok(row.map(|row| RowPosition { block_offset: block.at, row }))
     }
 
     /// Returns the keys of a block that the deletion vector has, in their order.
-    pub(super) fn deleted_keys(&self, number: usize) -> Result<Vec<Bytes>, StorageError> {
+    pub(super) fn deleted_keys(&self, block: &BlockEntry) -> Result<Vec<Bytes>, StorageError> {
         let Some(vector) = &self.vector else { return Ok(Vec::new()) };
-        let block_offset = self.table.offset_of(number);
+        let block_offset = block.at;
         if !vector.has_block(block_offset) {
             return Ok(Vec::new());
         }
-        let keys = self.table.keys_of(number)?.into_iter().enumerate();
+        let keys = self.table.keys_of(block)?.into_iter().enumerate();
         let deleted =
             keys.filter(|(row, _)| vector.contains(RowPosition { block_offset, row: *row }));
         Ok(deleted.map(|(_, key)| key).collect())
@@ -116,8 +118,8 @@ impl RowsFile {
         if !self.has_vector() {
             return Ok(false);
         }
-        let deleted = self.deleted_keys(self.table.block_of(key))?;
-        Ok(deleted.iter().any(|found| found == key))
+        let Some(block) = self.table.entry_of(key)? else { return Ok(false) };
+        Ok(self.deleted_keys(&block)?.iter().any(|found| found == key))
     }
 
     /// Returns the row of a key; `Some(None)` if this file removes it.
@@ -183,7 +185,7 @@ pub(super) fn write_filtered_base(
         Ok(row)
     })?;
     filter.shrink_to(rows);
-    writer.push_history(BASE_FILTER, &[filter.bytes()])
+    writer.push_filter(BASE_FILTER, filter.bytes())
 }
 
 /// Writes changed rows and their filter, which is made for about `rows` of them.
@@ -204,7 +206,7 @@ pub(super) fn write_increment(
         writer.push_parts(&key, &tagged(value.as_ref()))?;
         order.check(key);
     }
-    writer.push_history(&[HISTORY], &[filter.bytes()])
+    writer.push_filter(&[HISTORY], filter.bytes())
 }
 
 #[cfg(test)]

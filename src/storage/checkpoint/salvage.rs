@@ -13,15 +13,16 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::filter::{Filter, KeyHash};
-use super::format::{self, BLOCK_HEAD, FOOTER_BYTES, Footer, HISTORY, RowTotals, VERSION};
+use super::format::{
+    self, BLOCK_HEAD, FOOTER_BYTES, Footer, HISTORY, INDEX_ENTRY_HEAD, RowTotals, VERSION,
+};
 use super::manifest::{FileEntry, HistoryFloors, Manifest};
+use super::pages::PageBudget;
 use super::patched_file::PatchedFile;
 use super::{Applied, ExaminedCheckpoint, Table, decode_rows, reader};
-use crate::limits::CHECKPOINT_PART_BYTES_MAX;
+use crate::limits::{CHECKPOINT_PART_BYTES_MAX, FILTERS_BYTES};
 use crate::{Disk, DiskFile, GroupId, StorageError};
 
-/// Bytes of an index entry before its key.
-const ENTRY_HEAD: usize = 12;
 /// Bytes that are searched for index entries at once: a bad sector hides no more than these.
 const SEARCH_BYTES: usize = 4096;
 
@@ -41,7 +42,8 @@ pub struct SalvagedCheckpoint {
 impl SalvagedCheckpoint {
     /// Uses the filter of the damaged file, which is an increment, if that is readable.
     pub fn read_filter(&mut self, disk: &dyn Disk, increment: &ExaminedCheckpoint) {
-        let filter = Table::open(disk, &increment.path).and_then(|table| Filter::read(&table));
+        let read = |table| Filter::read(&table, PageBudget::new(FILTERS_BYTES));
+        let filter = Table::open(disk, &increment.path).and_then(read);
         self.filter = filter.unwrap_or_default();
     }
 
@@ -105,7 +107,7 @@ pub fn salvage(
     let (applied, first_block) = damaged.header(checkpoint.group, named)?;
     let footer = damaged.footer();
     let mut found = Found::new(PatchedFile::new(Arc::clone(&file)));
-    found.file.push_bytes(format::encode_header(checkpoint.group, &applied));
+    found.file.push_bytes(format::encode_header(VERSION, checkpoint.group, &applied));
     damaged.read_blocks(first_block, footer, &mut found)?;
     found.lose_to(&[HISTORY]);
     match footer {
@@ -179,9 +181,9 @@ impl Damaged<'_> {
         let mut starts = Starts::new();
         while !bytes.is_empty() {
             let (offset, key_len) = entry_head(&bytes)?;
-            let key = bytes.get(ENTRY_HEAD..ENTRY_HEAD + key_len)?;
+            let key = bytes.get(INDEX_ENTRY_HEAD..INDEX_ENTRY_HEAD + key_len)?;
             starts.insert(offset, bytes.slice_ref(key));
-            bytes.advance(ENTRY_HEAD + key_len);
+            bytes.advance(INDEX_ENTRY_HEAD + key_len);
         }
         Some(starts)
     }
@@ -192,10 +194,11 @@ impl Damaged<'_> {
         let mut starts = Starts::new();
         for window in (from..self.len).step_by(SEARCH_BYTES) {
             let left = usize::try_from(self.len - window).unwrap_or(usize::MAX);
-            let Some(bytes) = self.read(window, left.min(SEARCH_BYTES + ENTRY_HEAD - 1)) else {
+            let Some(bytes) = self.read(window, left.min(SEARCH_BYTES + INDEX_ENTRY_HEAD - 1))
+            else {
                 continue;
             };
-            let entries = (window..).zip(bytes.windows(ENTRY_HEAD));
+            let entries = (window..).zip(bytes.windows(INDEX_ENTRY_HEAD));
             starts.extend(entries.filter_map(|(at, head)| self.entry(at, head)));
         }
         starts
@@ -209,7 +212,7 @@ impl Damaged<'_> {
         if row.get_u32_le() != format::length(key_len) {
             return None;
         }
-        let key = self.read(at + ENTRY_HEAD as u64, key_len)?;
+        let key = self.read(at + INDEX_ENTRY_HEAD as u64, key_len)?;
         (self.block(offset)?.first_key == key).then_some((offset, key))
     }
 
@@ -237,7 +240,7 @@ impl Damaged<'_> {
 
     /// Returns whether the index begins at an offset: its first entry points to the first block.
     fn is_index(&self, at: u64, first_block: Option<u64>) -> bool {
-        let entry = self.read(at, ENTRY_HEAD).and_then(|head| self.entry(at, &head));
+        let entry = self.read(at, INDEX_ENTRY_HEAD).and_then(|head| self.entry(at, &head));
         entry.is_some_and(|(offset, _)| Some(offset) == first_block)
     }
 
@@ -278,10 +281,8 @@ impl Damaged<'_> {
 }
 
 /// Returns the offset and the key length of the index entry at the beginning of `bytes`.
-fn entry_head(mut bytes: &[u8]) -> Option<(u64, usize)> {
-    let offset = bytes.try_get_u64_le().ok()?;
-    let key_len = usize::try_from(bytes.try_get_u32_le().ok()?).ok()?;
-    (key_len <= CHECKPOINT_PART_BYTES_MAX).then_some((offset, key_len))
+fn entry_head(bytes: &[u8]) -> Option<(u64, usize)> {
+    format::index_entry(bytes).filter(|(_, key_len)| *key_len <= CHECKPOINT_PART_BYTES_MAX)
 }
 
 /// The checkpoint that the readable blocks make.

@@ -18,6 +18,7 @@ use super::directory::{
     link_path, list, parse_name,
 };
 use super::files::Files;
+use super::index_writer::IndexWriter;
 use super::manifest::MANIFEST;
 use super::replaced::ReplacedCheckpoints;
 use super::rows_file::{NextRow, write_filtered_base, write_increment};
@@ -47,6 +48,8 @@ pub(crate) struct CheckpointStore {
     /// The groups whose manifest names history files that were removed.
     outdated_manifests: Mutex<BTreeSet<GroupId>>,
     is_incremental: AtomicBool,
+    /// Whether new files give long keys larger blocks.
+    has_long_blocks: AtomicBool,
     /// Whether every new checkpoint is whole, also where the last one is not.
     is_copying: bool,
     /// False once the file system has shown that it has no hard links from checkpoints to the log.
@@ -60,10 +63,13 @@ impl CheckpointStore {
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         is_copying: bool,
+        index_bytes_max: usize,
         verifies: &mut dyn FnMut(GroupId, u64) -> bool,
     ) -> Result<(Self, BTreeMap<GroupId, StorageError>), StorageError> {
-        let store =
-            Self { is_copying, ..Self::with_files_open(disk, Descriptors::now().checkpoints()) };
+        let store = Self {
+            is_copying,
+            ..Self::with_limits(disk, Descriptors::now().checkpoints(), index_bytes_max)
+        };
         let (files, mut damaged) = (&*store.files, BTreeMap::new());
         let names = list(&*files.disk, Path::new(ROOT))?;
         if !names.is_empty() {
@@ -98,15 +104,20 @@ impl CheckpointStore {
         Ok((store, damaged))
     }
 
-    /// Creates a store that knows no checkpoint, with at most `max` open files.
-    pub(super) fn with_files_open(disk: Arc<dyn Disk>, max: usize) -> Self {
+    /// Creates a store that knows no checkpoint, with limits on its open files and on the memory of its block indexes.
+    pub(super) fn with_limits(
+        disk: Arc<dyn Disk>,
+        open_max: usize,
+        index_bytes_max: usize,
+    ) -> Self {
         Self {
-            files: Arc::new(Files::new(disk, max)),
+            files: Arc::new(Files::new(disk, open_max, index_bytes_max)),
             current: Mutex::default(),
             replaced: ReplacedCheckpoints::default(),
             leftovers: Mutex::default(),
             outdated_manifests: Mutex::default(),
             is_incremental: AtomicBool::new(false),
+            has_long_blocks: AtomicBool::new(false),
             is_copying: false,
             can_link: AtomicBool::new(true),
         }
@@ -125,6 +136,36 @@ impl CheckpointStore {
     /// Lets new checkpoints be incremental.
     pub(crate) fn allow_increments(&self) {
         self.is_incremental.store(!self.is_copying, Ordering::Relaxed);
+    }
+
+    /// Lets new files give long keys larger blocks.
+    pub(crate) fn allow_long_blocks(&self) {
+        self.has_long_blocks.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes that the block indexes of all files take in memory.
+    pub(crate) fn block_index_bytes(&self) -> u64 {
+        (self.files.indexes.used() + self.files.history.memory_bytes()) as u64
+    }
+
+    /// Returns the bytes that their Bloom filters take.
+    pub(crate) fn filter_bytes(&self) -> u64 {
+        self.files.filters.used() as u64
+    }
+
+    /// Creates a file of a group, and returns its writer.
+    fn create(
+        &self,
+        stored: &StoredFile,
+        group: GroupId,
+        applied: Applied,
+    ) -> Result<Writer, StorageError> {
+        let mut writer = Writer::create(stored.disk(), stored.path().into(), group, applied)?;
+        writer.set_index(IndexWriter::bounded(Arc::clone(&self.files), group));
+        if self.has_long_blocks.load(Ordering::Relaxed) {
+            writer.allow_long_blocks();
+        }
+        Ok(writer)
     }
 
     /// Returns whether new checkpoints are incremental, except those of one group.
@@ -180,8 +221,7 @@ impl CheckpointStore {
         next: &mut NextRow<'_>,
     ) -> Result<RowsFile, StorageError> {
         let stored = self.files.new_file(group, ROWS_FILE)?;
-        let mut writer =
-            Writer::create(stored.disk(), stored.path().into(), group, applied.clone())?;
+        let mut writer = self.create(&stored, group, applied.clone())?;
         let bytes: u64 = self.current.lock().values().map(Checkpoint::rows_files_bytes).sum();
         writer.set_block_bytes(
             usize::try_from(bytes / CHECKPOINT_BLOCKS_USUAL).unwrap_or(usize::MAX),
@@ -233,7 +273,7 @@ impl CheckpointStore {
         write: impl FnOnce(&mut Writer) -> Result<(), StorageError>,
     ) -> Result<Arc<HistoryFile>, StorageError> {
         let stored = self.files.new_file(group, HISTORY_FILE)?;
-        let mut writer = Writer::create(stored.disk(), stored.path().into(), group, header)?;
+        let mut writer = self.create(&stored, group, header)?;
         writer.set_block_bytes(CHECKPOINT_BLOCK_BYTES_MAX);
         writer.bypass_cache();
         let segments: Vec<_> = segments
@@ -296,7 +336,7 @@ impl CheckpointStore {
         write: impl FnOnce(&mut Writer) -> Result<(), StorageError>,
     ) -> Result<Checkpoint, StorageError> {
         let stored = self.files.new_file(group, TEMPORARY_FILE)?;
-        let mut writer = Writer::create(stored.disk(), stored.path().into(), group, applied)?;
+        let mut writer = self.create(&stored, group, applied)?;
         write(&mut writer)?;
         let file = writer.finish()?;
         stored.set_kept(true);

@@ -2,7 +2,7 @@
 //!
 //! Blocks are collected for larger writes, because a system call for each would cost more than the
 //! block. Promises: after `finish` the file is complete and synced, but its name is not. A block that is
-//! larger than [`CHECKPOINT_BLOCK_BYTES_MAX`] has one row.
+//! larger than both [`CHECKPOINT_BLOCK_BYTES_MAX`] and [`format::long_block_bytes`] has one row.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::format::{self, BLOCK_HEAD, Footer, HISTORY, ROW_HEAD, RowTotals};
+use super::index_writer::IndexWriter;
 use super::linked_file::{Extent, LinkedSegment, Links};
 use super::{Applied, CheckpointFile};
 use crate::limits::{
@@ -33,8 +34,10 @@ pub(crate) struct Writer {
     pending: BytesMut,
     /// Where the unfinished block starts in `pending`.
     block_start: Option<usize>,
-    // One entry for each block: about one byte for every forty bytes of rows.
-    index: BytesMut,
+    /// The bytes up to which that block takes further rows.
+    block_bytes_max: usize,
+    index: IndexWriter,
+    has_long_blocks: bool,
     totals: RowTotals,
     in_history: bool,
     block_bytes: usize,
@@ -56,7 +59,8 @@ impl Writer {
         let file = disk
             .open(&path, OpenMode::Create)
             .map_err(|e| StorageError::write("create checkpoint", &path, e))?;
-        let pending = BytesMut::from(&format::encode_header(group, &applied)[..]);
+        let header = format::encode_header(format::SHORT_BLOCKS_VERSION, group, &applied);
+        let pending = BytesMut::from(&header[..]);
         Ok(Self {
             file,
             path,
@@ -66,7 +70,9 @@ impl Writer {
             synced: 0,
             pending,
             block_start: None,
-            index: BytesMut::new(),
+            block_bytes_max: 0,
+            index: IndexWriter::default(),
+            has_long_blocks: false,
             totals: RowTotals::default(),
             in_history: false,
             block_bytes: CHECKPOINT_BLOCK_BYTES,
@@ -74,6 +80,19 @@ impl Writer {
             links: Links::default(),
             linked: 0,
         })
+    }
+
+    /// Sets what collects the block index, before the first row.
+    pub(super) fn set_index(&mut self, index: IndexWriter) {
+        self.index = index;
+    }
+
+    /// Gives long keys larger blocks, before the first row. Releases up to 0.6.0 cannot read the file.
+    pub(super) fn allow_long_blocks(&mut self) {
+        let header = format::encode_header(format::VERSION, self.group, &self.applied);
+        assert_eq!(self.offset(), header.len() as u64, "the version is set before the first row");
+        self.pending = BytesMut::from(&header[..]);
+        self.has_long_blocks = true;
     }
 
     /// Sets the target size of blocks, within its limits.
@@ -129,17 +148,37 @@ impl Writer {
         self.put(key, value).map(drop)
     }
 
+    /// Adds the Bloom filter as the only row after the others, without a copy of all its bits.
+    pub(super) fn push_filter(&mut self, key: &[u8], bits: &[u8]) -> Result<(), StorageError> {
+        assert!(!self.in_history && key >= &[HISTORY][..], "a filter takes the place of a history");
+        self.in_history = true;
+        self.end_block()?;
+        self.index.add(self.offset(), key)?;
+        let lengths = [key.len(), bits.len()].map(|len| format::length(len).to_le_bytes());
+        let row_start = [lengths.as_flattened(), key].concat();
+        self.pending.put_u32_le(format::length(row_start.len() + bits.len()));
+        self.pending.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(&row_start), bits));
+        self.pending.put_slice(&row_start);
+        for piece in bits.chunks(CHECKPOINT_WRITE_BYTES) {
+            self.pending.put_slice(piece);
+            self.end_block()?;
+        }
+        Ok(())
+    }
+
     /// Adds a row to a block; returns where its value starts in `pending`.
     fn put(&mut self, key: &[u8], value: &[&[u8]]) -> Result<usize, StorageError> {
         let value_bytes: usize = value.iter().map(|part| part.len()).sum();
         let end = self.pending.len() + ROW_HEAD + key.len() + value_bytes;
-        if self.block_start.is_some_and(|start| end - start > self.block_bytes) {
+        if self.block_start.is_some_and(|start| end - start > self.block_bytes_max) {
             self.end_block()?;
         }
         if self.block_start.is_none() {
-            self.index.put_u64_le(self.offset());
-            self.index.put_u32_le(format::length(key.len()));
-            self.index.put_slice(key);
+            self.index.add(self.offset(), key)?;
+            self.block_bytes_max = match self.has_long_blocks {
+                true => self.block_bytes.max(format::long_block_bytes(key.len())),
+                false => self.block_bytes,
+            };
             self.block_start = Some(self.pending.len());
             self.pending.put_bytes(0, BLOCK_HEAD);
         }
@@ -158,9 +197,15 @@ impl Writer {
         let footer = Footer {
             index_offset: self.offset(),
             totals: self.totals,
-            index_crc: crc32c::crc32c(&self.index),
+            index_crc: self.index.crc(),
         };
-        self.pending.put_slice(&self.index);
+        if self.index.has_spilled() {
+            self.write_pending(self.pending.len())?;
+            let moved = self.index.move_spilled(&*self.file, self.written);
+            self.written +=
+                moved.map_err(|e| StorageError::write("write checkpoint", &self.path, e))?;
+        }
+        self.pending.put_slice(self.index.recent());
         self.pending.put_slice(&format::encode_footer(&footer));
         self.pending.put_slice(&self.links.encode());
         self.write_pending(self.pending.len())?;

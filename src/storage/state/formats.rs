@@ -20,6 +20,12 @@ impl State {
         inner.has_times.store(true, Ordering::Relaxed);
         inner.has_current_formats.store(true, Ordering::Relaxed);
     }
+
+    /// Lets checkpoint files give long keys larger blocks, which shortens their indexes. The caller must have stored
+    /// what keeps release 0.6.0 from using the directory.
+    pub fn allow_long_blocks(&self) {
+        self.0.inner.checkpoints.allow_long_blocks();
+    }
 }
 
 impl Inner {

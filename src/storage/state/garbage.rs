@@ -23,8 +23,9 @@ impl Inner {
         let (mut garbage, mut offset) = (0, step / 2);
         for (number, file) in files.iter().enumerate() {
             while offset < file.table.rows_end() {
-                let key = file.table.first_key_of(file.table.block_at(offset));
-                if self.is_garbage(group, checkpoint, number, key)? {
+                if let Some(block) = file.table.entry_at(offset)?
+                    && self.is_garbage(group, checkpoint, number, &block.first_key)?
+                {
                     garbage += with_index(file, step);
                 }
                 offset += step;

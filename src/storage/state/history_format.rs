@@ -127,7 +127,7 @@ impl StoredChange {
     /// Reads a change that a history file must have.
     pub(super) fn at(table: &Table, position: Position) -> Result<Self, StorageError> {
         let key = change_key(position);
-        let number = table.history_block_of(&key);
+        let number = table.history_block_of(&key)?;
         let value = table.get_in(number, &key)?;
         let value = value.ok_or_else(|| table.corrupt(number, "a change is missing"))?;
         Self::decode(table, number, &key, value)
@@ -136,7 +136,7 @@ impl StoredChange {
     /// Prepares [`Self::complete`] for a reader that goes on with the next changes.
     pub(super) fn read_ahead(&self, table: &Table) {
         if let Some(earlier) = self.earlier {
-            table.read_ahead(table.history_block_of(&change_key(earlier)));
+            table.read_ahead(&change_key(earlier));
         }
     }
 

@@ -241,7 +241,7 @@ fn stored_version(
 
 /// Returns the time of a control record that the entry of a stored change has for its partition. Marks end their entry.
 fn recorded_time(table: &Table, of: &Change, time_of: TimeOf) -> Result<Option<u64>, StorageError> {
-    let last = table.history_block_of(&change_key((of.index, u32::MAX)));
+    let last = table.history_block_of(&change_key((of.index, u32::MAX)))?;
     for number in (table.history_blocks().start..=last).rev() {
         let changes = StoredChange::of_block(table, number)?.into_iter().map(|it| it.change);
         for change in changes.rev().skip_while(|change| change.index > of.index) {

@@ -14,6 +14,7 @@ pub struct StateMetrics {
     pub(super) index_disk_bytes: Gauge,
     pub(super) checkpoint_bytes: Gauge,
     pub(super) rows: Gauge,
+    pub(super) lookup_memory: LookupMemoryMetrics,
     pub(super) history_bytes: Gauge,
     pub(super) history_changes: Gauge,
     pub(super) history_forgotten: Counter,
@@ -29,6 +30,31 @@ pub struct StateMetrics {
     pub(super) apply_waits: Counter,
     pub(super) prefetches: Counter,
     pub(super) rebuilds: Counter,
+}
+
+/// The memory of what finds a key in the files of checkpoints.
+#[derive(Clone, Debug)]
+pub(super) struct LookupMemoryMetrics {
+    pub(super) block_index_bytes: Gauge,
+    pub(super) filter_bytes: Gauge,
+}
+
+impl LookupMemoryMetrics {
+    fn new(metrics: &Metrics) -> Self {
+        metrics.register(|r| {
+            let mut gauge = |name, help| r.add(name, help, Gauge::default());
+            Self {
+                block_index_bytes: gauge(
+                    "state_block_index_bytes",
+                    "Bytes of the block indexes of checkpoints in memory",
+                ),
+                filter_bytes: gauge(
+                    "state_filter_bytes",
+                    "Bytes of the Bloom filters of checkpoints in memory",
+                ),
+            }
+        })
+    }
 }
 
 /// Metrics of the history files and of their index.
@@ -73,6 +99,7 @@ impl StateMetrics {
         // From 1 ms to about 16 s.
         let histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
         let history_files = HistoryFileMetrics::new(metrics);
+        let lookup_memory = LookupMemoryMetrics::new(metrics);
         metrics.register(|r| {
             let mut gauge = |name, help| r.add(name, help, Gauge::default());
             let memtable_bytes = gauge("state_memtable_bytes", "Bytes of all memtables");
@@ -102,6 +129,7 @@ impl StateMetrics {
                 checkpoint_bytes,
                 rows_files,
                 rows,
+                lookup_memory,
                 history_bytes,
                 history_changes,
                 history_disk_bytes,

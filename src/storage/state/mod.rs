@@ -392,6 +392,8 @@ impl Inner {
             (&m.index_disk_bytes, stats.index_disk_bytes),
             (&m.checkpoint_bytes, stats.checkpoint_bytes),
             (&m.rows, stats.rows),
+            (&m.lookup_memory.block_index_bytes, self.checkpoints.block_index_bytes()),
+            (&m.lookup_memory.filter_bytes, self.checkpoints.filter_bytes()),
             (&m.rows_files, stats.rows_files),
             (&m.history_disk_bytes, stats.history_disk_bytes),
             (&m.history_bytes, stats.history_bytes),

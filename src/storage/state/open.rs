@@ -79,8 +79,12 @@ impl State {
             later: Vec::new(),
         };
         let verifies = &mut |group, bytes| verification.takes(group, bytes);
-        let (checkpoints, mut damaged) =
-            CheckpointStore::open(disk.clone(), options.copies_checkpoints, verifies)?;
+        let (checkpoints, mut damaged) = CheckpointStore::open(
+            disk.clone(),
+            options.copies_checkpoints,
+            options.block_index_bytes,
+            verifies,
+        )?;
         if !options.opens_without_damaged
             && let Some((_, error)) = damaged.pop_first()
         {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::times::TimeOf;
 use crate::limits::{
-    HISTORY_BYTES, HISTORY_FILES_MAX, HISTORY_FLUSH_BYTES, INDEX_CACHE_BYTES, LINK_UNUSED_BYTES,
-    MEMTABLE_BYTES, MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
+    BLOCK_INDEXES_BYTES, HISTORY_BYTES, HISTORY_FILES_MAX, HISTORY_FLUSH_BYTES, INDEX_CACHE_BYTES,
+    LINK_UNUSED_BYTES, MEMTABLE_BYTES, MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
 };
 use crate::log::DurableEntries;
 
@@ -20,6 +20,8 @@ pub struct StateOptions {
     pub memtable_bytes_max: usize,
     /// Bytes of the working index that are cached.
     pub index_cache_bytes: u64,
+    /// Bytes of the block indexes of checkpoints that stay in memory. Their Bloom filters get twice as many.
+    pub block_index_bytes: usize,
     /// Most bytes of all histories in memory.
     pub history_bytes: usize,
     /// Bytes of them above which they are written to files, if the node has few groups and files.
@@ -49,6 +51,7 @@ impl Default for StateOptions {
             memtable_bytes: MEMTABLE_BYTES,
             memtable_bytes_max: MEMTABLE_BYTES_MAX,
             index_cache_bytes: INDEX_CACHE_BYTES,
+            block_index_bytes: BLOCK_INDEXES_BYTES,
             history_bytes: HISTORY_BYTES,
             history_flush_bytes: HISTORY_FLUSH_BYTES,
             headroom_bytes: 0,

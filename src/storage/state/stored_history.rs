@@ -246,7 +246,7 @@ impl StoredChanges {
                 continue;
             }
             let blocks =
-                table.history_block_of(&change_key((after + 1, 0)))..table.history_blocks().end;
+                table.history_block_of(&change_key((after + 1, 0)))?..table.history_blocks().end;
             let mut changes = FileChanges { table, blocks, changes: Vec::new() };
             while changes.peek()?.is_some_and(|(index, _)| index <= after) {
                 changes.changes.pop();

@@ -179,7 +179,7 @@ impl TimeSearch {
         }
         inner.metrics.history_files.searched.inc();
         let table = file.table()?;
-        let first = table.history_block_of(&change_key((history.floor + 1, 0)));
+        let first = table.history_block_of(&change_key((history.floor + 1, 0)))?;
         for number in first..table.history_blocks().end {
             for StoredChange { change, .. } in StoredChange::of_block(&table, number)? {
                 if change.index > history.floor && partition_of(&change.key) == history.partition {

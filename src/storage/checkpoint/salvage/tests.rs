@@ -16,7 +16,7 @@ fn rows() -> Rows {
 fn checkpoint(rows: &Rows, version: u8) -> Vec<u8> {
     let disk = SimDisk::new();
     let applied = Applied { index: 9, metadata: Bytes::from_static(b"mark") };
-    let header = format::encode_header(3, &applied).len();
+    let header = format::encode_header(version, 3, &applied).len();
     let mut writer = Writer::create(&disk, "file".into(), 3, applied).unwrap();
     for (key, value) in rows {
         writer.push(key, value).unwrap();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::Disk;
-use crate::checkpoint::{Applied, Writer};
+use crate::checkpoint::{Applied, HISTORY, Writer};
 use crate::disk::SimDisk;
 
 fn table(rows: &[(Vec<u8>, Vec<u8>)]) -> Table {

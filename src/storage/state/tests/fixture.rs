@@ -42,7 +42,12 @@ impl Fixture {
 
     pub(super) fn try_open(&self) -> Result<State, StorageError> {
         let root: Option<PathBuf> = self.sled.then(|| self.root().to_owned());
-        let options = StateOptions { index_cache_bytes: 16 << 20, ..Default::default() };
+        // Block indexes have several pages, of which few stay in memory.
+        let options = StateOptions {
+            index_cache_bytes: 16 << 20,
+            block_index_bytes: 4 << 10,
+            ..Default::default()
+        };
         let metrics = StateMetrics::new(&Metrics::default());
         State::open(self.disk(), root, options, &Env::tokio(), metrics, &|_| {})
     }

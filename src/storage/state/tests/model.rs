@@ -90,7 +90,10 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
             }
             Step::Flush => flush_all(&state),
             Step::Merge(group, from, count) => merge(&state, group, (from, count)).unwrap(),
-            Step::AllowIncrements => state.allow_current_formats(),
+            Step::AllowIncrements => {
+                state.allow_current_formats();
+                state.allow_long_blocks();
+            }
             Step::Checkpoint(group, is_full) => {
                 if let Some(e) = expected.get_mut(&group).filter(|e| e.index > 0) {
                     let written = if is_full {
