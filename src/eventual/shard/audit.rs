@@ -4,61 +4,67 @@
 //! an audit compares digests and rows of one moment, and blocks no writer. While writes continue it
 //! tries again a few times, and then leaves the comparison to the next audit.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
 
 use super::Shard;
 use super::digests::{DigestDelta, ShardDigests};
-use super::rows::{LossPointer, after};
+use super::row_page::{PageBounds, RowSource};
+use super::rows::LossPointer;
 use super::types::{Audit, ReadError};
 use super::write_batch::{ShardRows, decode_cell};
-use crate::limits::{AUDIT_TRIES, SHARD_SCAN_ROWS};
+use crate::limits::{AUDIT_TRIES, SHARD_SCAN_BYTES, SHARD_SCAN_ROWS};
 use tetrarch_model::eventual::rows;
 use tetrarch_runtime::boxed;
+
+/// Passes all visible rows of a range to `visit`, with one page in memory at a time. Returns their number.
+fn for_each_row(
+    shard_rows: &ShardRows,
+    range: Range<Bytes>,
+    mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), ReadError>,
+) -> Result<u64, ReadError> {
+    let bounds = PageBounds { rows: SHARD_SCAN_ROWS, bytes: SHARD_SCAN_BYTES };
+    let mut count = 0;
+    let mut next = Some(range.start);
+    while let Some(start) = next {
+        let page = shard_rows.part(&(start..range.end.clone()), bounds)?;
+        for (row, value) in &page.rows {
+            visit(row, value)?;
+        }
+        count += page.rows.len() as u64;
+        next = page.next;
+    }
+    Ok(count)
+}
 
 /// Returns the digests over the visible rows, and the number of rows.
 pub(crate) fn compute_digests(shard_rows: &ShardRows) -> Result<(ShardDigests, u64), ReadError> {
     let mut delta = DigestDelta::default();
-    let mut count = 0;
-    let mut range = rows::all_cells();
-    loop {
-        let found = shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
-        for (row, value) in &found {
-            let (key, field, cell) = decode_cell(row, value)?;
-            delta.add_cell(row.len() + value.len(), &key, &field, &cell);
-            for (dot, mark) in &cell.removed_unseen {
-                if let Some(at) = shard_rows.get(&rows::lost_at_key(&key, &field, *dot))? {
-                    let swept_by = LossPointer::decode(&at)?.swept_by;
-                    delta.count_loss(false, (&key, &field, *dot), swept_by);
-                } else if mark.by == *dot && mark.version.is_marker() {
-                    delta.count_open_removal(true);
-                }
+    let cells = for_each_row(shard_rows, rows::all_cells(), |row, value| {
+        let (key, field, cell) = decode_cell(row, value)?;
+        delta.add_cell(row.len() + value.len(), &key, &field, &cell);
+        for (dot, mark) in &cell.removed_unseen {
+            if let Some(at) = shard_rows.get(&rows::lost_at_key(&key, &field, *dot))? {
+                let swept_by = LossPointer::decode(&at)?.swept_by;
+                delta.count_loss(false, (&key, &field, *dot), swept_by);
+            } else if mark.by == *dot && mark.version.is_marker() {
+                delta.count_open_removal(true);
             }
-            count += 1;
         }
-        let Some((last, _)) = found.last().filter(|_| found.len() >= SHARD_SCAN_ROWS) else {
-            break;
-        };
-        range.start = after(last);
-    }
-    let mut range = rows::prefix_lost(&[]);
-    loop {
-        let found = shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
-        for (row, at) in &found {
-            let (key, field, dot) = rows::split_lost_at_key(row).ok_or_else(|| ReadError {
-                reason: "the key of a loss row is malformed".to_owned(),
-            })?;
-            delta.count_lost(&key, &field);
-            delta.count_loss(true, (&key, &field, dot), LossPointer::decode(at)?.swept_by);
-            count += 1;
-        }
-        let Some((last, _)) = found.last().filter(|_| found.len() >= SHARD_SCAN_ROWS) else {
-            break;
-        };
-        range.start = after(last);
-    }
+        Ok(())
+    })?;
+    let losses = for_each_row(shard_rows, rows::prefix_lost(&[]), |row, at| {
+        let (key, field, dot) = rows::split_lost_at_key(row)
+            .ok_or_else(|| ReadError { reason: "the key of a loss row is malformed".to_owned() })?;
+        delta.count_lost(&key, &field);
+        delta.count_loss(true, (&key, &field, dot), LossPointer::decode(at)?.swept_by);
+        Ok(())
+    })?;
     let mut digests = ShardDigests::default();
     digests.add(&delta);
-    Ok((digests, count))
+    Ok((digests, cells + losses))
 }
 
 impl Shard {

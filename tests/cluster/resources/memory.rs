@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
+use crate::support::cluster::{Cluster, Shape};
 use crate::support::node::Node;
 use crate::support::ports;
 use crate::support::wait::{POLL_INTERVAL, wait_until};
@@ -24,7 +25,7 @@ const ADMIN: &str = "the-token-of-the-administrator-of-this-test";
 async fn a_node_stays_small_under_each_costly_request() {
     let setup = Setup::start(32, None).await;
     setup.send_beside_small_requests(&setup.costly_requests().await, 1, MIB).await;
-    setup.assert_peak_below(300);
+    assert_peak_below(&setup.node, 300);
 }
 
 #[tokio::test]
@@ -38,10 +39,35 @@ async fn a_node_of_1_gib_survives_64_of_each_costly_request() {
     let requests = setup.costly_requests().await;
     for request in requests.chunks(1) {
         setup.send_beside_small_requests(request, 64, 8 * MIB).await;
-        setup.assert_peak_below(1024);
+        assert_peak_below(&setup.node, 1024);
     }
     setup.send_beside_small_requests(&requests, 64, 8 * MIB).await;
-    setup.assert_peak_below(1024);
+    assert_peak_below(&setup.node, 1024);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: writes 400 MiB"]
+async fn a_node_stays_small_while_it_opens_an_eventual_namespace_of_long_values() {
+    let flags = vec!["--checkpoint-after-mib", "1"];
+    let mut cluster = Cluster::start(&Shape { flags, groups: Some(1), ..Shape::one_node() }).await;
+    let url = cluster.url(1);
+    let settings = json!({"name": "long", "mode": "eventual", "type": "lww"});
+    let create = cluster.api.request(Method::POST, &format!("{url}/v1/namespaces"));
+    assert_eq!(cluster.api.send_surely(create.body(settings.to_string())).await.status, 201);
+    let value = Bytes::from(vec![7; MIB]);
+    for number in 0..400 {
+        let put = cluster.api.request(Method::PUT, &format!("{url}/v1/ns/long/keys/{number}"));
+        assert!(cluster.api.send_surely(put.body(value.clone())).await.status < 300);
+    }
+    cluster.terminate(1).await;
+    cluster.restart(1);
+    cluster.wait_ready(1).await;
+    wait_until("the namespace is open", async || {
+        let answer = cluster.api.get_path(&url, "/v1/ns/long/keys/0").await.unwrap();
+        if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
+    })
+    .await;
+    assert_peak_below(cluster.node(1), 300);
 }
 
 /// A request, and the status that it gets unless the node is overloaded.
@@ -209,12 +235,12 @@ impl Setup {
         };
         small().await;
     }
+}
 
-    fn assert_peak_below(&self, limit_mib: u64) {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.node.pid())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-        let peak_mib = line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024;
-        println!("peak resident size: {peak_mib} MiB");
-        assert!(peak_mib < limit_mib, "the node had {peak_mib} MiB");
-    }
+fn assert_peak_below(node: &Node, limit_mib: u64) {
+    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    let peak_mib = line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024;
+    println!("peak resident size: {peak_mib} MiB");
+    assert!(peak_mib < limit_mib, "the node had {peak_mib} MiB");
 }
