@@ -3,6 +3,7 @@
 
     make.py stopped BINARY                  VERSION.* and backups/VERSION.*: an idle cluster and its backup
     make.py exports BINARY                  exports/VERSION.*: the files of `kv export` and `ns export`
+    make.py rollbacks BINARY                rollbacks/0.4.0.*: a history with restores and with unrecorded deadlines
     make.py replacement [--tokens] BINARY   killed/VERSION-replacement.*: amid a replacement and two mode switches
     make.py resharding BINARY               killed/VERSION-resharding.*: amid a resharding
     make.py replacement OLDEST … NEWEST     killed/OLDEST-to-NEWEST-replacement.*: upgraded, and never finalized
@@ -14,20 +15,21 @@ import argparse
 
 import exports
 import killed
+import rollbacks
 import stopped
 from cluster import Release
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("kind", choices=("stopped", "exports", "replacement", "resharding"))
+    parser.add_argument("kind", choices=("stopped", "exports", "rollbacks", "replacement", "resharding"))
     parser.add_argument("releases", metavar="BINARY", nargs="+", type=Release.of)
     parser.add_argument("--tokens", action="store_true", help="let a killed cluster require tokens")
     arguments = parser.parse_args()
     if arguments.kind in ("replacement", "resharding"):
         killed.make(arguments.releases, arguments.kind, arguments.tokens)
         return
-    make = stopped.make if arguments.kind == "stopped" else exports.make
+    make = {"stopped": stopped.make, "exports": exports.make, "rollbacks": rollbacks.make}[arguments.kind]
     for release in arguments.releases:
         make(release)
 

@@ -8,3 +8,4 @@ mod exports;
 mod gate;
 mod killed;
 mod responses;
+mod rollbacks;
