@@ -177,8 +177,14 @@ pub const ETCD_TRIM_EVENTS_MAX: usize = 2048;
 /// Keys of a namespace of etcd's API that one step of a count reads, and the most later events by which it is corrected.
 pub const ETCD_COUNT_STEP_ROWS: usize = 4096;
 
-/// Keys in one cached part of such a count.
-pub const ETCD_COUNTED_KEYS: usize = 64;
+/// The most runs of consecutive keys in which the count of such a namespace is cached, unless they would be too long.
+pub const ETCD_COUNT_RUNS: u64 = 1024;
+
+/// Keys in a full run of a small namespace. A shorter count is not worth caching.
+pub const ETCD_RUN_KEYS_MIN: usize = 64;
+
+/// Keys in a full run of a large one. A count reads the keys of the two runs in which its range begins and ends.
+pub const ETCD_RUN_KEYS_MAX: usize = 2048;
 
 /// Bytes of versions after which a log entry of a large deletion ends: about 2,000 small keys.
 pub const ETCD_DELETION_STEP_BYTES: usize = 256 * 1024;

@@ -5,13 +5,15 @@
            anonymous memory exceeds 1 GiB, as in a container. kube-apiserver needs several times their size.
   cpu      Lists keys in pages of 500 at one revision, as kube-apiserver does, and compares the server's CPU time with
            that of etcd. Each list is of a new revision. Use an optimized build.
+  count    Compares the CPU time of a Range with `limit=1` after a put, which reports the number of all keys, with
+           that of etcd: for the first one, which has to read the keys, and for later ones. Use an optimized build.
 
 Needs `grpcio`, and in PATH `kube-apiserver` (1.34) and `openssl`, or `etcd`.
 """
 
 import argparse
 import base64
-import os
+import ctypes
 import random
 import re
 import subprocess
@@ -92,8 +94,11 @@ class Store:
         self.send("Txn", b"".join(encode(0, encode(0, encode(*pair))) for pair in pairs))
 
     def cpu_seconds(self) -> float:
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        """Reads the CPU clock of the process, which is more precise than the ticks in /proc."""
+        clock = ctypes.c_int()
+        if ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock)):
+            raise Failure("the store has ended")
+        return time.clock_gettime(clock.value)
 
     def cap_memory(self) -> None:
         """Records the peak of the anonymous memory until the process ends, and kills it at the cap."""
@@ -170,7 +175,8 @@ def list_in_pages(store: Store, keys: list[bytes]) -> None:
         start, revision = found[-1] + b"\0", revision or dict(decode(dict(fields)[1]))[3]
 
 
-def compare_cpu(servers: Servers, arguments: argparse.Namespace) -> None:
+def filled_stores(servers: Servers, arguments: argparse.Namespace) -> tuple[dict[str, Store], list[bytes], bytes]:
+    """Starts both stores with the same keys. Returns them by name, the keys, and their value."""
     require("etcd")
     keys = [b"/registry/pods/default/%07d" % number for number in range(arguments.keys)]
     value = random.Random(arguments.seed).randbytes(arguments.value_bytes)
@@ -178,6 +184,12 @@ def compare_cpu(servers: Servers, arguments: argparse.Namespace) -> None:
     for store in stores.values():
         for first in range(0, len(keys), 100):
             store.put_all([(key, value) for key in keys[first: first + 100]])
+    return stores, keys, value
+
+
+def compare_cpu(servers: Servers, arguments: argparse.Namespace) -> None:
+    stores, keys, value = filled_stores(servers, arguments)
+    for store in stores.values():
         list_in_pages(store, keys)
     seconds = dict.fromkeys(stores, 0.0)
     for _ in range(arguments.rounds):
@@ -188,18 +200,38 @@ def compare_cpu(servers: Servers, arguments: argparse.Namespace) -> None:
             seconds[name] += (store.cpu_seconds() - before) / arguments.rounds
     for name, mean in seconds.items():
         print(f"{name}: {mean:.3f} CPU seconds for a list of {len(keys)} keys of {len(value)} bytes")
-    if not all(seconds.values()):
-        raise Failure("the lists are too short to measure: raise --keys or --rounds")
     print(f"Tetrarch / etcd: {seconds['Tetrarch'] / seconds['etcd']:.2f}")
 
 
+def count_after_put(store: Store, new_key: bytes, expected: int) -> float:
+    """Creates a key and counts all. Returns the CPU seconds of the count."""
+    store.call("Put", new_key, b"new")
+    before = store.cpu_seconds()
+    response = dict(decode(store.call("Range", b"/registry/pods/", b"/registry/pods0", 1)))
+    seconds = store.cpu_seconds() - before
+    if response[4] != expected:
+        raise Failure(f"the count is {response[4]}, not {expected}")
+    return seconds
+
+
+def compare_counts(servers: Servers, arguments: argparse.Namespace) -> None:
+    stores, keys, _ = filled_stores(servers, arguments)
+    new_keys = [key + b"-new" for key in random.Random(arguments.seed).sample(keys, 1 + arguments.rounds)]
+    means = {}
+    for name, store in stores.items():
+        first, *later = (count_after_put(store, key, len(keys) + added) for added, key in enumerate(new_keys, 1))
+        means[name] = sum(later) / len(later)
+        print(f"{name}: {1000 * first:.1f} ms of CPU for the first count, {1000 * means[name]:.1f} for a later one")
+    print(f"Tetrarch / etcd, {len(keys)} keys: {means['Tetrarch'] / means['etcd']:.2f}")
+
+
 if __name__ == "__main__":
-    tests = {"secrets": list_secrets, "cpu": compare_cpu}
+    tests = {"secrets": list_secrets, "cpu": compare_cpu, "count": compare_counts}
     parser = argument_parser(__doc__)
     parser.add_argument("test", choices=tests)
     parser.add_argument("--megabytes", type=int, default=1000, help="for secrets; default: %(default)s")
-    parser.add_argument("--keys", type=int, default=20_000, help="for cpu; default: %(default)s")
-    parser.add_argument("--value-bytes", type=int, default=4000, help="for cpu, up to 15000; default: %(default)s")
-    parser.add_argument("--rounds", type=int, default=10, help="for cpu; default: %(default)s")
+    parser.add_argument("--keys", type=int, default=20_000, help="for cpu and count; default: %(default)s")
+    parser.add_argument("--value-bytes", type=int, default=4000, help="for both, up to 15000; default: %(default)s")
+    parser.add_argument("--rounds", type=int, default=10, help="for cpu and count; default: %(default)s")
     parsed = parser.parse_args()
     run_test(tests[parsed.test], parsed)

@@ -161,10 +161,10 @@ impl LocalExecution<'_> {
         self.check_partition(query, is_linearizable)?;
         let (cached, scope) = (&self.coordinator.etcd_counts, (self.epoch, query.partition));
         let run = move |query: &Query, groups: &dyn LocalGroups, cached: &Mutex<Counts>| {
-            let mut counts = QueryCounts { cached, scope, offered: Vec::new() };
-            (query.run(&ReplicaRows { groups, group }, &mut counts), counts.offered)
+            let mut counts = QueryCounts { cached, scope, offer: None };
+            (query.run(&ReplicaRows { groups, group }, &mut counts), counts.offer)
         };
-        let (answer, counts) = if query.is_short() {
+        let (answer, offer) = if query.is_short() {
             run(query, &**groups, cached)
         } else {
             let (query, groups, cached) = (query.clone(), Arc::clone(groups), Arc::clone(cached));
@@ -172,8 +172,8 @@ impl LocalExecution<'_> {
         };
         let index = self.check_partition(query, is_linearizable)?;
         let answer = answer.map_err(|error| ForwardError::Stopped { reason: error.to_string() })?;
-        if answer.is_ok() && !counts.is_empty() {
-            cached.lock().add(scope, counts);
+        if let Some(offer) = offer.filter(|_| answer.is_ok()) {
+            cached.lock().accept(scope, offer);
         }
         Ok(EtcdAnswer { index, answer })
     }

@@ -1,5 +1,6 @@
 //! Compares a partition with a model that keeps a copy of all keys for each revision.
 
+mod counts;
 mod deletion;
 mod tombstones;
 

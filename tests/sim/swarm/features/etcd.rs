@@ -1,6 +1,8 @@
 //! Through etcd's API, a compare-and-swap takes effect once, revisions grow, and a revision can be
-//! read until it is compacted. The modules check watches, ranges, leases, locks and elections beside those compactions.
+//! read until it is compacted. The modules check watches, ranges, counts, leases, locks and elections beside those
+//! compactions.
 
+mod counts;
 mod leases;
 mod mirror;
 
@@ -27,6 +29,7 @@ struct Etcd {
     newest: RefCell<[Value; KEYS.len()]>,
     mirror: mirror::Mirror,
     leases: leases::Leases,
+    counts: counts::Counts,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
@@ -94,8 +97,12 @@ impl Etcd {
 #[boxed(?Send)]
 impl Feature for Etcd {
     async fn step(&self, user: &User) -> Verdict<Step> {
-        let ((), mirrored, step) =
-            tokio::try_join!(self.swap(user), self.mirror.step(user), self.leases.step(user))?;
+        let ((), mirrored, step, ()) = tokio::try_join!(
+            self.swap(user),
+            self.mirror.step(user),
+            self.leases.step(user),
+            self.counts.step(user)
+        )?;
         let oldest = self
             .newest
             .borrow()
