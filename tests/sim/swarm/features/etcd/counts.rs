@@ -1,5 +1,5 @@
-//! The count of a Range with a limit, which nodes compute from cached counts of earlier revisions, is the number of keys
-//! that a whole Range has at the same revision.
+//! The count of a Range with a limit, which nodes compute from cached counts of earlier revisions, is the number of
+//! keys that a whole Range has at the same revision.
 
 use std::cell::Cell;
 
