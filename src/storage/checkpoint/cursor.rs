@@ -94,7 +94,7 @@ impl TableCursor {
 
     /// Reads a block without the rows before the window, unless the index shows that it has none of it.
     fn read_block(&mut self, block: &BlockEntry) -> Result<(), StorageError> {
-        let Self { table, window, .. } = &*self;
+        let (table, window) = (&self.table, &self.window);
         let is_above = window.to.as_ref().is_some_and(|to| block.first_key >= to);
         let starts_below = block.first_key < window.from;
         let is_last = if window.reverse { starts_below } else { is_above };
