@@ -19,12 +19,16 @@ const BATCHED: &str = "tetrarch_txn_batched_total";
 /// The history files that the history index has ruled out.
 const SKIPPED_FILES: &str = "tetrarch_state_history_skipped_files_total";
 
+/// The histories that were written to files without a checkpoint.
+pub const HISTORY_FLUSHES: &str = "tetrarch_state_history_flushes_total";
+
 /// What a follower does for a node of its zone that has no replica.
 pub const NEAR_READS: &str = "tetrarch_etcd_near_reads_total";
 const RELAYED_WRITES: &str = "tetrarch_relayed_writes_total";
 
 /// The counters that are read.
-pub const NAMES: &[&str] = &[FOLLOWER_REPLIES, BATCHED, SKIPPED_FILES, NEAR_READS, RELAYED_WRITES];
+pub const NAMES: &[&str] =
+    &[FOLLOWER_REPLIES, BATCHED, SKIPPED_FILES, HISTORY_FLUSHES, NEAR_READS, RELAYED_WRITES];
 
 const READ_EVERY: Duration = Duration::from_secs(3);
 

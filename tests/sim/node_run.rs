@@ -193,7 +193,11 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
         }),
         index_root: None,
         timeline: world.timeline(node_run.id),
-        state: StateOptions { memtable_bytes: world.plan.memtable_bytes, ..Default::default() },
+        state: StateOptions {
+            memtable_bytes: world.plan.memtable_bytes,
+            history_flush_bytes: world.plan.memtable_bytes / 2,
+            ..Default::default()
+        },
         lock: None,
         address: world.moved.address(node_run.id),
         admin_token: None,

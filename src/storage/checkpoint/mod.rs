@@ -140,8 +140,8 @@ impl Parts {
         self.floors.partitions.values().chain(last_file).any(|index| *index > self.applied.index)
     }
 
-    /// Returns the parts that a manifest may name. Applying the log from its index records the later changes again, so it
-    /// has neither their files nor a floor above them.
+    /// Returns the parts that a manifest may name. Applying the log from its index records the later changes again, so
+    /// it has neither their files nor a floor above them.
     fn without_later_history(&self) -> Self {
         let (mut parts, applied) = (self.clone(), self.applied.index);
         parts.history.retain(|file| file.index <= applied);

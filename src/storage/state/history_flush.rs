@@ -3,12 +3,12 @@
 //! Why it exists: every write adds to the history, but a memtable has a frequently changed row once. A checkpoint for
 //! each part of the history would write these rows again, and empty the memtable that their next writes read.
 //!
-//! The files are added to the checkpoint in the group's layers, where readers and the retention find them. Their index is
-//! above that of the checkpoint, so no manifest names them, and no follower gets them, until the next checkpoint.
+//! The files are added to the checkpoint in the group's layers, where readers and the retention find them. Their index
+//! is above that of the checkpoint, so no manifest names them, and no follower gets them, until the next checkpoint.
 //!
-//! Promises: after an unclean stop such files are removed, and applying the log records their changes again. A write that
-//! finds no space leaves the changes in memory. Relies on: a log that is purged only up to a checkpoint, and on a clean
-//! stop that writes a checkpoint for such files.
+//! Promises: after an unclean stop such files are removed, and applying the log records their changes again. A write
+//! that finds no space leaves the changes in memory. Relies on: a log that is purged only up to a checkpoint, and on a
+//! clean stop that writes a checkpoint for such files.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,8 +52,9 @@ impl Inner {
         self.history_flush_bytes.store(threshold, Ordering::Relaxed);
     }
 
-    /// Writes the history that a group has in memory to files. A group without history files in its checkpoint gets a new
-    /// checkpoint instead: only a manifest lets a start remove the files that it does not name. The caller holds `moving`.
+    /// Writes the history that a group has in memory to files. A group without history files in its checkpoint gets a
+    /// new checkpoint instead: only a manifest lets a start remove the files that it does not name. The caller holds
+    /// `moving`.
     pub(super) fn flush_history(&self, group: &Group) -> Result<(), StorageError> {
         let mut layers = group.layers.write();
         let index = layers.index();

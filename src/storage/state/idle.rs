@@ -3,8 +3,8 @@
 //! Why it exists: memtables, histories and the log's cache shrink only when further writes exceed their limits. Without
 //! such writes, a node would keep the memory of its last burst for ever.
 //!
-//! Promises: an idle node writes checkpoints, of the largest groups first, until few changes are left in memory and in the
-//! working index. It writes none while its disk is short of space, which has rules of its own.
+//! Promises: an idle node writes checkpoints, of the largest groups first, until few changes are left in memory and in
+//! the working index. It writes none while its disk is short of space, which has rules of its own.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -109,20 +109,27 @@ impl<'a> Merge<'a> {
             *head = source.next()?;
         }
         self.layers.retain(|(_, head)| head.is_some());
-        let heads = self.layers.iter().filter_map(|(_, head)| head.as_ref());
-        let keys = heads.map(|(key, _)| key);
-        let first = if self.window.reverse { keys.max() } else { keys.min() };
-        let Some(key) = first.filter(|key| self.window.contains(key)).cloned() else {
-            return Ok(None);
-        };
-        let mut newest: Option<Option<Bytes>> = None;
+        let Some((key, value)) = self.take_first() else { return Ok(None) };
+        let mut newest = value;
         for (_, head) in &mut self.layers {
-            if let Some((_, value)) = head.take_if(|(found, _)| *found == key) {
-                newest.take_if(|row| planted::active(Bug::RemovedRowReappears) && row.is_none());
-                newest = newest.or(Some(value));
+            if let Some((_, older)) = head.take_if(|(found, _)| *found == key)
+                && planted::active(Bug::RemovedRowReappears)
+            {
+                newest = newest.or(older);
             }
         }
-        Ok(Some((key, newest.flatten())))
+        Ok(Some((key, newest)))
+    }
+
+    /// Takes the next row of the window from the newest layer that has its key.
+    fn take_first(&mut self) -> Option<Layered> {
+        let heads = self.layers.iter_mut().map(|(_, head)| head);
+        // Of equal keys, `min_by` returns the first.
+        let first = heads.min_by(|one, other| {
+            let [one, other] = [one, other].map(|head| head.as_ref().map(|(key, _)| key));
+            if self.window.reverse { other.cmp(&one) } else { one.cmp(&other) }
+        });
+        first?.take_if(|(key, _)| self.window.contains(key))
     }
 
     /// Returns the next row that exists.

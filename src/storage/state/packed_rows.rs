@@ -1,10 +1,11 @@
 //! The rows of a memtable: a hash table whose short keys and values are packed into shared blocks.
 //!
 //! Why it exists: most rows are short, such as idempotency records. With a buffer of its own for each key and value,
-//! three quarters of a memtable would be overhead. A packed row needs no allocation, and a value is overwritten in place.
+//! three quarters of a memtable would be overhead. A packed row needs no allocation, and a value is overwritten in
+//! place.
 //!
-//! Promises: a row keeps its number, and never leaves. No reader keeps a block in memory, since it gets copies of packed
-//! bytes. [`PackedRows::bytes`] includes the space that replaced values have left in the blocks.
+//! Promises: a row keeps its number, and never leaves. No reader keeps a block in memory, since it gets copies of
+//! packed bytes. [`PackedRows::bytes`] includes the space that replaced values have left in the blocks.
 
 use std::ops::Range;
 

@@ -44,6 +44,7 @@ mod large_ranges;
 mod lasting_faults;
 mod leases;
 mod locks;
+mod memory;
 mod namespaces;
 mod overload;
 mod peer_messages;

@@ -353,7 +353,7 @@ fn only_overwrites_free_memory_before_a_checkpoint() {
         put(&state, 1, index, "same", Some(&value));
     }
     assert!(has_memory_left(&state));
-    for index in 41..=80 {
+    for index in 41..=60 {
         put(&state, 1, index, &index.to_string(), Some(&value));
     }
     assert!(!has_memory_left(&state));
