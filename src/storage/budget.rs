@@ -10,6 +10,9 @@
 //! Relies on: the owners of the log, the histories and
 //! the retired groups, which give space back as the [`DiskPressure`] rises.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use serde::{Deserialize, Serialize};
 
 use crate::limits::SHORT_GROUP_PART;
@@ -63,6 +66,50 @@ pub enum Refusal {
     Overloaded,
 }
 
+/// Where a checkpoint of another node fits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyRoom {
+    /// Beside the files that its group has.
+    Beside,
+    /// Only in place of these files.
+    InPlace,
+    /// Nowhere.
+    Lacking {
+        /// The bytes of the checkpoint, with some to spare for the log.
+        needed: u64,
+        /// The free bytes, with those of the files that it could replace.
+        available: u64,
+    },
+}
+
+/// Free bytes that are kept for a checkpoint which is being received. No budget counts them as free.
+#[derive(Debug)]
+pub struct CopyReservation {
+    /// The bytes of all reservations of the disk.
+    all: Arc<AtomicU64>,
+    own: u64,
+}
+
+impl CopyReservation {
+    pub(crate) fn new(all: Arc<AtomicU64>, bytes: u64) -> Self {
+        all.fetch_add(bytes, Ordering::Relaxed);
+        Self { all, own: bytes }
+    }
+
+    /// Releases bytes that are about to be written.
+    pub fn release(&mut self, bytes: u64) {
+        let released = bytes.min(self.own);
+        self.own -= released;
+        self.all.fetch_sub(released, Ordering::Relaxed);
+    }
+}
+
+impl Drop for CopyReservation {
+    fn drop(&mut self) {
+        self.release(self.own);
+    }
+}
+
 /// One measurement of a disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskBudget {
@@ -80,6 +127,8 @@ pub struct DiskBudget {
     pub(crate) base_max: u64,
     /// The smallest base that is due and has no space.
     pub(crate) refused_base: Option<u64>,
+    /// The free space for which a checkpoint of another node waits.
+    pub(crate) refused_copy: Option<u64>,
     /// Whether a resharding runs, which ends before a history is given up for it.
     pub(crate) has_copy: bool,
     /// What is used, but free for a compaction: old segments, history files, their index, and the output of running
@@ -129,18 +178,38 @@ impl DiskBudget {
         let base =
             self.refused_base.filter(|it| can_fit(it) && self.pressure() >= DiskPressure::Scarce);
         let wanted = if self.has_copy { 0 } else { self.headroom.max(base.unwrap_or(0)) };
-        (self.unwritten_rows + self.unwritten_history + self.log + wanted).saturating_sub(self.free)
+        let for_writes = self.unwritten_rows + self.unwritten_history + self.log + wanted;
+        let for_copy = self.refused_copy.filter(|_| !self.has_copy);
+        let for_copy = for_copy.map_or(0, |bytes| bytes.saturating_add(self.headroom));
+        for_writes.max(for_copy).saturating_sub(self.free)
+    }
+
+    /// Returns where a checkpoint of so many bytes fits, if it may replace `old` bytes. It leaves the reserve free if it
+    /// can, and otherwise `spare` bytes.
+    pub(crate) fn room_for_copy(&self, bytes: u64, old: u64, spare: u64) -> CopyRoom {
+        let available = self.free.saturating_add(old);
+        for left_free in [self.wanted_reserve().max(spare), spare] {
+            let needed = bytes.saturating_add(left_free);
+            if needed <= self.free {
+                return CopyRoom::Beside;
+            }
+            if needed <= available {
+                return CopyRoom::InPlace;
+            }
+        }
+        CopyRoom::Lacking { needed: bytes.saturating_add(spare), available }
     }
 
     /// Returns the pressure, as far as the figures show it.
     pub(crate) fn pressure(&self) -> DiskPressure {
         // Writes go on during a compaction, whose time grows with the group.
         let early = self.headroom / 2 + self.largest_base / SHORT_GROUP_PART;
+        let is_awaited = self.refused_base.is_some() || self.refused_copy.is_some();
         match self.available_for_copies() {
             0 if self.available() == 0 => DiskPressure::Full,
             0 if self.available() <= self.unwritten_history + self.headroom => DiskPressure::Scarce,
             0 => DiskPressure::Tight,
-            bytes if bytes < early || self.refused_base.is_some() => DiskPressure::Short,
+            bytes if bytes < early || is_awaited => DiskPressure::Short,
             _ => DiskPressure::None,
         }
     }
@@ -211,6 +280,34 @@ mod tests {
         assert_eq!(DiskBudget { has_copy: true, ..budget(60) }.missing(), 0);
         let for_base = |bytes| DiskBudget { refused_base: Some(bytes), ..budget(100) }.missing();
         assert_eq!([70, 500].map(for_base), [15, 0]);
+    }
+
+    #[test]
+    fn old_copy_is_replaced_only_where_that_helps() {
+        use CopyRoom::{Beside, InPlace, Lacking};
+        // The reserve has 100 bytes.
+        let room = |free, old| budget(free).room_for_copy(500, old, 10);
+        assert_eq!([room(600, 400), room(599, 400), room(110, 400)], [Beside, InPlace, InPlace]);
+        assert_eq!([room(510, 20), room(509, 20)], [Beside, InPlace]);
+        assert_eq!(room(109, 400), Lacking { needed: 510, available: 509 });
+    }
+
+    #[test]
+    fn log_and_history_make_space_for_a_refused_copy() {
+        let waiting = DiskBudget { refused_copy: Some(510), ..budget(500) };
+        assert_eq!((waiting.pressure(), waiting.missing()), (DiskPressure::Short, 30));
+    }
+
+    #[test]
+    fn reservations_add_up_until_they_end() {
+        let all = Arc::new(AtomicU64::new(0));
+        let mut first = CopyReservation::new(Arc::clone(&all), 50);
+        let second = CopyReservation::new(Arc::clone(&all), 30);
+        first.release(20);
+        assert_eq!(all.load(Ordering::Relaxed), 60);
+        drop(second);
+        first.release(99);
+        assert_eq!(all.load(Ordering::Relaxed), 0);
     }
 
     #[test]

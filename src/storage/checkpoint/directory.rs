@@ -24,7 +24,7 @@ pub(super) const ROOT: &str = "checkpoints";
 pub(super) const DROPPED: &str = "dropped";
 pub(super) const ROWS_FILE: &str = "rows";
 pub(super) const HISTORY_FILE: &str = "history";
-const LINK: &str = "segment";
+pub(super) const LINK: &str = "segment";
 pub(super) const TEMPORARY_FILE: &str = "tmp";
 
 pub(super) fn directory(group: GroupId) -> PathBuf {

@@ -4,11 +4,14 @@
 //! expected group, and it is synced. Only `State::install` makes it current. Dropping a receiver,
 //! or a received checkpoint that was not installed, removes its files. The sender does not choose their names.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::bundle::MAGIC;
-use super::directory::{TEMPORARY_FILE, directory};
+use super::directory::{LINK, TEMPORARY_FILE, directory, list};
 use super::files::Files;
 use super::format::{corrupt, part_length};
 use super::manifest::Manifest;
@@ -33,6 +36,14 @@ pub struct CheckpointReceiver {
     done: Vec<StoredFile>,
     open: Option<OpenFile>,
     bytes: u64,
+}
+
+/// The beginning of the received bytes.
+struct Head<'a> {
+    /// `None` for a whole checkpoint.
+    manifest: Option<Manifest>,
+    /// The bytes of files that follow.
+    rest: &'a [u8],
 }
 
 #[derive(Debug)]
@@ -61,20 +72,56 @@ impl CheckpointReceiver {
         self.bytes += bytes.len() as u64;
         let Some(mut head) = self.head.take() else { return self.write_files(bytes) };
         head.extend_from_slice(bytes);
+        let Some(Head { manifest, rest }) = self.split_head(&head)? else {
+            self.head = Some(head);
+            return Ok(());
+        };
+        self.manifest = manifest;
+        self.write_files(rest)
+    }
+
+    /// Returns what the first bytes say of the checkpoint: the length of its files, and the metadata of its applied index.
+    /// That is 0 and nothing for a whole one, and `None` if the bytes are too few.
+    pub fn announced(&self, head: &[u8]) -> Result<Option<(u64, Bytes)>, StorageError> {
+        let Some(Head { manifest, .. }) = self.split_head(head)? else { return Ok(None) };
+        let manifest = manifest.unwrap_or_default();
+        let bytes = manifest.files().map(|file| file.bytes).fold(0, u64::saturating_add);
+        Ok(Some((bytes, manifest.metadata)))
+    }
+
+    /// Returns `None` if the bytes end before the first file.
+    fn split_head<'a>(&self, head: &'a [u8]) -> Result<Option<Head<'a>>, StorageError> {
         let path = directory(self.group);
         match head.split_first_chunk::<BUNDLE_HEAD>() {
             Some(([magic @ .., a, b, c, d], rest)) if magic == MAGIC => {
                 let len = part_length(&path, 0, u32::from_le_bytes([*a, *b, *c, *d]))?;
-                if let Some((manifest, rest)) = rest.split_at_checked(len) {
-                    self.manifest = Some(Manifest::decode(&path, manifest)?);
-                    return self.write_files(rest);
-                }
+                let Some((manifest, rest)) = rest.split_at_checked(len) else { return Ok(None) };
+                Ok(Some(Head { manifest: Some(Manifest::decode(&path, manifest)?), rest }))
             }
-            Some(_) => return self.write_files(&head),
-            None => {}
+            Some(_) => Ok(Some(Head { manifest: None, rest: head })),
+            None => Ok(None),
         }
-        self.head = Some(head);
-        Ok(())
+    }
+
+    /// Returns the bytes of the files that the group has, also damaged ones. Links to the log do not count: others may
+    /// use the same segments. Blocks.
+    pub(crate) fn replaced_bytes(&self) -> Result<u64, StorageError> {
+        let (disk, dir) = (&*self.files.disk, directory(self.group));
+        let _guard = self.files.guard_directory(self.group);
+        let mut bytes = 0;
+        for name in list(disk, &dir)? {
+            if name.extension().is_some_and(|kind| kind == LINK) {
+                continue;
+            }
+            let path = dir.join(name);
+            match disk.open(&path, OpenMode::Read).and_then(|file| file.len()) {
+                Ok(len) => bytes += len,
+                // A merge has removed it meanwhile.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(StorageError::io("measure checkpoint", path, error)),
+            }
+        }
+        Ok(bytes)
     }
 
     fn write_files(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {

@@ -3,10 +3,13 @@
 //! Promises: the pressure follows from the present figures, so it ends when space is free. It is measured at each
 //! tick, and before writes can have used the available space. An admission makes no system call.
 
+mod copies;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, ReentrantMutex};
 
+use self::copies::CopySpace;
 use super::group::Group;
 use super::{Inner, State};
 use crate::budget::{DiskBudget, DiskPressure, Purpose, Refusal};
@@ -28,6 +31,7 @@ pub(super) struct Space {
     due_at: AtomicU64,
     /// The part of the reserve that is for a compaction.
     reserved_base: AtomicU64,
+    copies: CopySpace,
     /// The bytes that running merges have written.
     pub(super) merged: AtomicU64,
     /// Held while a base is written: the reserve has space for one at a time. Reentrant, because a compaction
@@ -83,15 +87,6 @@ impl State {
         Ok(())
     }
 
-    /// Checks that so many bytes of a received checkpoint leave space for the log.
-    ///
-    /// # Errors
-    ///
-    /// [`StorageError::NoSpace`].
-    pub fn check_space_for(&self, bytes: u64) -> Result<(), StorageError> {
-        self.0.inner.check_space(bytes)
-    }
-
     /// Returns the bytes of a group's files: those of its rows, and those of its history.
     pub fn disk_bytes(&self, group: GroupId) -> (u64, u64) {
         let current = self.current_checkpoint(group);
@@ -105,9 +100,10 @@ impl State {
 }
 
 impl Inner {
-    /// Returns the bytes that can still be written. A disk that does not tell has space until a write fails.
+    /// Returns the bytes that can still be written, beside the checkpoints that are being received. A disk that does not
+    /// tell has space until a write fails.
     pub(super) fn free_bytes(&self) -> u64 {
-        self.disk.free_bytes().unwrap_or(u64::MAX)
+        self.disk.free_bytes().unwrap_or(u64::MAX).saturating_sub(self.space.copies.reserved())
     }
 
     /// Measures the disk, and sets the pressure. The caller holds no lock of a group but `moving`.
@@ -119,6 +115,7 @@ impl Inner {
             reclaimable: log.surplus + self.space.merged.load(Ordering::Relaxed),
             headroom: self.options.headroom_bytes,
             has_copy: self.space.has_copy.load(Ordering::Relaxed),
+            refused_copy: self.space.copies.refused(self.env.clock.now()),
             base_max: BASE_RESERVE_SEGMENTS
                 * self.options.log.segment_bytes().unwrap_or(LOG_SEGMENT_BYTES),
             ..DiskBudget::default()

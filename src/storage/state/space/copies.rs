@@ -1,0 +1,93 @@
+//! Decides whether the disk has space for a checkpoint of another node, and keeps that space during the transfer.
+//!
+//! Promises: reserved bytes count as used, for other transfers and for this node's own files. The log and the histories
+//! make space for a refused checkpoint if they have enough.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::budget::{CopyReservation, CopyRoom};
+use crate::{GroupId, State, StorageError};
+use tetrarch_runtime::Instant;
+
+/// How long space is made for a checkpoint after it was last refused.
+const REFUSED_COPY_KEPT: Duration = Duration::from_secs(30);
+
+/// The space that checkpoints of other nodes have, or wait for.
+#[derive(Debug, Default)]
+pub(super) struct CopySpace {
+    reserved: Arc<AtomicU64>,
+    /// The free bytes that the last refused one needs, and when it was refused.
+    refused: Mutex<Option<(u64, Instant)>>,
+    /// Only simulations set it.
+    prefers_in_place: AtomicBool,
+}
+
+impl CopySpace {
+    pub(super) fn reserved(&self) -> u64 {
+        self.reserved.load(Ordering::Relaxed)
+    }
+
+    /// Returns the free bytes for which a checkpoint waits.
+    pub(super) fn refused(&self, now: Instant) -> Option<u64> {
+        let (bytes, refused_at) = (*self.refused.lock())?;
+        (now.since(refused_at) < REFUSED_COPY_KEPT).then_some(bytes)
+    }
+}
+
+impl State {
+    /// Returns where a checkpoint of so many bytes fits. `may_replace` says whether the group can give up its files
+    /// first. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// When the directory of the group cannot be read.
+    pub fn room_for_copy(
+        &self,
+        group: GroupId,
+        bytes: u64,
+        may_replace: bool,
+    ) -> Result<CopyRoom, StorageError> {
+        let inner = &*self.0.inner;
+        let copies = &inner.space.copies;
+        let old = if may_replace { self.receive(group)?.replaced_bytes()? } else { 0 };
+        let budget = inner.measure();
+        match budget.room_for_copy(bytes, old, inner.spare_bytes().min(bytes)) {
+            CopyRoom::Beside if old > 0 && copies.prefers_in_place.load(Ordering::Relaxed) => {
+                Ok(CopyRoom::InPlace)
+            }
+            room @ CopyRoom::Lacking { needed, available }
+                if needed - available <= budget.reclaimable =>
+            {
+                *copies.refused.lock() = Some((needed - old, inner.env.clock.now()));
+                Ok(room)
+            }
+            room => Ok(room),
+        }
+    }
+
+    /// Keeps so many free bytes for a checkpoint that is about to be received.
+    pub fn reserve_for_copy(&self, bytes: u64) -> CopyReservation {
+        let copies = &self.0.inner.space.copies;
+        *copies.refused.lock() = None;
+        CopyReservation::new(Arc::clone(&copies.reserved), bytes)
+    }
+
+    /// Checks that the next bytes of a received checkpoint leave space for the log, and for all that is still reserved.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::NoSpace`].
+    pub fn check_space_for(&self, bytes: u64) -> Result<(), StorageError> {
+        self.0.inner.check_space(bytes)
+    }
+
+    /// Lets each received checkpoint replace the old one in place, as on a disk that is more than half full.
+    #[cfg(feature = "testing")]
+    pub fn prefer_copies_in_place(&self) {
+        self.0.inner.space.copies.prefers_in_place.store(true, Ordering::Relaxed);
+    }
+}
