@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, ReentrantMutex};
 
 use self::copies::CopySpace;
-use super::group::Group;
+use super::group::{Group, Layers};
 use super::{Inner, State};
 use crate::budget::{DiskBudget, DiskPressure, Purpose, Refusal};
 use crate::limits::{
@@ -44,7 +44,21 @@ pub(super) const fn file_bytes(row_bytes: u64) -> u64 {
     row_bytes / 4 * 5
 }
 
+/// Returns about the bytes that a compaction of a group would write, if its files have so much garbage.
+fn live_bytes(layers: &Layers, garbage: u64) -> u64 {
+    let files = layers.base.as_ref().map_or(0, |base| base.rows_files_bytes());
+    let garbage = garbage.saturating_sub(files / GARBAGE_ERROR_PART);
+    files.saturating_sub(garbage) + layers.changed_bytes()
+}
+
 impl State {
+    /// Returns about the bytes of a group's rows without the obsolete ones.
+    pub fn live_bytes(&self, group: GroupId) -> u64 {
+        let Some(group) = self.0.inner.find(group) else { return 0 };
+        let garbage = group.compaction.lock().garbage;
+        live_bytes(&group.layers.read(), garbage)
+    }
+
     /// Sets whether a resharding runs, for which no history is given up.
     pub fn set_copying(&self, has_copy: bool) {
         self.0.inner.space.has_copy.store(has_copy, Ordering::Relaxed);
@@ -129,8 +143,7 @@ impl Inner {
                 .base
                 .as_ref()
                 .map_or((0, 0), |base| (base.rows_files_bytes(), base.history_files_bytes()));
-            let garbage = compaction.garbage.saturating_sub(files / GARBAGE_ERROR_PART);
-            let base = files.saturating_sub(garbage) + layers.changed_bytes();
+            let base = live_bytes(&layers, compaction.garbage);
             budget.largest_base = budget.largest_base.max(base);
             budget.unwritten_rows += file_bytes(layers.changed_bytes()) + layers.long_key_bytes();
             budget.unwritten_history += file_bytes(layers.history.file_bytes() as u64);
