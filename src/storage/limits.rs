@@ -338,6 +338,18 @@ pub const HISTORY_CLOCK_MARGIN_MS: u64 = 60_000;
 /// For how much longer than its history a partition serves cursors and views, which were valid when they were made.
 pub const HISTORY_CURSOR_GRACE_MS: u64 = 60_000;
 
+/// The age of its changes from which on a reader needs a hold on them.
+pub const HISTORY_HOLD_AFTER_MS: u64 = 5_000;
+
+/// For how long a hold outlasts its last renewal: as long as the history, in this range.
+pub const HISTORY_HOLD_MS: std::ops::RangeInclusive<u64> = 60_000..=300_000;
+
+/// Most holds of a group. A further one replaces the least recently renewed one of the user with the most.
+pub const HISTORY_HOLDS_MAX: usize = 512;
+
+/// The part of the disk space that would be spare without them which the files of all holds may take.
+pub const HISTORY_HELD_PERCENT_MAX: u64 = 50;
+
 /// For how long the result of a search for the oldest served change is used: a twentieth of the history, in this range.
 pub const HISTORY_SEARCH_EVERY_MS: std::ops::RangeInclusive<u64> = 250..=60_000;
 

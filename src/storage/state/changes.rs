@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::chunk::{ChangeRef, Chunk};
 use super::group::{Group, Layers};
 use super::history::Change;
+use super::holds::Reach;
 use super::page::HistoryTrimmed;
 use super::stored_history::StoredChanges;
 use super::{Inner, State};
@@ -63,8 +64,34 @@ impl State {
         &self,
         group: GroupId,
         after: u64,
+        bounds: (&[u8], Option<&[u8]>),
+        bytes_max: usize,
+    ) -> Result<Result<Changes, HistoryTrimmed>, StorageError> {
+        self.changes_in_reach(group, after, bounds, bytes_max, Reach::Served)
+    }
+
+    /// Does the same with the expired changes that a hold keeps, for the work of a reader that has the hold.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`State::changes_within`].
+    pub fn held_changes(
+        &self,
+        group: GroupId,
+        after: u64,
+        bounds: (&[u8], Option<&[u8]>),
+        bytes_max: usize,
+    ) -> Result<Result<Changes, HistoryTrimmed>, StorageError> {
+        self.changes_in_reach(group, after, bounds, bytes_max, Reach::Held)
+    }
+
+    fn changes_in_reach(
+        &self,
+        group: GroupId,
+        after: u64,
         (from, to): (&[u8], Option<&[u8]>),
         bytes_max: usize,
+        reach: Reach,
     ) -> Result<Result<Changes, HistoryTrimmed>, StorageError> {
         let inner = &*self.0.inner;
         inner.check_failure()?;
@@ -73,7 +100,7 @@ impl State {
         };
         let (from, to) = (Bytes::copy_from_slice(from), to.map(Bytes::copy_from_slice));
         let window = Window { from, to, reverse: false };
-        let hidden = inner.hidden_floor(&found, &window, after)?;
+        let hidden = inner.hidden_floor(&found, &window, after, reach)?;
         let (floor, applied, stored, chunks, open) = {
             let layers = found.layers.read();
             let (floor, applied) =

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::chunk::ChangeRef;
 use super::history::{Change, History, partition_of};
 use super::history_format::{Position, StoredChange, change_key};
+use super::holds::Reach;
 use super::times::{PartitionHistory, TimeOf};
 use super::{Inner, State};
 use crate::checkpoint::{HistoryFile, Table};
@@ -77,6 +78,28 @@ impl State {
         group: GroupId,
         query: &KeyChangesQuery,
     ) -> Result<KeyChanges, StorageError> {
+        self.key_changes_in_reach(group, query, Reach::Served)
+    }
+
+    /// Does the same with the expired changes that a hold keeps, for the work of a reader that has the hold.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`State::key_changes`].
+    pub fn held_key_changes(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+    ) -> Result<KeyChanges, StorageError> {
+        self.key_changes_in_reach(group, query, Reach::Held)
+    }
+
+    fn key_changes_in_reach(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+        reach: Reach,
+    ) -> Result<KeyChanges, StorageError> {
         let inner = &*self.0.inner;
         let (key, time_of) = (&query.key, inner.options.time_of);
         let window = Window { from: key.clone(), to: Some(successor(key)), reverse: false };
@@ -85,7 +108,7 @@ impl State {
                 history.open_since(floor).filter(|it| it.key() == key && !it.is_control_record());
             versions_of(own.filter(|change| change.index() < query.below), time_of)
         };
-        inner.search_history(group, partition_of(key), of_open, |history, open| {
+        inner.search_history(group, partition_of(key), reach, of_open, |history, open| {
             let (floor, floor_ms) = (history.floor, history.floor_ms);
             let found =
                 KeyChanges { versions: Vec::new(), replaced: None, next: None, floor, floor_ms };

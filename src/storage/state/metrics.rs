@@ -4,6 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use super::holds::HoldMetrics;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
 /// Metrics of the state; cheap to clone.
@@ -27,6 +28,7 @@ pub struct StateMetrics {
     pub(super) rows_files: Gauge,
     pub(super) history_disk_bytes: Gauge,
     pub(super) history_files: HistoryFileMetrics,
+    pub(super) holds: HoldMetrics,
     pub(super) apply_waits: Counter,
     pub(super) prefetches: Counter,
     pub(super) rebuilds: Counter,
@@ -98,7 +100,7 @@ impl StateMetrics {
     pub fn new(metrics: &Metrics) -> Self {
         // From 1 ms to about 16 s.
         let histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
-        let history_files = HistoryFileMetrics::new(metrics);
+        let (history_files, holds) = (HistoryFileMetrics::new(metrics), HoldMetrics::new(metrics));
         let lookup_memory = LookupMemoryMetrics::new(metrics);
         metrics.register(|r| {
             let mut gauge = |name, help| r.add(name, help, Gauge::default());
@@ -134,6 +136,7 @@ impl StateMetrics {
                 history_changes,
                 history_disk_bytes,
                 history_files,
+                holds,
                 flush_seconds,
                 checkpoint_seconds,
                 merge_seconds,

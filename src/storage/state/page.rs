@@ -21,6 +21,7 @@ use bytes::Bytes;
 use super::chunk::Chunk;
 use super::group::{Group, Layers};
 use super::history::Overlay;
+use super::holds::Reach;
 use super::stored_history::add_to_overlay;
 use super::{Inner, State};
 use crate::blocking::off_worker;
@@ -126,7 +127,7 @@ impl State {
         let mut window = builder.window();
         let mut at = builder.page.at;
         if let Some(Some(floor)) =
-            at.map(|at| inner.hidden_floor(&found, &window, at)).transpose()?
+            at.map(|at| inner.hidden_floor(&found, &window, at, Reach::View)).transpose()?
         {
             return Ok(Err(HistoryTrimmed { floor }));
         }

@@ -4,8 +4,8 @@
 //! to which index changes are that old. After a start the caller cannot tell that for a while; then the
 //! cluster time, once it is known, and the times in the files do.
 //!
-//! Promises: a history file is removed only when all its changes have expired, the disk is nearly full or
-//! the node has too many files, and only the partitions that it had get a higher floor.
+//! Promises: a history file is removed only when all its changes have expired and no hold keeps them, the disk is nearly
+//! full or the node has too many files, and only the partitions that it had get a higher floor.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::group::Group;
 use super::history::{ReplacedBytes, add_replaced};
+use super::holds::HeldIndexes;
 use super::{Inner, ServedHistory, State};
 use crate::checkpoint::{Checkpoint, HistoryFile, Parts};
 use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
@@ -43,6 +44,7 @@ tetrarch_runtime::debug_as_name!(Retention);
 pub(super) struct Expiry {
     retention: Option<Arc<dyn Retention>>,
     expired: BTreeMap<u64, u64>,
+    held: HeldIndexes,
     /// The checkpoint with the history files.
     stored: Option<Checkpoint>,
     now: ClusterTime,
@@ -98,10 +100,16 @@ impl Expiry {
             file.segments.first().is_some_and(|first| first.number <= last)
                 && self.class_of(file) == class
         };
-        let mut partitions = file.partitions.iter();
         self.given_up.as_ref().is_some_and(has)
             || self.given_up_segments.is_some_and(links)
-            || partitions.all(|(name, found)| found.last <= self.older_than(self.kept_ms(name)))
+            || (self.is_too_old(file) && !self.held.keep(file))
+    }
+
+    /// Returns whether all changes of a file are older than their histories.
+    pub(super) fn is_too_old(&self, file: &HistoryFile) -> bool {
+        file.partitions
+            .iter()
+            .all(|(name, found)| found.last <= self.older_than(self.kept_ms(name)))
     }
 }
 
@@ -178,9 +186,11 @@ impl State {
 impl Inner {
     /// Returns what has expired in a group whose history has this floor.
     pub(super) fn expiry(&self, group: &Group, floor: u64) -> Expiry {
+        let held = group.ages.lock().holds.indexes();
         Expiry {
             retention: self.retention.lock().clone(),
             expired: group.ages.lock().older_than.clone(),
+            held,
             stored: self.checkpoints.current(group.id),
             now: self.env.cluster_time(),
             given_up: None,
@@ -192,6 +202,7 @@ impl Inner {
     /// Gives up the oldest changes of the largest history while the node has too many files, or the disk
     /// is short. On a full disk the log would take no command, not even one that shortens a history.
     pub(super) fn free_history_space(&self, groups: &[Arc<Group>]) -> Result<(), StorageError> {
+        self.limit_holds(groups)?;
         if !self.checkpoints.has_increments() {
             return Ok(());
         }

@@ -1,7 +1,8 @@
 //! Hides the changes that a partition no longer serves.
 //!
 //! Expired changes stay for as long as they share a chunk, a file or a group with a longer history. A reader of one
-//! partition must not get them: a value that has left the history may be a secret.
+//! partition must not get them: a value that has left the history may be a secret. Only a long reader gets those that
+//! its hold keeps (`holds`), and none from before the start of the history.
 //!
 //! The age of a change is the time since this process applied it, which no wrong clock affects. Changes from before
 //! the process or from a catch-up, and those before the start of a history, are also judged by the times that they
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use super::Inner;
 use super::group::Group;
 use super::history::partition_of;
+use super::holds::{Holds, Reach};
 use crate::StorageError;
 use crate::limits::{
     HISTORY_CURSOR_GRACE_MS, HISTORY_PARTITION_BYTES, HISTORY_REPAIRED_FLOORS_MAX,
@@ -49,6 +51,16 @@ pub(super) struct EntryAges {
     repaired: BTreeMap<u64, u64>,
     /// The last searches by time, by partition and purpose.
     searches: BTreeMap<(Bytes, Purpose), Search>,
+    /// The entries that long readers keep beyond their time.
+    pub(super) holds: Holds,
+}
+
+impl EntryAges {
+    /// Returns the index after which all entries are known to be younger than so many milliseconds.
+    pub(super) fn younger_after(&self, ms: u64) -> u64 {
+        let older = self.older_than.get(&ms).copied().unwrap_or(0);
+        older.max(self.last_late.unwrap_or(u64::MAX))
+    }
 }
 
 /// Whether a search is for the start of a history and not for its age, and its grace.
@@ -69,6 +81,7 @@ impl Inner {
         group: &Group,
         window: &Window,
         index: u64,
+        reach: Reach,
     ) -> Result<Option<u64>, StorageError> {
         let partition = partition_of(&window.from);
         // The end of a whole partition is the next one.
@@ -83,8 +96,8 @@ impl Inner {
         }
         // A reader from the very start asks where the history begins, and needs no grace.
         let grace_ms = if index == 0 { 0 } else { HISTORY_CURSOR_GRACE_MS };
-        let is_hidden = self.served_floor(group, partition, grace_ms, index)?.0 > index;
-        is_hidden.then(|| Ok(self.served_floor(group, partition, 0, index)?.0)).transpose()
+        let is_hidden = self.served_floor(group, partition, grace_ms, index, reach)?.0 > index;
+        is_hidden.then(|| Ok(self.served_floor(group, partition, 0, index, reach)?.0)).transpose()
     }
 
     /// Returns the floor of the served history. It may be too low if it is at most `index`.
@@ -94,6 +107,7 @@ impl Inner {
         partition: &[u8],
         grace_ms: u64,
         index: u64,
+        reach: Reach,
     ) -> Result<Floor, StorageError> {
         let served = self.retention.lock().clone().and_then(|it| it.served(group.id, partition));
         let Some(served) = served else { return Ok((0, 0)) };
@@ -101,6 +115,7 @@ impl Inner {
         let counted =
             ages.older_than.get(&age_ms).map(|it| (*it, ages.told_ms.saturating_sub(age_ms)));
         let last_late = ages.last_late.unwrap_or(u64::MAX);
+        let held = ages.holds.reach(partition, index, reach);
         drop(ages);
         let mut floor = counted.unwrap_or_default();
         let now_ms = self.env.cluster_time().earliest_ms;
@@ -111,6 +126,7 @@ impl Inner {
             let (last, ms) = self.floor_at(group, partition, (false, grace_ms), until_ms)?;
             floor = floor.max((last.min(last_late), ms));
         }
+        floor.0 = held.map_or(floor.0, |held| held.min(floor.0));
         if served.start_ms > 0 {
             // A start that is not yet known is the present.
             let start_ms = if served.start_ms == u64::MAX { now_ms } else { served.start_ms };

@@ -15,6 +15,7 @@ use super::chunk::{ChangeRef, Chunk};
 use super::group::Group;
 use super::history::{Change, History, partition_of};
 use super::history_format::{StoredChange, change_key};
+use super::holds::Reach;
 use super::served_history::Floor;
 use super::{Inner, State};
 use crate::checkpoint::{Checkpoint, HistoryFile, HistoryFloors, Times};
@@ -110,7 +111,8 @@ impl State {
         at_ms: u64,
     ) -> Result<TimeIndex, StorageError> {
         let inner = &*self.0.inner;
-        Ok(inner.search_time(group, partition, inner.floor_for_search(group, partition)?, at_ms)?.0)
+        let floor = inner.floor_for_search(group, partition, Reach::Served)?;
+        Ok(inner.search_time(group, partition, floor, at_ms)?.0)
     }
 }
 
@@ -242,8 +244,13 @@ impl Inner {
         })
     }
 
-    fn floor_for_search(&self, group: GroupId, partition: &[u8]) -> Result<Floor, StorageError> {
-        self.served_floor(&*self.find(group).ok_or(StorageError::NoGroup)?, partition, 0, 0)
+    fn floor_for_search(
+        &self,
+        group: GroupId,
+        partition: &[u8],
+        reach: Reach,
+    ) -> Result<Floor, StorageError> {
+        self.served_floor(&*self.find(group).ok_or(StorageError::NoGroup)?, partition, 0, 0, reach)
     }
 
     /// Gives the floor of a group the present time, if it was raised without one.
@@ -266,13 +273,14 @@ impl Inner {
         &self,
         group: GroupId,
         partition: &[u8],
+        reach: Reach,
         of_open: impl Fn(&History, u64) -> O,
         search: impl Fn(&PartitionHistory<'_>, O) -> Result<R, StorageError>,
     ) -> Result<R, StorageError> {
         self.search_above(
             group,
             partition,
-            self.floor_for_search(group, partition)?,
+            self.floor_for_search(group, partition, reach)?,
             of_open,
             search,
         )

@@ -12,6 +12,7 @@ mod fixture;
 mod history;
 mod history_flush;
 mod history_index;
+mod holds;
 mod idle;
 mod increments;
 mod key_changes;

@@ -42,7 +42,7 @@ fn open(disk: &SimDisk) -> State {
 }
 
 /// Sets the only key of a partition to a value that is made of the index of its entry.
-fn write(state: &State, partition: &str, bytes: usize) -> u64 {
+pub(super) fn write(state: &State, partition: &str, bytes: usize) -> u64 {
     let (index, key) = (state.applied_index(1) + 1, Bytes::from(format!("{partition}key")));
     let done = state.apply(1, |applying| {
         let history = Some(Recorded { before: applying.get(&key)?, change_kind: 0 });
@@ -55,7 +55,11 @@ fn write(state: &State, partition: &str, bytes: usize) -> u64 {
 }
 
 /// Returns the indexes of a partition's changes.
-fn indexes(state: &State, partition: &str, mut after: u64) -> Result<Vec<u64>, HistoryTrimmed> {
+pub(super) fn indexes(
+    state: &State,
+    partition: &str,
+    mut after: u64,
+) -> Result<Vec<u64>, HistoryTrimmed> {
     let mut found = Vec::new();
     while after < state.applied_index(1) {
         let part = state.changes(1, after, partition.as_bytes(), 1 << 20).unwrap()?;
