@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use tetrarch::app::{self, AppError};
 
 /// A request makes some dozens of small allocations on one thread that are freed on another: measured
-/// against the C library's, this allocator takes a fifth less CPU and gives memory back.
+/// against the C library's, this allocator takes a fifth less CPU. `app::allocator` makes it give memory back.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

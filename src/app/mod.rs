@@ -11,6 +11,7 @@
 
 mod address;
 mod administrator;
+mod allocator;
 mod backups;
 mod check;
 mod cluster_probe;
@@ -111,6 +112,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     security::record_protection(&config);
     watch_for_panics(&env);
     abort_if_stop_hangs(&env);
+    env.tasks.spawn("allocator", allocator::release_free_memory(env.tasks.clone()));
     server.listeners.connections.report_to(&node.admin);
     for (namespace, listener, service) in etcd.start(&config, &node) {
         let tls =

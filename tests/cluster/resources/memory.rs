@@ -70,6 +70,33 @@ async fn a_node_stays_small_while_it_opens_an_eventual_namespace_of_long_values(
     assert_peak_below(cluster.node(1), 300);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits until the node is quiet"]
+async fn an_idle_node_gives_back_the_memory_of_a_burst() {
+    let cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    let (url, api) = (cluster.url(1), &cluster.api);
+    let create = api.request(Method::POST, &format!("{url}/v1/namespaces"));
+    let settings = json!({"name": "burst", "history": "0s"});
+    assert_eq!(api.send_surely(create.body(settings.to_string())).await.status, 201);
+    let value = Bytes::from(vec![7; 900_000]);
+    let client = async |number: usize| {
+        let key = format!("{url}/v1/ns/burst/keys/{number}");
+        for _ in 0..20 {
+            let put = api.request(Method::PUT, &key).body(value.clone());
+            assert!(api.send_surely(put).await.status < 300);
+        }
+        assert!(api.send_surely(api.request(Method::DELETE, &key)).await.status < 300);
+    };
+    join_all((0..12).map(client)).await;
+    let anonymous_mib = || status_mib(cluster.node(1), "RssAnon:");
+    assert!(anonymous_mib() > 60, "the burst has taken only {} MiB", anonymous_mib());
+    wait_until("the memory is given back", async || match anonymous_mib() {
+        ..=40 => Ok(()),
+        mib => Err(format!("{mib} MiB")),
+    })
+    .await;
+}
+
 /// A request, and the status that it gets unless the node is overloaded.
 struct Costly {
     token: String,
@@ -237,10 +264,15 @@ impl Setup {
     }
 }
 
-fn assert_peak_below(node: &Node, limit_mib: u64) {
+/// Returns a size in the status of a node's process.
+fn status_mib(node: &Node, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    let peak_mib = line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
+}
+
+fn assert_peak_below(node: &Node, limit_mib: u64) {
+    let peak_mib = status_mib(node, "VmHWM:");
     println!("peak resident size: {peak_mib} MiB");
     assert!(peak_mib < limit_mib, "the node had {peak_mib} MiB");
 }
