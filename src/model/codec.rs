@@ -78,27 +78,29 @@ pub enum CodecError {
 /// Never for the headers of this crate: they hold numbers, booleans, strings, byte buffers and
 /// vectors of these, all of which postcard can write.
 pub fn encode<H: Serialize>(header: &H, tails: &[&[u8]]) -> Bytes {
-    encode_with_tails(VERSION, header, tails)
-}
-
-/// Writes a header in a format of its own version.
-///
-/// # Panics
-/// As [`encode`].
-pub fn encode_as<H: Serialize>(version: u8, header: &H) -> Bytes {
-    encode_with_tails(version, header, &[])
-}
-
-fn encode_with_tails<H: Serialize>(version: u8, header: &H, tails: &[&[u8]]) -> Bytes {
     let tail_bytes: usize = tails.iter().map(|tail| tail.len()).sum();
     let mut buffer = buffers::with_capacity(HEADER_BYTES_GUESS + tail_bytes);
-    buffer.push(version);
+    buffer.push(VERSION);
     let mut buffer = postcard::serialize_with_flavor(header, buffer)
         .expect("headers hold only what postcard can write");
     for tail in tails {
         buffer.extend_from_slice(tail);
     }
     buffers::freeze(buffer)
+}
+
+/// Writes a header in a format of its own version.
+///
+/// A long one, such as the catalog, is not given to the pool of buffers: it did not come from there, so each of its
+/// versions would add a buffer that nothing reuses.
+///
+/// # Panics
+/// As [`encode`].
+pub fn encode_as<H: Serialize>(version: u8, header: &H) -> Bytes {
+    let mut buffer = Vec::with_capacity(HEADER_BYTES_GUESS);
+    buffer.push(version);
+    let encoded = postcard::serialize_with_flavor(header, buffer);
+    encoded.expect("headers hold only what postcard can write").into()
 }
 
 /// Estimated length of version and header, so that the buffer rarely grows.

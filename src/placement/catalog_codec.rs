@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use super::access::AccessState;
 use super::catalog::Catalog;
@@ -32,7 +32,7 @@ const WHAT: &str = "catalog";
 /// The first format that has a [`PlacementState`].
 pub(super) const VERSION_WITH_PLACEMENT: u8 = 2;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Format2 {
     /// The fields that serde does not skip.
     format_1: Catalog,
@@ -40,7 +40,7 @@ struct Format2 {
     access: AccessState,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Format3 {
     format_2: Format2,
     users_created: BTreeMap<String, u64>,
@@ -52,14 +52,14 @@ struct Format3 {
     name: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Format4 {
     format_3: Format3,
     own_members_from: Option<NamespaceId>,
     history_times: HistoryTimes,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Format5 {
     format_4: Format4,
     drained: BTreeSet<NodeId>,
@@ -67,7 +67,7 @@ struct Format5 {
     finished_runs: FinishedRuns,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Format6 {
     format_5: Format5,
     generations: Generations,
@@ -75,7 +75,7 @@ struct Format6 {
     homes: BTreeMap<Slot, Home>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Format7 {
     format_6: Format6,
     highest_number: HighestNumber,
@@ -84,33 +84,12 @@ struct Format7 {
 }
 
 impl Format2 {
-    fn of(mut catalog: Catalog) -> Self {
-        Self {
-            placement: catalog.placement.take().unwrap_or_default(),
-            access: std::mem::take(&mut catalog.access),
-            format_1: catalog,
-        }
-    }
-
     fn into_catalog(self) -> Catalog {
         Catalog { placement: Some(self.placement), access: self.access, ..self.format_1 }
     }
 }
 
 impl Format3 {
-    fn of(mut catalog: Catalog) -> Self {
-        Self {
-            users_created: std::mem::take(&mut catalog.access.created),
-            floors: std::mem::take(&mut catalog.floors),
-            restores: std::mem::take(&mut catalog.restores),
-            departures: std::mem::take(&mut catalog.departures),
-            resharding: std::mem::take(&mut catalog.resharding),
-            etcd_listeners: std::mem::take(&mut catalog.etcd_listeners),
-            name: std::mem::take(&mut catalog.name),
-            format_2: Format2::of(catalog),
-        }
-    }
-
     fn into_catalog(self) -> Catalog {
         let Self { floors, restores, departures, resharding, etcd_listeners, name, .. } = self;
         let mut catalog = self.format_2.into_catalog();
@@ -120,14 +99,6 @@ impl Format3 {
 }
 
 impl Format4 {
-    fn of(mut catalog: Catalog) -> Self {
-        Self {
-            own_members_from: catalog.own_members_from,
-            history_times: std::mem::take(&mut catalog.history_times),
-            format_3: Format3::of(catalog),
-        }
-    }
-
     fn into_catalog(self) -> Catalog {
         Catalog {
             own_members_from: self.own_members_from,
@@ -138,15 +109,6 @@ impl Format4 {
 }
 
 impl Format5 {
-    fn of(mut catalog: Catalog) -> Self {
-        Self {
-            erased: std::mem::take(&mut catalog.history_times.erased),
-            drained: std::mem::take(&mut catalog.drained),
-            finished_runs: std::mem::take(&mut catalog.restores.finished),
-            format_4: Format4::of(catalog),
-        }
-    }
-
     fn into_catalog(mut self) -> Catalog {
         self.format_4.history_times.erased = self.erased;
         self.format_4.format_3.restores.finished = self.finished_runs;
@@ -155,15 +117,6 @@ impl Format5 {
 }
 
 impl Format6 {
-    fn of(mut catalog: Catalog) -> Self {
-        Self {
-            generations: std::mem::take(&mut catalog.generations),
-            ceilings: std::mem::take(&mut catalog.ceilings),
-            homes: std::mem::take(&mut catalog.homes),
-            format_5: Format5::of(catalog),
-        }
-    }
-
     fn into_catalog(self) -> Catalog {
         let Self { format_5, generations, ceilings, homes } = self;
         Catalog { generations, ceilings, homes, ..format_5.into_catalog() }
@@ -171,15 +124,6 @@ impl Format6 {
 }
 
 impl Format7 {
-    fn of(mut catalog: Catalog) -> Self {
-        Self {
-            highest_number: catalog.highest_number,
-            settings_before_switch: std::mem::take(&mut catalog.settings_before_switch),
-            former_directories: std::mem::take(&mut catalog.former_directories),
-            format_6: Format6::of(catalog),
-        }
-    }
-
     fn into_catalog(self) -> Catalog {
         let Self { format_6, highest_number, settings_before_switch, former_directories } = self;
         Catalog {
@@ -200,14 +144,37 @@ fn open<T: DeserializeOwned>(version: u8, bytes: &Bytes) -> Result<T, CodecError
 impl Catalog {
     /// Returns the catalog's bytes.
     pub fn encode(&self) -> Bytes {
+        // Each change encodes the catalog, so its fields are borrowed. postcard writes a tuple like a struct.
+        let no_placement = PlacementState::default();
+        let format_2 = (self, self.placement.as_ref().unwrap_or(&no_placement), &self.access);
+        let format_3 = (
+            format_2,
+            &self.access.created,
+            &self.floors,
+            &self.restores,
+            &self.departures,
+            &self.resharding,
+            &self.etcd_listeners,
+            &self.name,
+        );
+        let format_4 = (format_3, &self.own_members_from, &self.history_times);
+        let format_5 =
+            (format_4, &self.drained, &self.history_times.erased, &self.restores.finished);
+        let format_6 = (format_5, &self.generations, &self.ceilings, &self.homes);
+        let format_7 = (
+            format_6,
+            &self.highest_number,
+            &self.settings_before_switch,
+            &self.former_directories,
+        );
         match self.format() {
-            1 => codec::encode(self, &[]),
-            2 => codec::encode_as(self.finalized_format, &Format2::of(self.clone())),
-            3 => codec::encode_as(self.finalized_format, &Format3::of(self.clone())),
-            4 => codec::encode_as(self.finalized_format, &Format4::of(self.clone())),
-            5 => codec::encode_as(self.finalized_format, &Format5::of(self.clone())),
-            6 => codec::encode_as(self.finalized_format, &Format6::of(self.clone())),
-            _ => codec::encode_as(self.finalized_format, &Format7::of(self.clone())),
+            1 => codec::encode_as(codec::VERSION, self),
+            2 => codec::encode_as(self.finalized_format, &format_2),
+            3 => codec::encode_as(self.finalized_format, &format_3),
+            4 => codec::encode_as(self.finalized_format, &format_4),
+            5 => codec::encode_as(self.finalized_format, &format_5),
+            6 => codec::encode_as(self.finalized_format, &format_6),
+            _ => codec::encode_as(self.finalized_format, &format_7),
         }
     }
 

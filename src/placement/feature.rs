@@ -35,6 +35,8 @@ pub enum Feature {
     WholeScans,
     /// Idempotency records in the state syncs and exports of eventual namespaces, and retries at any of their nodes.
     SyncedRequests,
+    /// Checkpoint files of version 3, which give long keys larger blocks.
+    LongBlocks,
 }
 
 impl Feature {
@@ -45,6 +47,7 @@ impl Feature {
             | Self::KeptSettings
             | Self::PointCopies
             | Self::WholeScans
+            | Self::LongBlocks
             | Self::SyncedRequests => 7,
         }
     }
