@@ -158,7 +158,7 @@ fn short_disk_ends_scans_before_backups_and_both_before_any_history() {
         disk.set_capacity(Some((1 << 40) - spare + bytes));
         state.compact().unwrap();
     };
-    leave_spare(HISTORY_EXPIRED_BYTES_MAX);
+    leave_spare(2 * HISTORY_EXPIRED_BYTES_MAX);
     assert_eq!(renew(), [NoSpace, Held]);
     assert!(!has_view(&state, 1) && state.has_given_up_hold(1));
     state.changes(1, backup, b"", 1).unwrap().unwrap();
