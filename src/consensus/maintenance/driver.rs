@@ -1,7 +1,7 @@
 //! The maintenance task of a node: checks the groups, decides and proposes, and never waits for one
 //! group while another one needs something.
 //!
-//! Promises: per group, at most one step, one record of the lease clock, one read of the TTL index and one request about
+//! Promises: per group, at most one step, one record of the lease clock, two reads of the TTL index and one request about
 //! remote leases at a time. The state of a group that is no longer here is dropped. While no group has a lease, the task checks
 //! once a second. Relies on: `group_tasks` for every decision.
 
@@ -170,7 +170,7 @@ impl MaintenanceDriver {
             let command = command_of(&step, self.groups.env().cluster_time().ms);
             self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step, command)));
         }
-        if let Some(range) = state.next_ttl_read() {
+        while let Some(range) = state.next_ttl_read() {
             self.running.push(Box::pin(read_ttls(Arc::clone(&self.groups), id, range)));
         }
     }

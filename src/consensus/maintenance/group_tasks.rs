@@ -16,8 +16,9 @@ use super::lease_deadlines::{LeaseDeadlines, SharedLeaseDeadlines};
 use super::lease_timer::LeaseTimer;
 use super::ttl_sweep::{StepResult, TtlPage, TtlSweep};
 use crate::maintenance::limits::{
-    IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, LEASE_RECORD_MIN, MAINTENANCE_PURGE_ROWS_MAX,
-    SAMPLE_TICK, TTL_INDEX_DUE, TTL_INDEX_MAX, TTL_INDEX_TICK, TTL_LAG_MAX_MS, TTL_UNINDEXED_MAX,
+    IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, LEASE_RECORD_MIN, LEASES_OVERTAKING_MAX,
+    MAINTENANCE_PURGE_ROWS_MAX, SAMPLE_TICK, TTL_INDEX_DUE, TTL_INDEX_MAX, TTL_INDEX_TICK,
+    TTL_LAG_MAX_MS, TTL_UNINDEXED_MAX,
 };
 use tetrarch_model::ttl_index::{IndexTtls, TtlEntry, TtlSummary};
 use tetrarch_model::{
@@ -93,6 +94,8 @@ pub struct GroupMaintenance {
     term: Option<u64>,
     deadlines: SharedLeaseDeadlines,
     sweep: TtlSweep,
+    /// Whether the next step has the keys of the TTL index before the leases. They take turns while steps are full.
+    has_keys_first: bool,
     /// The earliest deadline of the keys that the record in flight indexes.
     indexing: Option<u64>,
     /// Whether the last record had keys to index and has failed, as on a full disk. The next one then has none.
@@ -122,6 +125,7 @@ impl GroupMaintenance {
             term: None,
             deadlines,
             sweep: TtlSweep::default(),
+            has_keys_first: false,
             indexing: None,
             has_indexing_failed: false,
             has_lease_log: false,
@@ -214,18 +218,27 @@ impl GroupMaintenance {
             DeletionStep::Purge(namespace) => Some(namespace),
             DeletionStep::None => None,
         };
-        let expire =
-            self.own_window.choose(self.deadlines.lock().expired(self.timer.expiry_time()));
-        let mut maintenance = Maintenance {
-            expired_leases: expire,
+        let maintenance = Maintenance {
+            expired_leases: self.take_expired(),
             remote_expired: self.remote_window.choose(self.expired_remote.iter().copied()),
             idempotency_up_to: self.idempotency_trim_index(facts, now),
             purge: purge.map(|namespace| (namespace, MAINTENANCE_PURGE_ROWS_MAX)),
         };
-        if self.timer.is_current() {
-            maintenance.expired_leases.extend(self.sweep.take_expired(self.timer.expiry_ms()));
-        }
         (maintenance != Maintenance::default()).then_some(MaintenanceStep::Maintain(maintenance))
+    }
+
+    /// Returns the expired leases and keys for a step. Neither waits for a backlog of the other, or of older ones.
+    fn take_expired(&mut self) -> Vec<(LeaseId, u64)> {
+        let (deadlines, time) = (self.deadlines.lock(), self.timer.expiry_time());
+        let oldest = self.own_window.choose(deadlines.expired(time));
+        let newest = deadlines.expired(time).rev().take(LEASES_OVERTAKING_MAX);
+        let mut leases: Vec<_> = newest.take_while(|lease| Some(lease) != oldest.last()).collect();
+        leases.extend(oldest);
+        if !self.timer.is_current() {
+            return leases;
+        }
+        let keys = self.sweep.take_expired(self.timer.expiry_ms());
+        if self.has_keys_first { [keys, leases].concat() } else { [leases, keys].concat() }
     }
 
     /// Returns what the group does next for the deleted namespaces.
@@ -304,6 +317,7 @@ impl GroupMaintenance {
                 _ => StepResult::Unfinished,
             };
             self.sweep.step_finished(self.timer.expiry_ms(), result);
+            self.has_keys_first = result == StepResult::Unfinished && !self.has_keys_first;
         }
         let Some(reply) = reply else { return };
         if reply.more {
@@ -338,7 +352,7 @@ impl GroupMaintenance {
         Some(IndexTtls { record, starts })
     }
 
-    /// Returns the range of the TTL index to read, if this node leads the group. The next one waits for
+    /// Returns a range of the TTL index to read, if this node leads the group. At most two wait for
     /// [`Self::ttl_read_finished`].
     pub fn next_ttl_read(&mut self) -> Option<Range<TtlEntry>> {
         self.term.filter(|_| self.has_indexed_keys())?;

@@ -213,8 +213,8 @@ impl LeaseDeadlines {
 
     /// Returns the expired leases, the longest overdue first, each with the renewal from which its
     /// deadline follows.
-    pub fn expired(&self, time: Instant) -> impl Iterator<Item = (LeaseId, u64)> {
-        let due = self.due.iter().take_while(move |(due, _)| *due <= time);
+    pub fn expired(&self, time: Instant) -> impl DoubleEndedIterator<Item = (LeaseId, u64)> {
+        let due = self.due.range(..=(time, LeaseId(u64::MAX)));
         due.filter_map(|(_, id)| self.held(*id).map(|held| (*id, held.renewed)))
     }
 

@@ -25,6 +25,21 @@ pub const TTL_READ_AHEAD_MAX: usize = 2 * TTL_EXPIRE_MAX;
 /// How far a read of the TTL index looks ahead, in milliseconds: an idle leader reads once in this time.
 pub const TTL_READ_AHEAD_MS: u64 = 2000;
 
+/// The lag of expiry in milliseconds from which on later keys overtake the backlog.
+pub const TTL_BACKLOG_LAG_MS: u64 = 500;
+
+/// Keys with similar TTLs that wait to overtake a backlog.
+pub const TTL_OVERTAKING_MAX: usize = 512;
+
+/// The lag in milliseconds above which the search for such keys reads only one page for each
+/// [`TTL_OVERTAKING_SKIP_MS`] of deadlines.
+pub const TTL_OVERTAKING_LAG_MAX_MS: u64 = 1500;
+/// See [`TTL_OVERTAKING_LAG_MAX_MS`].
+pub const TTL_OVERTAKING_SKIP_MS: u64 = 250;
+
+/// The most recently expired leases that an entry ends besides the oldest, so that they overtake a backlog.
+pub const LEASES_OVERTAKING_MAX: usize = 64;
+
 /// After how many milliseconds a leader retries the expiry of a key that a transaction has locked.
 pub const TTL_RETRY_MS: u64 = 500;
 

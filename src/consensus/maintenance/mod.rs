@@ -52,6 +52,7 @@ pub mod log_gc;
 pub mod namespace_purge;
 pub mod pause_aware_clock;
 pub mod remote_leases;
+mod ttl_overtaking;
 pub mod ttl_sweep;
 pub mod ttl_throttle;
 pub mod usage_reports;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::maintenance::limits::MAINTENANCE_EXPIRE_MAX;
+use crate::maintenance::limits::{LEASES_OVERTAKING_MAX, MAINTENANCE_EXPIRE_MAX};
 use crate::maintenance::limits::{MAINTENANCE_LATE, MAINTENANCE_TICK};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
@@ -195,7 +195,9 @@ impl Group {
                 self.world.epoch = self.world.epoch.max(*epoch);
             }
             MaintenanceStep::Maintain(step) => {
-                prop_assert!(step.expired_leases.len() <= MAINTENANCE_EXPIRE_MAX);
+                prop_assert!(
+                    step.expired_leases.len() <= MAINTENANCE_EXPIRE_MAX + LEASES_OVERTAKING_MAX
+                );
                 for (id, renewed) in &step.expired_leases {
                     let known = self.world.leases.get(id).copied();
                     let Some(lease) = known.filter(|l| l.state.renewed == *renewed) else {
