@@ -89,6 +89,7 @@ const RULES: &[Rule] = &[
     parameters_are_not_tuples,
     no_test_is_skipped_in_silence,
     mentions_no_outside_place,
+    whole_files_have_a_limit,
 ];
 
 // --- the rules ------------------------------------------------------------------------------
@@ -237,6 +238,22 @@ fn mentions_no_outside_place(_path: &str, text: &str) -> Vec<String> {
         .iter()
         .filter(|place| text.contains(*place))
         .map(|place| format!("mentions {place}, which nobody else has"))
+        .collect()
+}
+
+/// Clippy could ban these functions only together with their use in tests.
+fn whole_files_have_a_limit(path: &str, text: &str) -> Vec<String> {
+    let is_test = path.split(['/', '.']).any(|part| part.ends_with("tests") || part == "testing");
+    // The first has the limits, and the second reads only the start of a file.
+    let is_exempt = ["src/runtime/whole_file.rs", "src/runtime/own_files.rs"].contains(&path);
+    if layer_of(path).is_none() || is_test || is_exempt {
+        return Vec::new();
+    }
+    let code = code_of(text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default());
+    ["fs::read(", "fs::read)", "read_to_string(", "read_to_string)", "read_to_end("]
+        .iter()
+        .filter(|call| code.contains(*call))
+        .map(|call| format!("`{call}` reads without a limit: use runtime::whole_file"))
         .collect()
 }
 

@@ -63,7 +63,7 @@ pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, A
         file: redacted_path(file).display().to_string(),
         reason,
     };
-    let read = read_secret(file, 4 * TOKEN_BYTES_MAX);
+    let read = read_secret(file);
     let token = read.map_err(|error| failed(causes(&error)))?;
     match token.text() {
         Err(error) => Err(failed(error.to_string())),

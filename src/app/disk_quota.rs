@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use tetrarch_runtime::machine::DiskSpace;
+use tetrarch_runtime::whole_file::{self, SYSTEM_FILE_BYTES_MAX};
 
 /// What is used of a quota, and its soft and hard limit; 0 is no limit.
 type Quota = [u64; 3];
@@ -34,7 +35,7 @@ fn quotas(directory: &Path) -> Option<Vec<(Quota, Quota)>> {
     use rustix::process::{getegid, geteuid};
 
     const BLOCK_BYTES: u64 = 1024;
-    let status = std::fs::read_to_string("/proc/thread-self/status").ok()?;
+    let status = whole_file::read_text("/proc/thread-self/status", SYSTEM_FILE_BYTES_MAX).ok()?;
     if has_system_call_filter(&status) {
         return None;
     }

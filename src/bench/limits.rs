@@ -128,3 +128,6 @@ pub const BENCH_TAGS_MAX: u32 = 1_000;
 
 /// How long nodes take to measure a new round-trip time, by which they choose how writes are committed.
 pub const BENCH_DISTANCE_SETTLE: Duration = Duration::from_secs(3);
+
+/// Longest file of results, in bytes.
+pub const BENCH_RESULTS_BYTES_MAX: u64 = 1024 * 1024 * 1024;

@@ -10,7 +10,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::results::{FILE, Report, VERSION};
+use crate::limits::BENCH_RESULTS_BYTES_MAX;
 use tetrarch_runtime::own_files::FileKind;
+use tetrarch_runtime::whole_file;
 
 /// The file of any report. A version alone is no mark, since all other fields have a default.
 const RESULTS_FILE: FileKind = FileKind {
@@ -75,7 +77,7 @@ pub enum ResultsFileError {
 /// When the file has another content.
 pub fn read_report<T: ResultsFile>(out: &Path) -> Result<Option<T>, ResultsFileError> {
     let path = out.join(FILE);
-    let text = match std::fs::read_to_string(&path) {
+    let text = match whole_file::read_text(&path, BENCH_RESULTS_BYTES_MAX) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(ResultsFileError::Output { path, source }),

@@ -19,6 +19,7 @@ use tetrarch_client::{
     Client, ClientError, ClientFiles, ClientOptions, ClientTls, ConnectionOptions, RetryPolicy,
 };
 use tetrarch_local_cluster::Credentials;
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 use tetrarch_runtime::{Env, SecretFile, causes, redacted_path};
 
 /// The default timeout of a request.
@@ -152,7 +153,7 @@ impl CredentialArgs {
 
 /// Reads the token in a file.
 pub(super) fn read_token(path: &Path) -> Result<String, CommandError> {
-    let bytes = std::fs::read(path).map_err(|error| CommandError {
+    let bytes = whole_file::read(path, SMALL_FILE_BYTES_MAX).map_err(|error| CommandError {
         code: 2,
         ..CommandError::file("read", &redacted_path(path), &error)
     })?;

@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
@@ -22,8 +22,9 @@ use serde_json::json;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::records::Record;
-use crate::limits::IMPORT_JOURNAL_BUFFER_BYTES;
+use crate::limits::{IMPORT_JOURNAL_BUFFER_BYTES, IMPORT_JOURNAL_BYTES_MAX};
 use tetrarch_runtime::own_files::FileKind;
+use tetrarch_runtime::whole_file;
 
 /// The newest acknowledged record of each key.
 pub(super) type Acked = HashMap<Vec<u8>, RecordHash>;
@@ -97,9 +98,8 @@ impl Journal {
     pub(super) fn open(path: &Path) -> std::io::Result<Self> {
         JOURNAL_FILE.check(path)?;
         let mut options = OpenOptions::new();
-        let mut file = options.create(true).truncate(false).read(true).write(true).open(path)?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
+        let file = options.create(true).truncate(false).read(true).write(true).open(path)?;
+        let bytes = whole_file::read_open(&file, IMPORT_JOURNAL_BYTES_MAX)?;
         // The length up to the end of the last complete line.
         let whole = bytes.iter().rposition(|b| matches!(b, b'\n' | b'\r')).map_or(0, |at| at + 1);
         let length = u64::try_from(whole).unwrap_or(u64::MAX);
@@ -174,7 +174,7 @@ fn open_seconds(journal: &[u8]) -> Option<u64> {
 
 /// Reads a journal. An incomplete last line is skipped; any other damage is an error.
 pub(super) fn load(path: &Path) -> std::io::Result<Acked> {
-    let text = std::fs::read_to_string(path)?;
+    let text = whole_file::read_text(path, IMPORT_JOURNAL_BYTES_MAX)?;
     let text = text.trim_start_matches('\u{feff}');
     if text.trim_start().starts_with(['[', '{']) {
         let why = "it is JSON, not a journal; name a file of records without a flag before it";

@@ -127,3 +127,12 @@ pub const WATCH_SETTLE_TIMES_MAX: u32 = 10;
 
 /// The most keys that `kv export --keys` reads in a transaction, which is the server's limit. More need a scan.
 pub(crate) const EXPORT_TXN_KEYS_MAX: usize = 128;
+
+/// Longest journal of an import that is read, in bytes: it has about a billion keys, which are then held in memory.
+pub(crate) const IMPORT_JOURNAL_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
+
+/// Longest file with a transaction, in bytes: far more than a node accepts, since the file may be indented.
+pub(crate) const TXN_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Longest error that is printed, and longest line of the log, in bytes. A longer one loses its middle.
+pub(crate) const PRINTED_BYTES_MAX: usize = 64 * 1024;

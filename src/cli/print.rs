@@ -6,7 +6,7 @@
 //! where the stream is a terminal that supports them (`anstream` decides). The first failed write
 //! to standard output is recorded, and later output is dropped: [`written`] and [`lost`] report it.
 //! A closed pipe is not an error, since its reader needs no more. Secrets are redacted in all that goes to standard
-//! error.
+//! error, and its long lines are shortened.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -24,8 +24,9 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use super::CommandError;
+use crate::limits::PRINTED_BYTES_MAX;
 use tetrarch_runtime::redacted;
-use tetrarch_runtime::text::escaped;
+use tetrarch_runtime::text::{MESSAGE_BYTES_MAX, escaped, shortened};
 
 /// The pause before a retry when standard output is full and non-blocking.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
@@ -174,22 +175,46 @@ pub(super) fn json(value: &serde_json::Value) {
     line(value);
 }
 
+/// Returns a message for standard error, which may quote an input: without secrets, and within the limits.
+fn message(text: &str) -> String {
+    let text = redacted(text);
+    let lines: String =
+        text.split_inclusive('\n').map(|line| shortened(line, MESSAGE_BYTES_MAX)).collect();
+    shortened(&lines, PRINTED_BYTES_MAX).into_owned()
+}
+
+/// Shortens a line of the log. A line of JSON stays valid: its fields are shortened.
+fn log_line(line: &str) -> Cow<'_, str> {
+    if line.len() <= PRINTED_BYTES_MAX {
+        return Cow::Borrowed(line);
+    }
+    let Ok(serde_json::Value::Object(mut fields)) = serde_json::from_str(line) else {
+        return shortened(line, PRINTED_BYTES_MAX);
+    };
+    for field in fields.values_mut() {
+        if let serde_json::Value::String(text) = field {
+            *text = shortened(text, MESSAGE_BYTES_MAX).into_owned();
+        }
+    }
+    Cow::Owned(format!("{}\n", serde_json::Value::Object(fields)))
+}
+
 /// Prints a note of one line to standard error.
 pub(super) fn note(text: impl Display) {
-    drop(writeln!(io::stderr().lock(), "{}", one_line(&redacted(&text.to_string()))));
+    drop(writeln!(io::stderr().lock(), "{}", one_line(&message(&text.to_string()))));
 }
 
 /// Prints an error, which may have several lines, to standard error.
 pub(super) fn error(text: &str) {
     let style = AnsiColor::Red.on_default().bold();
-    let text = redacted(text);
+    let text = message(text);
     drop(writeln!(anstream::stderr().lock(), "{style}error:{style:#} {}", several_lines(&text)));
 }
 
 /// Prints why the arguments are refused, and returns the exit code for that.
 pub(super) fn usage_error(error: &clap::Error) -> ExitCode {
     let text = error.render().ansi().to_string();
-    drop(write!(anstream::stderr().lock(), "{}", with_styles(&redacted(&text))));
+    drop(write!(anstream::stderr().lock(), "{}", with_styles(&message(&text))));
     ExitCode::from(CommandError::USAGE)
 }
 
@@ -203,7 +228,7 @@ pub(super) struct LogWriter;
 
 impl Write for LogWriter {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(redacted(&String::from_utf8_lossy(lines)).as_bytes())?;
+        io::stderr().write_all(log_line(&redacted(&String::from_utf8_lossy(lines))).as_bytes())?;
         Ok(lines.len())
     }
 
@@ -220,6 +245,18 @@ pub(super) fn styled(style: Style, text: impl Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn messages_and_log_lines_do_not_repeat_a_long_input() {
+        let input = "x".repeat(4 * PRINTED_BYTES_MAX);
+        let error = message(&format!("unknown field {input}\nnothing was changed"));
+        assert!(error.len() < 2 * MESSAGE_BYTES_MAX && error.ends_with("x\nnothing was changed"));
+        assert!(message(&input.replace('x', "\n")).len() <= PRINTED_BYTES_MAX);
+        assert!(log_line(&input).len() <= PRINTED_BYTES_MAX);
+        let line = format!("{}\n", serde_json::json!({"level": "WARN", "error": input}));
+        let fields: serde_json::Value = serde_json::from_str(&log_line(&line)).unwrap();
+        assert!(fields["level"] == "WARN" && fields.to_string().len() < 2 * MESSAGE_BYTES_MAX);
+    }
 
     #[test]
     fn coloured_text_keeps_only_its_styles() {

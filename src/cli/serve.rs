@@ -23,6 +23,7 @@ use tetrarch_config::{
 use tetrarch_local_cluster::limits;
 use tetrarch_model::NodeId;
 use tetrarch_recovery::{DirectoryOwner, Origin};
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 use tetrarch_runtime::{Tasks, causes, planted};
 
 /// The settings, and the flags that are no settings.
@@ -91,9 +92,8 @@ pub(super) fn settings(args: &ServeArgs) -> Result<Option<Config>, CommandError>
     let file = match &args.config {
         None => None,
         Some(path) => {
-            let bytes = std::fs::read(path).map_err(|error| CommandError {
-                code: 2,
-                ..CommandError::file("read", path, &error)
+            let bytes = whole_file::read(path, SMALL_FILE_BYTES_MAX).map_err(|error| {
+                CommandError { code: 2, ..CommandError::file("read", path, &error) }
             })?;
             let file = SettingsFile::decode(path, &bytes);
             Some(file.map_err(|error| CommandError::usage(error.to_string()))?)

@@ -1,6 +1,5 @@
 //! `tetrarch kv txn|batch`: transactions, and batches of independent writes.
 
-use std::io::Read;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -14,8 +13,10 @@ use super::input::open;
 use super::key::NamespaceArgs;
 use super::lines::text_lines;
 use super::{CommandError, print};
+use crate::limits::TXN_FILE_BYTES_MAX;
 use tetrarch_client::{BatchOp, Idempotency, Txn};
 use tetrarch_runtime::Env;
+use tetrarch_runtime::whole_file;
 use tetrarch_wire::{Amount, Outcome};
 
 /// The exit code of `kv txn` when a condition does not hold. It is not 1, which promises
@@ -69,9 +70,9 @@ pub(super) struct BatchArgs {
 }
 
 pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
-    let mut text = String::new();
-    let read = open(&args.file)?.read_to_string(&mut text);
-    read.map_err(|error| CommandError::file("read", &args.file, &error))?;
+    let read =
+        whole_file::read_stream(open(&args.file)?, TXN_FILE_BYTES_MAX).and_then(whole_file::text);
+    let text = read.map_err(|error| CommandError::file("read", &args.file, &error))?;
     let txn = Txn::from_json(&text)
         .map_err(|error| CommandError::usage(format!("the input is not a transaction: {error}")))?;
     let client = args.namespace.connection.client(env)?;

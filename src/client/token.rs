@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::{Client, ClientError, ClientFiles, ClientOptions, ClientTls, Inner, InvalidToken};
 use tetrarch_runtime::SecretFile;
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 
 const UNAUTHENTICATED: &str = "unauthenticated";
 
@@ -39,7 +40,7 @@ fn header_of(token: &str) -> Result<HeaderValue, InvalidToken> {
 }
 
 fn read_header(file: &Path) -> io::Result<HeaderValue> {
-    let text = SecretFile::from(std::fs::read(file)?).text();
+    let text = SecretFile::from(whole_file::read(file, SMALL_FILE_BYTES_MAX)?).text();
     let token = text.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let header = if token.is_empty() { Err(InvalidToken) } else { header_of(&token) };
     header.map_err(|invalid| io::Error::new(io::ErrorKind::InvalidData, invalid))

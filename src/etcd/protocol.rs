@@ -59,12 +59,9 @@ fn charged(bytes: Vec<u8>, memory: &MemoryBudget) -> Bytes {
     }
 }
 
-/// Cuts a text that may quote the request.
-fn shortened(text: &str) -> String {
-    match (0..=ERROR_TEXT_BYTES_MAX).rev().find_map(|end| text.get(..end)) {
-        Some(start) if start.len() < text.len() => format!("{start}..."),
-        _ => text.to_owned(),
-    }
+/// Shortens a text that may quote the request.
+fn shortened(message: &str) -> String {
+    tetrarch_runtime::text::shortened(message, ERROR_TEXT_BYTES_MAX).into_owned()
 }
 
 fn trailers(Status { code, message }: &Status) -> HeaderMap {
@@ -125,7 +122,7 @@ impl Protocol {
             }
             Self::Gateway => Self::json(
                 code.http_status(),
-                &json!({"error": message, "code": code.0, "message": message}),
+                &json!({"error": shortened(message), "code": code.0, "message": shortened(message)}),
             ),
         };
         add_detail(response.headers_mut(), failure);
@@ -243,7 +240,7 @@ impl Protocol {
             }
             (Self::Gateway, None) => None,
             (Self::Gateway, Some(Failure { status: Status { code, message }, .. })) => {
-                let error = json!({"grpc_code": code.0, "code": code.0, "http_code": code.http_status(), "message": message});
+                let error = json!({"grpc_code": code.0, "code": code.0, "http_code": code.http_status(), "message": shortened(message)});
                 Some(Frame::data(format!("{}\n", json!({"error": error})).into()))
             }
         }
@@ -336,7 +333,7 @@ mod tests {
         let trailers = Protocol::Grpc.last_frame(Some(&failure)).unwrap().into_trailers().unwrap();
         for headers in [Protocol::Grpc.refuse(&failure).headers(), &trailers] {
             assert!(headers.values().map(HeaderValue::len).sum::<usize>() < 5_000);
-            assert!(headers["kv-detail"].as_bytes().ends_with(b"?..."));
+            assert!(headers["kv-detail"].to_str().unwrap().contains("bytes omitted"));
         }
     }
 

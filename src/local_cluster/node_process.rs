@@ -3,6 +3,7 @@
 //! Promises: a dropped child is killed. Its output is kept in its log file.
 
 use std::fs::OpenOptions;
+use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -12,6 +13,7 @@ use tokio::process::{ChildStdin, Command};
 
 use super::LocalClusterError;
 use crate::limits;
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 
 /// Log lines shown when a child ends.
 const LINES_SHOWN: usize = 5;
@@ -242,10 +244,16 @@ impl NodeProcess {
         )
     }
 
+    /// Returns the last bytes that this process has logged.
+    fn end_of_log(&self) -> std::io::Result<Vec<u8>> {
+        let mut log = OpenOptions::new().read(true).open(&self.log)?;
+        let start = log.metadata()?.len().saturating_sub(SMALL_FILE_BYTES_MAX);
+        log.seek(SeekFrom::Start(start.max(self.log_start)))?;
+        whole_file::read_stream(log.take(SMALL_FILE_BYTES_MAX), SMALL_FILE_BYTES_MAX)
+    }
+
     fn tail(&self) -> String {
-        let bytes = std::fs::read(&self.log).unwrap_or_default();
-        let start = usize::try_from(self.log_start).unwrap_or(usize::MAX);
-        let text = String::from_utf8_lossy(bytes.get(start..).unwrap_or_default()).into_owned();
+        let text = String::from_utf8_lossy_owned(self.end_of_log().unwrap_or_default());
         let lines: Vec<_> = text.lines().collect();
         let shown = lines.iter().skip(lines.len().saturating_sub(LINES_SHOWN));
         shown.map(|line| format!("  | {line}")).collect::<Vec<_>>().join("\n")

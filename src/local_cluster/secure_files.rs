@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use tetrarch_client::{ClientFiles, ClientTls, ConnectionOptions, TlsError};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::durable_files::{create_dir_all_synced, sync_parent};
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 use tetrarch_runtime::{Clock, Instant, causes, random_token};
 use tetrarch_tls::{CertificateDirectory, CreateError, NodeFiles, NodeTls};
 
@@ -150,7 +151,8 @@ impl SecureFiles {
             connections.tls = Some(tls.map_err(SecureFilesError::Authority)?);
         }
         let read = |path: PathBuf| {
-            let text = std::fs::read_to_string(&path).map_err(file_error(&path))?;
+            let text =
+                whole_file::read_text(&path, SMALL_FILE_BYTES_MAX).map_err(file_error(&path))?;
             Ok(text.trim().to_owned())
         };
         Ok(Credentials { connections, token: self.token_file().map(read).transpose()? })

@@ -74,7 +74,7 @@ impl ClusterSecret {
     ///
     /// When the file cannot be read, other users can read it, or the secret has a wrong length.
     pub fn load(path: &Path) -> Result<Self, SecretError> {
-        let file = read_secret(path, 4 * CLUSTER_SECRET_BYTES_MAX)?;
+        let file = read_secret(path)?;
         let text = match file.text() {
             // Random bytes are a secret too, but are never all ASCII.
             Err(error) if file.bytes().is_ascii() => {

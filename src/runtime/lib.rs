@@ -43,6 +43,7 @@ mod testing;
 pub mod text;
 pub mod transient;
 mod when_woken;
+pub mod whole_file;
 
 use std::sync::Arc;
 

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use crate::whole_file::{self, SYSTEM_FILE_BYTES_MAX};
+
 /// The size of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
@@ -30,13 +32,13 @@ pub fn host_name() -> Option<String> {
 
 /// Returns the memory that this process uses; `None` if the system does not say.
 pub fn memory_bytes() -> Option<u64> {
-    resident_bytes(&std::fs::read_to_string("/proc/self/status").ok()?)
+    resident_bytes(&whole_file::read_text("/proc/self/status", SYSTEM_FILE_BYTES_MAX).ok()?)
 }
 
 /// Returns the most memory that this process can use: that of the machine, or the lowest limit of its
 /// control groups. `None` if the system does not say.
 pub fn memory_limit_bytes() -> Option<u64> {
-    memory_limit(|path| std::fs::read_to_string(path).ok())
+    memory_limit(|path| whole_file::read_text(path, SYSTEM_FILE_BYTES_MAX).ok())
 }
 
 fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {

@@ -1,7 +1,7 @@
 //! Secrets: random ones, which nobody can guess or repeat, and those in files.
 
 use std::fs::OpenOptions;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,7 @@ use data_encoding::HEXLOWER;
 
 use crate::redacted_path;
 use crate::text::{self, DecodeError};
+use crate::whole_file::{self, SMALL_FILE_BYTES_MAX};
 
 /// How many random bytes a token has. Its text has 49 characters, which a hash takes in one block.
 const TOKEN_BYTES: usize = 20;
@@ -87,13 +88,13 @@ impl SecretFile {
     }
 }
 
-/// Reads at most `bytes_max` bytes of the file of a secret. The group of the file may read it too: so
+/// Reads the file of a secret. The group of the file may read it too: so
 /// Kubernetes gives secrets to a program that is not root.
 ///
 /// # Errors
 ///
 /// When the file cannot be read, or other users can read it.
-pub fn read_secret(path: &Path, bytes_max: usize) -> Result<SecretFile, SecretFileError> {
+pub fn read_secret(path: &Path) -> Result<SecretFile, SecretFileError> {
     let failed = |source| SecretFileError::Read { path: redacted_path(path), source };
     let file = OpenOptions::new().read(true).open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
@@ -103,11 +104,7 @@ pub fn read_secret(path: &Path, bytes_max: usize) -> Result<SecretFile, SecretFi
     if metadata.mode() & 0o037 != 0 {
         return Err(SecretFileError::Public(path.to_owned()));
     }
-    let mut bytes = Vec::new();
-    file.take(u64::try_from(bytes_max).unwrap_or(u64::MAX))
-        .read_to_end(&mut bytes)
-        .map_err(failed)?;
-    Ok(SecretFile(bytes))
+    whole_file::read_open(&file, SMALL_FILE_BYTES_MAX).map(SecretFile).map_err(failed)
 }
 
 #[cfg(test)]
@@ -125,7 +122,7 @@ mod tests {
             [(0o600, true), (0o400, true), (0o640, true), (0o660, false), (0o644, false)]
         {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
-            let read = read_secret(&path, 100);
+            let read = read_secret(&path);
             assert_eq!(
                 read.as_ref().ok().map(SecretFile::bytes),
                 is_private.then_some(b"hidden".as_slice()),
@@ -136,11 +133,11 @@ mod tests {
             }
         }
         assert!(matches!(
-            read_secret(root.path(), 9),
+            read_secret(root.path()),
             Err(SecretFileError::Read { .. } | SecretFileError::Public(_))
         ));
         assert!(matches!(
-            read_secret(&root.path().join("none"), 9),
+            read_secret(&root.path().join("none")),
             Err(SecretFileError::Read { .. })
         ));
     }

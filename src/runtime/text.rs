@@ -1,4 +1,5 @@
-//! Text from outside: decodes the files that editors write, and escapes what a terminal would execute.
+//! Text from outside: decodes the files that editors write, escapes what a terminal would execute, and shortens
+//! messages that quote it.
 
 mod decode;
 
@@ -6,6 +7,12 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 pub use decode::{DecodeError, TextReader, decode, has_byte_order_mark};
+
+/// Longest error message, in bytes: it can quote the longest key.
+pub const MESSAGE_BYTES_MAX: usize = 2 * crate::limits::KEY_BYTES_MAX;
+
+/// The most bytes of the text that replaces the middle of a message.
+const OMISSION_BYTES: usize = 48;
 
 /// Returns whether a terminal does not show a character, or reorders other characters because of it.
 pub fn is_unseen(c: char) -> bool {
@@ -33,9 +40,29 @@ pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     Cow::Owned(shown)
 }
 
+/// Returns a message, without its middle if it is longer than `bytes_max`. The end often says what was expected.
+pub fn shortened(message: &str, bytes_max: usize) -> Cow<'_, str> {
+    if message.len() <= bytes_max {
+        return Cow::Borrowed(message);
+    }
+    let kept = bytes_max.saturating_sub(OMISSION_BYTES) / 2;
+    let (start, rest) = message.split_at(message.floor_char_boundary(kept));
+    let (middle, end) = rest.split_at(rest.ceil_char_boundary(rest.len() - kept));
+    Cow::Owned(format!("{start}[... {} bytes omitted ...]{end}", middle.len()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_message_keeps_its_start_and_its_end() {
+        let message = format!("unknown field `{}`, expected `if`", "é".repeat(1_000));
+        let short = shortened(&message, 101);
+        assert!(short.len() <= 101 && short.contains(" bytes omitted "), "{short}");
+        assert!(short.starts_with("unknown field `é") && short.ends_with("é`, expected `if`"));
+        assert_eq!(shortened(&message, message.len()), message);
+    }
 
     #[test]
     fn control_characters_are_escaped_as_in_json() {

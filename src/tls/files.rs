@@ -3,8 +3,6 @@
 //! Promises: the encoding of a file does not matter, also if it was joined from files with different ones.
 
 use std::fmt;
-use std::fs::OpenOptions;
-use std::io::{self, Read};
 use std::path::Path;
 
 use rustls::RootCertStore;
@@ -16,6 +14,7 @@ use super::error::TlsError;
 use super::limits::TLS_FILE_BYTES_MAX;
 use super::provider;
 use super::refusal::{KEYS, refusal_reason};
+use tetrarch_runtime::whole_file;
 
 /// The bytes of a file, which may be those of a key.
 #[derive(Clone, PartialEq, Eq)]
@@ -36,14 +35,7 @@ impl From<String> for Contents {
 impl Contents {
     pub(super) fn read(path: &Path) -> Result<Self, TlsError> {
         let failed = |source| TlsError::Read { path: path.to_owned(), source };
-        let file = OpenOptions::new().read(true).open(path).map_err(failed)?;
-        let mut bytes = Vec::new();
-        file.take(TLS_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-        if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > TLS_FILE_BYTES_MAX {
-            let text = format!("it has more than {TLS_FILE_BYTES_MAX} bytes");
-            return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, text)));
-        }
-        Ok(Self(bytes))
+        whole_file::read(path, TLS_FILE_BYTES_MAX).map(Self).map_err(failed)
     }
 
     /// Returns these contents with others after them.

@@ -165,3 +165,15 @@ fn a_silent_skip_is_caught() {
     caught(rule, "tests/a.rs", concat!("return print", "ln!(\"skipped: no root\");"), "skips");
     passes(rule, "tests/a.rs", "let skipped = 1;");
 }
+
+#[test]
+fn a_read_without_a_limit_is_caught() {
+    let rule = whole_files_have_a_limit;
+    for text in ["std::fs::read(path)", "fs::read_to_string(path)", "stdin().read_to_end(&mut all)"]
+    {
+        caught(rule, "src/cli/kv.rs", text, "without a limit");
+        passes(rule, "src/cli/tests.rs", text);
+        passes(rule, "src/cli/kv.rs", &format!("#[cfg(test)]\nmod tests {{ {text} }}"));
+    }
+    passes(rule, "src/cli/kv.rs", "whole_file::read(path, LIMIT); fs::read_dir(path)");
+}

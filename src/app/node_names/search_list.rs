@@ -5,12 +5,13 @@
 use std::io::ErrorKind;
 
 use tetrarch_runtime::machine::host_name;
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 
 const RESOLVER_SETTINGS: &str = "/etc/resolv.conf";
 
 /// Returns the domains without their final dots; `None` if the resolver's settings cannot be read.
 pub(super) fn read() -> Option<Vec<String>> {
-    let settings = match std::fs::read(RESOLVER_SETTINGS) {
+    let settings = match whole_file::read(RESOLVER_SETTINGS, SMALL_FILE_BYTES_MAX) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         Err(_) => return None,

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::super::{CommandError, print};
+use tetrarch_bench::limits::BENCH_RESULTS_BYTES_MAX;
 use tetrarch_bench::report::{PAGE, write_page};
 use tetrarch_bench::results::{FILE, Report};
 use tetrarch_bench::results_file::read_report;
+use tetrarch_runtime::whole_file;
 
 /// The arguments of a report.
 #[derive(Debug, Args)]
@@ -39,7 +41,8 @@ fn read(from: &Path) -> Result<(Report, PathBuf), CommandError> {
         return Ok((report.ok_or_else(missing)?, from.to_owned()));
     }
     let unread = |reason: String| CommandError::failed(format!("{}: {reason}", from.display()));
-    let text = std::fs::read_to_string(from).map_err(|error| unread(error.to_string()))?;
+    let text = whole_file::read_text(from, BENCH_RESULTS_BYTES_MAX)
+        .map_err(|error| unread(error.to_string()))?;
     let report = serde_json::from_str(&text).map_err(|error| unread(error.to_string()))?;
     Ok((report, from.parent().unwrap_or(Path::new(".")).to_owned()))
 }

@@ -14,6 +14,7 @@ use tetrarch_local_cluster::{NodeCommand, Protection, Regions, SecureFiles};
 use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced};
 use tetrarch_runtime::limits::GROUPS_MAX;
 use tetrarch_runtime::own_files::check_unused;
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 
 const FILE: &str = "dev.toml";
 
@@ -92,7 +93,7 @@ impl DevSettings {
     /// Reads the settings from the data directory, if it has any.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, CommandError> {
         let path = dir.join(FILE);
-        match std::fs::read_to_string(&path) {
+        match whole_file::read_text(&path, SMALL_FILE_BYTES_MAX) {
             Ok(text) => toml::from_str(&text).map(Some).map_err(|error| {
                 CommandError::usage(format!("{}: {}", path.display(), error.message()))
             }),

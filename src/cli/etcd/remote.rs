@@ -10,6 +10,7 @@ use crate::limits::ETCD_CONNECT_TIMEOUT;
 use tetrarch_client::is_loopback;
 use tetrarch_etcd_client::messages::{AuthStatusRequest, NO_END, RangeRequest};
 use tetrarch_etcd_client::{Code, EtcdClient, Status};
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 use tetrarch_runtime::{Env, redacted_path, text};
 use tetrarch_tls::{ClientFiles, ClientTls};
 
@@ -153,7 +154,7 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
 
 /// Reads a password, which may have spaces, unlike a token.
 fn read_password(path: &std::path::Path) -> Result<String, CommandError> {
-    let bytes = std::fs::read(path).map_err(|error| {
+    let bytes = whole_file::read(path, SMALL_FILE_BYTES_MAX).map_err(|error| {
         CommandError::usage(CommandError::file("read", &redacted_path(path), &error).text)
     })?;
     let text = text::decode(&bytes)

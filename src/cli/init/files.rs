@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use crate::CommandError;
 use tetrarch_runtime::durable_files::{DEFAULT_MODE, create_dir_all_synced, sync_parent};
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 
 /// Returns the path of a directory as settings files can name it.
 pub(crate) fn absolute(dir: &Path) -> Result<PathBuf, CommandError> {
@@ -33,8 +34,10 @@ pub(super) fn is_unused(dir: &Path) -> bool {
 /// Reads a text file.
 pub(crate) fn read(path: &Path) -> Result<String, CommandError> {
     let unreadable = |error| CommandError::usage(CommandError::file("read", path, &error).text);
-    tetrarch_runtime::text::decode(&fs::read(path).map_err(unreadable)?)
-        .map_err(|error| CommandError::usage(format!("cannot read {}: {error}", path.display())))
+    tetrarch_runtime::text::decode(
+        &whole_file::read(path, SMALL_FILE_BYTES_MAX).map_err(unreadable)?,
+    )
+    .map_err(|error| CommandError::usage(format!("cannot read {}: {error}", path.display())))
 }
 
 /// Creates a temporary directory inside of `dir`, so that its entries can be renamed.

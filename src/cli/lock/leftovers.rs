@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::LEASE_VARIABLE;
 use super::processes::{NO_SESSION, Process, Processes};
 use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::whole_file::{self, SYSTEM_FILE_BYTES_MAX};
 
 /// What identifies the processes of a command. An id is 0 until it is known.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -81,7 +82,8 @@ impl Leftovers {
 
     fn has_variable(&self, pid: Pid) -> bool {
         // Without `/proc`, and for processes of other users, only the other marks count.
-        let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        let environment = whole_file::read(format!("/proc/{pid}/environ"), SYSTEM_FILE_BYTES_MAX)
+            .unwrap_or_default();
         environment.split(|byte| *byte == 0).any(|entry| entry == self.variable.as_bytes())
     }
 

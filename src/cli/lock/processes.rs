@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::process::Stdio;
 use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::whole_file::{self, SYSTEM_FILE_BYTES_MAX};
 
 use rustix::process::{Pid, getpgrp, getpid};
 use tokio::process::Command;
@@ -172,7 +173,7 @@ impl Processes {
             let path = entry.ok()?.path();
             let is_process = path.file_name()?.to_str()?.bytes().all(|byte| byte.is_ascii_digit());
             // A process that has ended meanwhile cannot be read.
-            is_process.then(|| std::fs::read(path.join("stat")).ok())?
+            is_process.then(|| whole_file::read(path.join("stat"), SYSTEM_FILE_BYTES_MAX).ok())?
         };
         let lines = std::fs::read_dir("/proc")?.filter_map(stat);
         Self::with_this_process(

@@ -9,6 +9,8 @@ use std::task::Poll;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
+use tetrarch_runtime::whole_file::{self, SYSTEM_FILE_BYTES_MAX};
+
 /// Signals that ask the command to end. Without a handler each would end only this process.
 const ENDING: [Signal; 9] = [
     Signal::HUP,
@@ -91,7 +93,7 @@ impl Signals {
 
 /// Whether the parent of this process had the signal ignored.
 fn is_ignored(signal: Signal) -> bool {
-    if let Ok(status) = std::fs::read_to_string("/proc/self/status") {
+    if let Ok(status) = whole_file::read_text("/proc/self/status", SYSTEM_FILE_BYTES_MAX) {
         return ignored_in(&status, signal);
     }
     // A shell inherits that, and cannot trap a signal that was ignored at its start.

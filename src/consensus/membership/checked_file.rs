@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::raft::codec::{self, CodecError};
+use tetrarch_runtime::whole_file::{self, SMALL_FILE_BYTES_MAX};
 use tetrarch_storage::{Disk, OpenMode, StorageError};
 
 /// Returns the bytes of a file; `None` if it does not exist.
@@ -19,8 +20,9 @@ pub(crate) fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, Stora
         return Ok(None);
     }
     let file = disk.open(path, OpenMode::Read).map_err(io("open"))?;
-    let len = usize::try_from(file.len().map_err(io("measure"))?).unwrap_or(usize::MAX);
-    let mut bytes = vec![0; len.min(1 << 20)];
+    let len = file.len().map_err(io("measure"))?;
+    let len = whole_file::check_length(len, SMALL_FILE_BYTES_MAX).map_err(io("read"))?;
+    let mut bytes = vec![0; len];
     let read = file.read_at(0, &mut bytes).map_err(io("read"))?;
     bytes.truncate(read);
     Ok(Some(bytes))

@@ -1,7 +1,9 @@
 //! Errors as clients see them: RFC 9457 bodies, with the status and title of their [`ErrorCode`].
 //!
 //! Promises: every error has a code and an outcome. The details of an internal error are logged
-//! with the request id and not sent to the client.
+//! with the request id and not sent to the client. No detail is longer than [`MESSAGE_BYTES_MAX`], besides advice.
+
+use std::borrow::Cow;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -16,6 +18,7 @@ use crate::request::parse;
 use crate::request::parse::time::rfc3339;
 use tetrarch_model::LockQueueEntry;
 use tetrarch_model::eventual::Dot;
+use tetrarch_runtime::text::{MESSAGE_BYTES_MAX, shortened};
 use tetrarch_service::{EntityTag, ErrorCode, ErrorKind, Outcome, ServiceError};
 use tetrarch_wire::{self as wire, KV_RECEIPT, KV_REVISION, PROBLEM_JSON, Problem};
 
@@ -62,7 +65,13 @@ impl HttpError {
     /// Creates a refusal: the request certainly had no effect.
     pub(crate) fn refused(code: ErrorCode, detail: impl Into<String>) -> Self {
         let (kv_headers, extras) = (Box::default(), Box::default());
-        Self { code, detail: detail.into(), outcome: Outcome::NotApplied, kv_headers, extras }
+        Self {
+            code,
+            detail: short_detail(detail.into()),
+            outcome: Outcome::NotApplied,
+            kv_headers,
+            extras,
+        }
     }
 
     /// Creates the error for a body whose media type is not supported.
@@ -200,7 +209,7 @@ impl From<ServiceError> for HttpError {
         }
         Self {
             code: error.error_code(),
-            detail,
+            detail: short_detail(detail),
             outcome: error.outcome(),
             kv_headers: Box::new(KvHeaders {
                 group: error.group,
@@ -240,6 +249,14 @@ fn extras(kind: ErrorKind) -> ErrorExtras {
             ErrorExtras { holder, ..ErrorExtras::default() }
         }
         _ => ErrorExtras::default(),
+    }
+}
+
+/// Returns the detail of an error within its limit, since it may quote the request.
+pub(crate) fn short_detail(detail: String) -> String {
+    match shortened(&detail, MESSAGE_BYTES_MAX) {
+        Cow::Borrowed(_) => detail,
+        Cow::Owned(short) => short,
     }
 }
 
@@ -323,6 +340,17 @@ mod tests {
             assert!(
                 has_row,
                 "the errors in docs/reference/errors.md lack {text} with status {status}"
+            );
+        }
+    }
+
+    #[test]
+    fn details_do_not_repeat_a_long_input() {
+        let reason = format!("unknown field `{}`", "x".repeat(2 << 20));
+        let of_service = ServiceError::from(ErrorKind::Invalid { reason: reason.clone() });
+        for error in [HttpError::invalid(reason), of_service.into()] {
+            assert!(
+                error.detail.len() <= MESSAGE_BYTES_MAX && error.detail.contains("unknown field")
             );
         }
     }

@@ -22,6 +22,10 @@ use super::index::LogIndex;
 use super::segment::{Segment, SegmentPool, segment_path, segment_seq};
 use super::types::LogOptions;
 use crate::{Disk, OpenMode, StorageError};
+use tetrarch_runtime::whole_file;
+
+/// Longest file that is read as a segment, in bytes: the offsets in a segment have 32 bits.
+const SEGMENT_FILE_BYTES_MAX: u64 = 1 << 32;
 
 /// The position at which the writer continues.
 #[derive(Debug)]
@@ -160,7 +164,8 @@ impl Recovery {
             file.sync().and_then(|()| file.forget()).map_err(failed)?;
         }
         let len = file.len().map_err(failed)?;
-        let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
+        let mut bytes =
+            vec![0; whole_file::check_length(len, SEGMENT_FILE_BYTES_MAX).map_err(failed)?];
         let count = file.read_at(0, &mut bytes).map_err(failed)?;
         bytes.truncate(count);
         let Some(header) = SegmentHeader::decode(&bytes).filter(|header| header.seq == seq) else {

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 
 use super::lines::{ParsedLine, ParsedOp};
-use crate::request::error::{HttpError, status, wire_outcome};
+use crate::request::error::{HttpError, short_detail, status, wire_outcome};
 use crate::request::json_text::{JsonText, Pieces};
 use crate::request::key_selection::text_or_64;
 use crate::request::parse::etag;
@@ -160,7 +160,7 @@ pub(super) fn all<T>(
 pub(crate) fn failed(number: u64, code: ErrorCode, detail: String) -> BatchResult {
     BatchResult {
         code: Some(code.as_str().to_owned()),
-        detail: Some(detail),
+        detail: Some(short_detail(detail)),
         ..empty(number, status(code))
     }
 }

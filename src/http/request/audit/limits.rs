@@ -17,3 +17,6 @@ pub(super) const AUDIT_CERTIFICATE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Most query parameters in the target of a record. A valid request has fewer that name its target.
 pub(super) const AUDIT_PARAMETERS_MAX: usize = 6;
+
+/// Longest file of a pending change, in bytes: far more than its few records.
+pub(super) const AUDIT_PENDING_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -15,6 +15,9 @@ use std::path::{Path, PathBuf};
 
 use serde::de::IgnoredAny;
 
+use super::limits::AUDIT_PENDING_BYTES_MAX;
+use tetrarch_runtime::whole_file;
+
 /// The files of the pending records of one log.
 pub(super) struct PendingFiles {
     directory: PathBuf,
@@ -65,7 +68,7 @@ impl PendingFiles {
             let name = entry?.file_name();
             let number = name.to_str().and_then(|name| name.strip_prefix(&self.prefix));
             let Some(number) = number.and_then(|number| number.parse().ok()) else { continue };
-            let text = fs::read(self.path(number))?;
+            let text = whole_file::read(self.path(number), AUDIT_PENDING_BYTES_MAX)?;
             let is_complete = |line: &&[u8]| {
                 line.ends_with(b"\n") && serde_json::from_slice::<IgnoredAny>(line).is_ok()
             };

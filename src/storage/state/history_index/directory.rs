@@ -17,8 +17,12 @@ use serde::{Deserialize, Serialize};
 
 use super::IndexedFiles;
 use crate::StorageError;
+use tetrarch_runtime::whole_file;
 
 const MARKER: &str = "clean";
+
+/// Longest marker, in bytes. With a longer one the index is built again.
+const MARKER_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const VERSION: u8 = 1;
 
 /// What a closed database has.
@@ -41,7 +45,7 @@ impl Marker {
 
     /// Reads the marker and removes it durably; `None` if any of that fails.
     pub(super) fn consume(dir: &Path) -> Option<Self> {
-        let bytes = fs::read(dir.join(MARKER)).ok()?;
+        let bytes = whole_file::read(dir.join(MARKER), MARKER_BYTES_MAX).ok()?;
         fs::remove_file(dir.join(MARKER)).ok()?;
         fs::File::open(dir).ok()?.sync_all().ok()?;
         let (content, crc) = bytes.split_last_chunk::<4>()?;
