@@ -10,11 +10,14 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::key::{KeyArgs, KeyOrPrefixArgs};
+use super::scan::count_keys;
+use super::step_progress::StepProgress;
 use super::{CommandError, confirm, print, quote};
 use tetrarch_client::{
     At, Expiry, Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
 };
-use tetrarch_runtime::Env;
+use tetrarch_placement::limits::VALUE_BYTES_MAX;
+use tetrarch_runtime::{Env, whole_file};
 use tetrarch_wire::{JSON_PATCH, MERGE_PATCH};
 
 #[derive(Debug, Args)]
@@ -240,15 +243,12 @@ pub(super) async fn put(args: PutArgs, env: &Env) -> Result<(), CommandError> {
     let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
     args.value.as_deref().map_or(Ok(()), check_value)?;
     let value = match (args.value, args.file) {
-        (_, Some(path)) => {
-            std::fs::read(&path).map_err(|error| CommandError::file("read", &path, &error))?
-        }
+        (_, Some(path)) => whole_file::read(&path, VALUE_BYTES_MAX as u64)
+            .map_err(|error| CommandError::file("read", &path, &error))?,
         (Some(text), None) if text == "-" => {
-            let mut bytes = Vec::new();
-            std::io::Read::read_to_end(&mut std::io::stdin().lock(), &mut bytes).map_err(
+            whole_file::read_stream(std::io::stdin().lock(), VALUE_BYTES_MAX as u64).map_err(
                 |error| CommandError::failed(format!("standard input cannot be read: {error}")),
-            )?;
-            bytes
+            )?
         }
         (text, None) => text.unwrap_or_default().into_bytes(),
     };
@@ -277,10 +277,11 @@ async fn delete_prefix(
 ) -> Result<(), CommandError> {
     let (namespace, prefix) = (&target.namespace, target.bytes()?);
     let client = namespace.connection.client(env)?;
+    let mut total = None;
     if !is_confirmed {
         let request = ScanRequest { prefix: prefix.clone(), ..ScanRequest::default() };
-        let count = client.count(&namespace.ns, &request).await;
-        let count = count.map_err(|error| CommandError::read(&error))?;
+        let count = count_keys(&client, &namespace.ns, &request).await?;
+        total = Some(count);
         confirm::require(&format!(
             "this deletes {count} keys of {} with the prefix \"{}\"",
             namespace.ns,
@@ -288,7 +289,14 @@ async fn delete_prefix(
         ))?;
     }
     let key = write.idempotency_key.clone();
-    let deleted = client.delete_prefix_with_key(&namespace.ns, &prefix, key).await;
+    let mut progress = StepProgress::new("keys deleted", total);
+    let show = |keys| progress.show(keys);
+    let deleted = client.delete_prefix_with_progress(&namespace.ns, &prefix, key, show).await;
+    let confirmed = progress.keys();
+    drop(progress);
+    if let (Err(_), Some(keys)) = (&deleted, confirmed) {
+        print::note(format!("at least {keys} keys are deleted; the same command deletes the rest"));
+    }
     let deleted = deleted.map_err(|error| CommandError::write(&error))?;
     if namespace.json {
         print::json(&json!({"deleted": deleted}));

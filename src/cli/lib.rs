@@ -68,6 +68,7 @@ mod secret;
 mod serve;
 mod signals;
 mod source;
+mod step_progress;
 mod survey;
 mod syntax;
 mod top;

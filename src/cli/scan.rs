@@ -8,6 +8,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use serde_json::json;
 
 use super::key::{NamespaceArgs, Selection, SelectionArgs};
+use super::step_progress::StepProgress;
 use super::watch_command::WatchCommand;
 use super::watch_status::{report_outages, watch_client};
 use super::{CommandError, print, quote};
@@ -227,11 +228,21 @@ pub(super) async fn print_items(
     Ok(())
 }
 
+/// Counts keys, and shows the progress if that takes several requests.
+pub(super) async fn count_keys(
+    client: &Client,
+    ns: &str,
+    request: &ScanRequest,
+) -> Result<u64, CommandError> {
+    let mut progress = StepProgress::new("keys counted", None);
+    let count = client.count_with_progress(ns, request, |keys| progress.show(keys)).await;
+    count.map_err(|error| CommandError::read(&error))
+}
+
 pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError> {
     let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
     let client = client.with_sibling_scans(args.siblings);
-    let count = client.count(&args.namespace.ns, &args.range.scan_request()?).await;
-    let count = count.map_err(|error| CommandError::read(&error))?;
+    let count = count_keys(&client, &args.namespace.ns, &args.range.scan_request()?).await?;
     if args.namespace.json {
         print::json(&json!({"count": count}));
     } else {

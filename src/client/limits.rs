@@ -186,3 +186,6 @@ pub(crate) const EXPORT_TRIES_MAX: u32 = 20;
 
 /// The pause before an export reads a lease again whose remaining time is not known.
 pub(crate) const EXPORT_LEASE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The milliseconds after which a node may end a step of a count or a deletion, so that the caller sees its progress.
+pub(crate) const CLIENT_STEP_MS: u32 = 2_000;

@@ -34,7 +34,10 @@ use super::encoding::{Query, space_path};
 use super::lines::Lines;
 use super::row::{Fields, Item};
 use super::{Client, ClientError, LogPosition};
-use tetrarch_wire::{KV_CONFIRM, NDJSON, Outcome, Problem};
+use crate::limits::CLIENT_STEP_MS;
+use tetrarch_wire::{
+    KV_CONFIRM, KV_STEP_CURSOR, KV_STEP_MS, NDJSON, Outcome, PrefixDeleted, Problem,
+};
 
 pub use maps::MapPage;
 
@@ -100,11 +103,6 @@ pub struct ItemExpiry {
     pub deadline_ms: Option<u64>,
     /// The time that a renewal gives, in milliseconds.
     pub ttl_ms: Option<u64>,
-}
-
-#[derive(Deserialize)]
-struct Deleted {
-    deleted: u64,
 }
 
 impl ScanRequest {
@@ -272,22 +270,44 @@ impl Client {
         }
     }
 
-    /// Returns the number of keys in the range.
+    /// Returns the number of keys in the range. A large range takes several requests, each with the client's timeout.
     ///
     /// # Errors
     ///
-    /// As [`Client::get`].
+    /// As [`Client::get`] and [`Client::scan_page`].
     pub async fn count(&self, ns: &str, request: &ScanRequest) -> Result<u64, ClientError> {
-        let answer =
-            self.call(Call::read(request.path(self, ns, "count", request.limit, None))).await?;
-        let body: PageBody = answer.json()?;
-        body.count.ok_or_else(|| answer.unusable())
+        self.count_with_progress(ns, request, |_| {}).await
+    }
+
+    /// Does the same, and calls `progress` with the number so far before each further request.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::count`].
+    pub async fn count_with_progress(
+        &self,
+        ns: &str,
+        request: &ScanRequest,
+        mut progress: impl FnMut(u64),
+    ) -> Result<u64, ClientError> {
+        let mut call = Call::read(request.path(self, ns, "count", request.limit, None));
+        let mut cursor = None;
+        loop {
+            let answer = self.call(step(&call, cursor.as_deref())).await?;
+            let body: PageBody = answer.json()?;
+            let count = body.count.ok_or_else(|| answer.unusable())?;
+            let Some(next) = body.next else { return Ok(count) };
+            progress(count);
+            cursor = Some(next);
+            call.first_endpoint = Some(answer.endpoint);
+        }
     }
 
     /// Deletes all keys that begin with `prefix` and returns their number. Each group deletes its
-    /// own keys: after an error some keys may be deleted and others not. The request is retried, and the number is
-    /// then that of the last try. In an eventual namespace, the retry of a try without a response is executed only
-    /// by a node that has received that try; at other nodes the outcome is unknown.
+    /// own keys: after an error some keys may be deleted and others not. Many keys take several requests, each
+    /// with the client's timeout. A request is retried, and the number then lacks the keys of its failed tries. In an
+    /// eventual namespace, the retry of a first request without a response is executed only by a node that has
+    /// received it; at other nodes the outcome is unknown.
     ///
     /// # Errors
     ///
@@ -307,6 +327,21 @@ impl Client {
         prefix: &[u8],
         idempotency_key: Option<String>,
     ) -> Result<u64, ClientError> {
+        self.delete_prefix_with_progress(ns, prefix, idempotency_key, |_| {}).await
+    }
+
+    /// Does the same, and calls `progress` with the number so far before each further request.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn delete_prefix_with_progress(
+        &self,
+        ns: &str,
+        prefix: &[u8],
+        idempotency_key: Option<String>,
+        mut progress: impl FnMut(u64),
+    ) -> Result<u64, ClientError> {
         let mut query = Query::after(format!("{}/keys", space_path(ns)));
         query.add_bytes("prefix", prefix);
         let mut call = Call::administrative(Method::DELETE, query.path(), &self.inner.env)
@@ -314,8 +349,29 @@ impl Client {
         if let Some(key) = idempotency_key {
             call.repeat = Repeat::Keyed(key);
         }
-        Ok(self.call(call).await?.json::<Deleted>()?.deleted)
+        let mut cursor = None;
+        loop {
+            let answer = self.call(step(&call, cursor.as_deref())).await;
+            let result = answer.and_then(|answer| Ok((answer.json()?, answer.endpoint)));
+            let (PrefixDeleted { deleted, next, .. }, endpoint) = match result {
+                // Earlier steps have deleted keys, and others may be left.
+                Err(error) if cursor.is_some() && error.outcome() != Outcome::Unknown => {
+                    return Err(ClientError::Unsure { last: Box::new(error) });
+                }
+                result => result?,
+            };
+            let Some(next) = next else { return Ok(deleted) };
+            progress(deleted);
+            cursor = Some(next);
+            // In an eventual namespace, another node would first wait for the writes of this one.
+            call.first_endpoint = Some(endpoint);
+        }
     }
+}
+
+/// Returns the call for one step of a count or a deletion. A node that knows no steps does all the work.
+fn step<'a>(call: &Call<'a>, cursor: Option<&str>) -> Call<'a> {
+    call.clone().header(KV_STEP_MS, CLIENT_STEP_MS.to_string()).header_if(KV_STEP_CURSOR, cursor)
 }
 
 /// Converts an error that arrived in the stream, after the status line.

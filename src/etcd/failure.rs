@@ -8,6 +8,7 @@ use tetrarch_etcd_client::{Code, Status};
 use tetrarch_http::Refused;
 use tetrarch_model::etcd::Refusal;
 use tetrarch_placement::RejectionCode;
+use tetrarch_service::replica_read::READ_TIMED_OUT;
 use tetrarch_service::{ErrorCode, ErrorKind, Outcome, ServiceError};
 
 /// The failure of a call.
@@ -61,6 +62,9 @@ impl Failure {
             }
             ErrorCode::Overloaded | ErrorCode::TooManyWatches => {
                 (Code::RESOURCE_EXHAUSTED, "too many requests")
+            }
+            ErrorCode::Unavailable if detail.ends_with(READ_TIMED_OUT) => {
+                (Code::UNAVAILABLE, "request timed out")
             }
             ErrorCode::Unavailable | ErrorCode::SessionBehind => {
                 return Self::no_leader(Some(detail));

@@ -110,6 +110,7 @@ pub use routing::forward::ceil_ms;
 pub use routing::rpc_server::{ServiceRpcServer, finish_forwarded_writes};
 pub use scan::{
     CountResult, CursorCapacity, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
+    Stepping,
 };
 pub use session::{Session, SessionError, SessionOrigin};
 pub use strict_deadline::ProcessTime;

@@ -195,6 +195,9 @@ pub const SCAN_PARALLEL_MAX: usize = 16;
 /// The most rows that one count request reads.
 pub const COUNT_ROWS_MAX: usize = 16_384;
 
+/// Bytes of the row keys in the cursor of a count, which must fit into a header that proxies accept.
+pub(crate) const COUNT_EDGES_BYTES_MAX: usize = 4 * 1024;
+
 /// The timeout of a group for one portion of a stream; after it the stream ends with an error.
 pub const SCAN_CHUNK_WAIT_MAX: Duration = Duration::from_secs(10);
 

@@ -157,6 +157,10 @@ pub const KV_CONFIRM: &str = "kv-confirm";
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// In a request: an earlier try at another node may have taken effect.
 pub const KV_TRIED_ELSEWHERE: &str = "kv-tried-elsewhere";
+/// In a count or the deletion of a prefix: the milliseconds after which the node may respond with a cursor.
+pub const KV_STEP_MS: &str = "kv-step-ms";
+/// In such a request: the cursor that the previous step has returned as `next`.
+pub const KV_STEP_CURSOR: &str = "kv-step-cursor";
 /// In a batch request: the times of the nodes' monotonic clocks after which it must have no effect.
 pub const KV_BATCH_DEADLINE: &str = "kv-batch-deadline";
 /// The client's timeout: `500ms`, `5s`, or a plain number of seconds.

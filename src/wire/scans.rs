@@ -45,7 +45,7 @@ pub struct ScanPage {
     pub items: Option<Vec<ScanItem>>,
     /// With `fields=count`: the number of keys.
     pub count: Option<u64>,
-    /// The cursor of the next page; missing on the last one.
+    /// The cursor of the next page, or of the next step of a count; missing on the last one.
     pub next: Option<String>,
     /// What the page reflects of each group, as a session.
     pub view: String,
@@ -70,11 +70,22 @@ pub struct StreamError {
 }
 
 /// The response to deleting a prefix.
+#[skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct PrefixDeleted {
-    /// The number of keys that this request deleted.
+    /// The number of keys that this request and its earlier steps deleted.
     pub deleted: u64,
+    /// With `KV-Step-Ms`: the cursor of the next step; missing when the deletion is complete.
+    pub next: Option<String>,
+}
+
+impl PrefixDeleted {
+    /// Creates the response.
+    pub const fn new(deleted: u64, next: Option<String>) -> Self {
+        Self { deleted, next }
+    }
 }
 
 /// One event of a watch. `type` is `put`, `delete` or `expire` (a change), `synced` (the initial

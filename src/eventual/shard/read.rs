@@ -38,16 +38,23 @@ impl Shard {
         Ok(!visit_rows(&scan, rows::key_cells(key), SHARD_LOOK_ROWS, is_removed)?)
     }
 
-    /// Returns whether a key has a version from before a time.
+    /// Returns whether a key has a version from before a time, or one that a vector covers.
     ///
     /// # Errors
     ///
     /// When the rows cannot be read.
-    pub async fn has_version_before(&self, key: &Bytes, time: Hlc) -> Result<bool, ReadError> {
+    pub async fn has_version_before(
+        &self,
+        key: &Bytes,
+        time: Hlc,
+        known: Arc<Vector>,
+    ) -> Result<bool, ReadError> {
         let (shard_rows, cells) = (self.inner.shard_rows.clone(), rows::key_cells(key));
         let search = move || {
             let scan = |range: &_, limit| shard_rows.scan(range, limit);
-            let is_newer = |_, cell: Cell| cell.live.values().all(|version| version.hlc > time);
+            let is_newer = |_, cell: Cell| {
+                cell.live.iter().all(|(dot, version)| version.hlc > time && !known.covers(*dot))
+            };
             Ok(!visit_rows(&scan, cells, SHARD_LOOK_ROWS, is_newer)?)
         };
         self.inner.env.tasks.blocking(search).await

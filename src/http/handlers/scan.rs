@@ -8,6 +8,8 @@
 
 mod items;
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
@@ -38,10 +40,11 @@ use crate::request::response_head::cursor_capacity;
 use crate::request::response_headers::{KvHeaders, reuse_headers, with_origin};
 use tetrarch_service::{
     CursorCapacity, ErrorCode, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session,
-    SessionOrigin, UserPermit,
+    SessionOrigin, Stepping, UserPermit,
 };
 use tetrarch_wire::{
-    ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanPage, StreamError,
+    ENTRY_TYPE, KV_CONFIRM, KV_STEP_CURSOR, KV_STEP_MS, NDJSON, PrefixDeleted, ScanEnd, ScanPage,
+    StreamError,
 };
 
 const JSON: &str = "application/json";
@@ -76,16 +79,7 @@ pub(crate) async fn list(
         if !whole {
             return Err(HttpError::invalid("fields=count takes no limit and no cursor"));
         }
-        let counted = state.service.count(&namespace, request, request_ctx.context()).await?;
-        let view = with_origin(counted.view.clone(), state.service.session_origin());
-        let page = ScanPage { count: Some(counted.count), view, ..ScanPage::default() };
-        return Ok(with_headers(
-            state,
-            request_ctx,
-            json(StatusCode::OK, &page),
-            read,
-            counted.view,
-        ));
+        return count(state, request_ctx, &parts, request).await;
     }
     if form == NDJSON {
         if !whole {
@@ -128,6 +122,29 @@ pub(crate) async fn list(
         response.headers_mut().insert(header::LINK, link);
     }
     Ok(with_headers(state, request_ctx, response, read, scanned.view))
+}
+
+async fn count(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    parts: &Parts,
+    request: ScanRequest,
+) -> Result<Response, HttpError> {
+    let (namespace, read) = (namespace_path(parts.uri.path())?, request.read);
+    let (stepping, context) = (stepping(parts)?, request_ctx.context());
+    let counted = state.service.count(&namespace, request, stepping, context).await?;
+    let view = with_origin(counted.view.clone(), state.service.session_origin());
+    let page = ScanPage { items: None, count: Some(counted.count), next: counted.next, view };
+    Ok(with_headers(state, request_ctx, json(StatusCode::OK, &page), read, counted.view))
+}
+
+/// Returns how a request takes part in a count or a deletion. These are headers, so that all steps have one
+/// fingerprint, and a node that does not know them does all the work.
+pub(crate) fn stepping(parts: &Parts) -> Result<Stepping, HttpError> {
+    let ms = text_header(&parts.headers, KV_STEP_MS)?.map(str::parse::<u32>).transpose();
+    let ms = ms.map_err(|_why| HttpError::invalid("KV-Step-Ms is a number of milliseconds"))?;
+    let cursor = text_header(&parts.headers, KV_STEP_CURSOR)?.map(str::to_owned);
+    Ok(Stepping { time: ms.map(|ms| Duration::from_millis(ms.into())), cursor })
 }
 
 struct ScanParams {
@@ -262,7 +279,7 @@ fn lines(
     path = "/v1/ns/{ns}/keys",
     operation_id = "delete_prefix",
     tag = "keys",
-    responses((status = 200, description = "All keys that existed before are deleted",
+    responses((status = 200, description = "All keys that existed before are deleted, unless there is `next`",
         body = PrefixDeleted))
 ))]
 pub(crate) async fn delete_prefix(
@@ -278,8 +295,8 @@ pub(crate) async fn delete_prefix(
     let range = prefix_to_delete(&parts)?;
     let context =
         request_ctx.context_with_idempotency(crate::request::idempotency::key_of(&parts, b"")?);
-    let deleted = state.service.delete_range(&namespace, range, context).await?;
-    let mut response = json(StatusCode::OK, &PrefixDeleted { deleted: deleted.keys });
+    let deleted = state.service.delete_range(&namespace, range, stepping(&parts)?, context).await?;
+    let mut response = json(StatusCode::OK, &PrefixDeleted::new(deleted.keys, deleted.next));
     let kv_headers =
         KvHeaders { seen: Some(deleted.seen), replayed: deleted.replayed, ..KvHeaders::default() };
     kv_headers.insert_headers(response.headers_mut(), state, request_ctx);

@@ -9,29 +9,54 @@
 //! A *note* is a write that changes no key, and leaves an idempotency record at every node that receives it.
 //!
 //! Promises: a node that has the notes of a finished deletion deletes nothing. After an interruption it keeps the keys
-//! that were created since the first try, by their timestamps. Relies on the writes of a node arriving in their order.
+//! that were created since the first try, by their timestamps. A later [step](crate::scan::steps) deletes what the node of
+//! the first one had, at any node and whatever the clocks say. Relies on the writes of a node arriving in their order.
 
 use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::EventualNamespace;
 use super::keys::read_failed;
 use crate::error::ServiceError;
 use crate::request::{Context, IdempotencyKey};
 use crate::scan::KeyRange;
-use crate::scan::delete::{key_of_count, partial_failure};
+use crate::scan::delete::{key_of_count, partial_failure, query_of_deletion};
+use crate::scan::steps::{EVENTUAL_DELETION_STEP, StepScope, Stepping};
 use tetrarch_eventual::{ShardWriteResult, WriteError};
-use tetrarch_model::eventual::Vector;
+use tetrarch_model::eventual::{Hlc, Vector};
 use tetrarch_runtime::boxed;
 
 /// The result of the deletion of a range.
 #[derive(Debug)]
 pub struct DeletedRange {
-    /// The number of keys that the try which finished has deleted.
+    /// The number of keys that the try which finished has deleted, in all its steps so far.
     pub deleted: u64,
+    /// The cursor of the next step; `None` if the deletion is complete.
+    pub next: Option<String>,
     /// The writes that this node has, including the deletions.
     pub vector: Arc<Vector>,
     /// Whether an earlier request with the same idempotency key has finished the deletion.
     pub replayed: bool,
+}
+
+/// The versions that were written before a deletion began.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Cutoff {
+    /// The timestamp of its start.
+    pub(super) time: Hlc,
+    /// The writes that its node had then. A retry does not know them.
+    pub(super) known: Arc<Vector>,
+}
+
+/// The content of a deletion's cursor.
+#[derive(Default, Serialize, Deserialize)]
+struct PausedDeletion {
+    /// The first key that is left.
+    from: Bytes,
+    deleted: u64,
+    cutoff: Option<Cutoff>,
 }
 
 impl EventualNamespace {
@@ -43,33 +68,53 @@ impl EventualNamespace {
     #[boxed]
     pub async fn delete_range(
         &self,
-        range: KeyRange,
+        mut range: KeyRange,
+        stepping: &Stepping,
         context: &Context,
     ) -> Result<DeletedRange, ServiceError> {
         if self.was_switched {
             self.coordinator.check_deletion_before_switch(self.id, context)?;
         }
+        let query = query_of_deletion(&range, context);
+        let scope = StepScope { kind: EVENTUAL_DELETION_STEP, namespace: self.scope(), query };
+        let PausedDeletion { from, deleted: earlier, mut cutoff } =
+            scope.decode(stepping)?.unwrap_or_default();
         let idempotency_key = context.key_of_user();
         let context =
             &Context { idempotency_key: None, ..self.coordinator.with_strict_deadline(context)? };
-        self.wait_for_vector(None, context).await?;
-        let result =
-            |deleted, replayed| DeletedRange { deleted, vector: self.shard.vector(), replayed };
-        let Some(idempotency_key) = idempotency_key else {
-            return Ok(result(self.delete_keys(range, None, context).await?, false));
-        };
-        let start = self.note(self.hashes(&idempotency_key)?, context).await?;
-        // This note has the number in place of the hash of a request.
-        let (of_number, _) = self.hashes(&idempotency_key.part("number", 0))?;
-        if start.replayed
-            && let Some(deleted) = self.shard.remembered(of_number).map_err(read_failed)?
-        {
-            return Ok(result(deleted, true));
+        let step_end = stepping.end(&self.coordinator.env, context);
+        self.wait_for_vector(cutoff.as_ref().map(|cutoff| &*cutoff.known), context).await?;
+        let mut has_begun = cutoff.is_some();
+        if let Some(idempotency_key) = &idempotency_key {
+            if !has_begun {
+                let start = self.note(self.hashes(idempotency_key)?, context).await?;
+                let known = if start.replayed { Arc::default() } else { self.shard.vector() };
+                cutoff = Some(Cutoff { time: start.hlc, known });
+                has_begun = start.replayed;
+            }
+            let of_number = self.hash_of_number(idempotency_key)?;
+            if has_begun
+                && let Some(deleted) = self.shard.remembered(of_number).map_err(read_failed)?
+            {
+                let vector = self.shard.vector();
+                return Ok(DeletedRange { deleted, next: None, vector, replayed: true });
+            }
         }
-        let deleted = self.delete_keys(range, start.replayed.then_some(start.hlc), context).await?;
-        let end = self.note_end(&idempotency_key, (of_number, deleted), context).await;
-        end.map_err(|error| partial_failure(deleted, error))?;
-        Ok(result(deleted, false))
+        range.advance_to(from);
+        let before = cutoff.as_ref().filter(|_| has_begun);
+        let (of_step, left) = self.delete_keys(range, before, step_end, context).await?;
+        let deleted = of_step.saturating_add(earlier);
+        let next = left.map(|from| scope.encode(&PausedDeletion { from, deleted, cutoff }));
+        if let (None, Some(idempotency_key)) = (&next, &idempotency_key) {
+            let end = self.note_end(idempotency_key, deleted, context).await;
+            end.map_err(|error| partial_failure(of_step, error))?;
+        }
+        Ok(DeletedRange { deleted, next, vector: self.shard.vector(), replayed: false })
+    }
+
+    /// Returns the hash of the note that has the number of deleted keys in place of the hash of a request.
+    fn hash_of_number(&self, idempotency_key: &IdempotencyKey) -> Result<u64, ServiceError> {
+        Ok(self.hashes(&idempotency_key.part("number", 0))?.0)
     }
 
     /// Returns whether this node knows that a request with this idempotency key has begun.
@@ -95,9 +140,10 @@ impl EventualNamespace {
     async fn note_end(
         &self,
         idempotency_key: &IdempotencyKey,
-        number: (u64, u64),
+        deleted: u64,
         context: &Context,
     ) -> Result<(), ServiceError> {
+        let number = (self.hash_of_number(idempotency_key)?, deleted);
         match self.shard.note_request(number, context.deadline).await {
             // A concurrent try has noted its own number.
             Ok(_) | Err(WriteError::IdempotencyMismatch) => {}

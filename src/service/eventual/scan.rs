@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::keys::read_failed;
+use super::range_deletion::Cutoff;
 use super::{EventualNamespace, EventualWrite};
 use crate::cursor::{CursorScope, ScanCursor, edge_within, query_hash};
 use crate::error::{ErrorKind, ServiceError};
@@ -21,8 +22,9 @@ use crate::request::Context;
 use crate::scan::KeyRange;
 use crate::scan::delete::{error_to_report, partial_failure};
 use crate::scan::range::after;
+use crate::scan::steps::{EVENTUAL_COUNT_STEP, StepEnd, StepScope, Stepping};
 use tetrarch_eventual::{KeyPage, KeyPageRequest};
-use tetrarch_model::eventual::{Hlc, KeyChange, KeyContent, KeyView, Vector};
+use tetrarch_model::eventual::{KeyChange, KeyContent, KeyView, Vector};
 use tetrarch_model::{NamespaceId, end_of_prefix};
 use tetrarch_runtime::boxed;
 
@@ -112,6 +114,17 @@ struct RemainingRange {
 }
 
 impl RemainingRange {
+    /// Returns the range of a scan, from an edge on.
+    fn of(scan: &EventualScanRequest, edge: Option<Bytes>) -> Self {
+        let (from, to) = scan.range.bounds();
+        let whole = Self { from: from.clone(), to: to.cloned(), reverse: scan.reverse };
+        match edge.map(|edge| edge_within(edge, from, to)) {
+            None => whole,
+            Some(edge) if scan.reverse => Self { to: Some(edge), ..whole },
+            Some(edge) => Self { from: edge, ..whole },
+        }
+    }
+
     /// Removes all keys up to this one, and the key itself.
     fn advance_past(&mut self, key: &Bytes) {
         if self.reverse {
@@ -205,7 +218,7 @@ impl EventualNamespace {
         Ok(budget.reserve_for(Purpose::Scan, MEMORY_EVENTUAL_PAGE_BYTES, wait).await?)
     }
 
-    /// Returns the number of items.
+    /// Returns the number of items so far, the vector that it reflects, and the cursor of the next step.
     ///
     /// # Errors
     ///
@@ -214,37 +227,43 @@ impl EventualNamespace {
     pub async fn count(
         &self,
         scan: &EventualScanRequest,
+        stepping: &Stepping,
         context: &Context,
-    ) -> Result<(u64, Arc<Vector>), ServiceError> {
+    ) -> Result<(u64, Arc<Vector>, Option<String>), ServiceError> {
+        let step_end = stepping.end(&self.coordinator.env, context);
+        let scope =
+            StepScope { kind: EVENTUAL_COUNT_STEP, namespace: self.scope(), query: query(scan) };
+        let (earlier, edge) = scope.decode::<(u64, Bytes)>(stepping)?.unzip();
         self.wait_for_vector(scan.need.as_ref(), context).await?;
-        let mut remaining = self.remaining_range(scan, None)?;
+        let mut remaining = RemainingRange::of(scan, edge);
         let _memory = self.reserve_page(context).await?;
         let first = self.shard.vector();
         let scan = &EventualScanRequest { keys_only: true, ..scan.clone() };
-        let mut count = 0;
+        let mut count = earlier.unwrap_or(0);
         loop {
             let permit = self.admit_read(ReadKind::Page, context).await?;
             let page = self.items(scan, &mut remaining, SCAN_LIMIT_MAX, context).await;
             let Items { items, more, .. } =
                 permit.finish(page, |page| count_cost(page.items.len() as u64))?;
-            count += items.len() as u64;
-            if !more {
-                return Ok((count, first));
+            count = count.saturating_add(items.len() as u64);
+            if !more || step_end.has_passed() {
+                return Ok((count, first, more.then(|| scope.encode(&(count, remaining.edge())))));
             }
             self.check_deadline(context)?;
         }
     }
 
-    /// Deletes the keys of a range that exist on this node, or only those with a version from before a time. Returns their
-    /// number.
+    /// Deletes the keys of a range that exist on this node, or only those with a version before a cutoff, until the
+    /// step ends. Returns their number, and the first key that may be left.
     pub(super) async fn delete_keys(
         &self,
         range: KeyRange,
-        before: Option<Hlc>,
+        before: Option<&Cutoff>,
+        step_end: StepEnd<'_>,
         context: &Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<(u64, Option<Bytes>), ServiceError> {
         let scan = EventualScanRequest { range, keys_only: true, ..EventualScanRequest::default() };
-        let mut remaining = self.remaining_range(&scan, None)?;
+        let mut remaining = RemainingRange::of(&scan, None);
         let _memory = self.reserve_page(context).await?;
         // A key that only the clock of this node hides still exists at the others.
         let stored = Self { shard: self.shard.with_expired(), ..self.clone() };
@@ -265,8 +284,8 @@ impl EventualNamespace {
             if let Some(error) = error_to_report(errors) {
                 return Err(partial_failure(deleted, error));
             }
-            if !more {
-                return Ok(deleted);
+            if !more || step_end.has_passed() {
+                return Ok((deleted, more.then(|| remaining.edge())));
             }
         }
     }
@@ -275,11 +294,15 @@ impl EventualNamespace {
     async fn delete_unless_newer(
         &self,
         key: Bytes,
-        before: Option<Hlc>,
+        before: Option<&Cutoff>,
         context: &Context,
     ) -> Result<bool, ServiceError> {
-        if let Some(time) = before
-            && !self.shard.has_version_before(&key, time).await.map_err(read_failed)?
+        if let Some(Cutoff { time, known }) = before
+            && !self
+                .shard
+                .has_version_before(&key, *time, Arc::clone(known))
+                .await
+                .map_err(read_failed)?
         {
             return Ok(false);
         }
@@ -399,21 +422,11 @@ impl EventualNamespace {
         scan: &EventualScanRequest,
         cursor: Option<&str>,
     ) -> Result<RemainingRange, ServiceError> {
-        let (from, to) = scan.range.bounds();
-        let mut remaining =
-            RemainingRange { from: from.clone(), to: to.cloned(), reverse: scan.reverse };
-        if let Some(text) = cursor {
-            let cursor = ScanCursor::decode(text, self.scope(), query(scan));
-            let cursor =
-                cursor.map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
-            let edge = edge_within(cursor.edge, &remaining.from, remaining.to.as_ref());
-            if scan.reverse {
-                remaining.to = Some(edge);
-            } else {
-                remaining.from = edge;
-            }
-        }
-        Ok(remaining)
+        let cursor = cursor.map(|text| ScanCursor::decode(text, self.scope(), query(scan)));
+        let cursor = cursor
+            .transpose()
+            .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
+        Ok(RemainingRange::of(scan, cursor.map(|cursor| cursor.edge)))
     }
 
     fn cursor(&self, scan: &EventualScanRequest, remaining: &RemainingRange) -> ScanCursor {

@@ -44,6 +44,10 @@ pub(super) use remote::RoutedReplicaReader;
 /// The floor of a group that was dropped after a resharding.
 pub(super) const DROPPED_FLOOR: u64 = u64::MAX - 1;
 
+/// The reason of a read that has used up its time, although no replica has failed.
+pub const READ_TIMED_OUT: &str =
+    "the timeout of the request passed before all was read: allow more time, or read fewer keys";
+
 /// The reason why a group did not execute a query.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaReadError {

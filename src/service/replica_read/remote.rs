@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::messages::{ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use super::parts::joined;
 use super::serve::serve_query;
-use super::{DROPPED_FLOOR, ReplicaReadError, ReplicaReader};
+use super::{DROPPED_FLOOR, READ_TIMED_OUT, ReplicaReadError, ReplicaReader};
 use crate::limits::{
     FORWARD_MARGIN, REPLICA_READ_ATTEMPT_MAX, REPLICA_READ_RETRY, REPLICA_READ_TRIMMED_WAIT_MAX,
 };
@@ -54,6 +54,14 @@ struct HistorySearch {
 }
 
 impl HistorySearch {
+    /// Returns why a query has failed for which none of the `replicas` has given a reason.
+    fn silence(&self, replicas: &[NodeId]) -> &'static str {
+        if replicas.iter().all(|node| self.lacking.contains(node)) {
+            return "no replica was found";
+        }
+        READ_TIMED_OUT
+    }
+
     fn note(&mut self, node: NodeId, rejection: &ReplicaRejection) {
         match *rejection {
             ReplicaRejection::Gone { floor } => {
@@ -199,6 +207,7 @@ impl ReplicaReader for RoutedReplicaReader {
         };
         let (mut hint, mut limit) = (None, self.leaders.attempt_limit(REPLICA_READ_ATTEMPT_MAX));
         let mut search = HistorySearch::default();
+        let mut last_reason = None;
         loop {
             let (mut pass, leader) = (ReplicaPass::default(), self.leaders.known(group));
             let replicas = self.order(group, &query, hint);
@@ -247,8 +256,10 @@ impl ReplicaReader for RoutedReplicaReader {
             if let Some(gone) = self.history_gone(group, &replicas, &search, out_of_time) {
                 return Err(gone);
             }
+            // The last pass may have had no time to ask a replica.
+            last_reason = pass.reason.or(last_reason);
             if out_of_time {
-                let reason = pass.reason.unwrap_or_else(|| "no replica was found".to_owned());
+                let reason = last_reason.unwrap_or_else(|| search.silence(&replicas).to_owned());
                 return Err(ReplicaReadError::Unavailable { group, reason });
             }
             // A leader that a replica has named is tried at once.

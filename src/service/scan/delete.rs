@@ -4,7 +4,8 @@
 //! are written after the view may remain or be deleted. Not atomic. Each delete is conditional, so that one with
 //! an unknown outcome cannot remove a key that the client writes after a successful repetition. The deadline is
 //! [strict](crate::strict_deadline). With an idempotency key, no try deletes a key that was written after the [`Cutoff`] of the
-//! first one; without one, a repetition has a new view. Relies on batches for the deletes.
+//! first one; without one, a repetition has a new view. All [steps](super::steps) of a deletion have one cutoff, and each
+//! goes on after the last key of the one before. Relies on batches for the deletes.
 
 mod cutoff;
 
@@ -12,9 +13,14 @@ pub(crate) use cutoff::key_of_count;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
 
 use self::cutoff::Cutoff;
+use super::merge::MergeScan;
+use super::range::after;
+use super::steps::{DELETION_STEP, StepEnd, StepScope, Stepping};
 use super::{Item, KeyRange, Scan, ScanRequest, item};
+use crate::cursor::{CursorScope, query_hash};
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::limits::{BATCH_PORTION, CHANGED_DELETES_PARALLEL_MAX, SCAN_PAGE_BYTES_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
@@ -46,10 +52,12 @@ pub(crate) fn partial_failure(deleted: u64, error: ServiceError) -> ServiceError
 }
 
 /// The result of deleting a range.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct RangeDeleted {
-    /// The number of deleted keys.
+    /// The number of deleted keys, including those of earlier steps.
     pub keys: u64,
+    /// The cursor of the next step; `None` if the deletion is complete.
+    pub next: Option<String>,
     /// The session that a read must carry to not see the deleted keys.
     pub seen: Session,
     /// Whether an earlier request with the idempotency key has completed the deletion, and has counted the keys.
@@ -61,6 +69,31 @@ impl RangeDeleted {
         self.seen.note(group, index);
         self.keys += u64::from(matches!(reply, Some(KeyReply::Deleted { existed: true, .. })));
     }
+}
+
+/// Returns the hash of the request that a step of a deletion belongs to.
+pub(crate) fn query_of_deletion(range: &KeyRange, context: &Context) -> u64 {
+    let (from, to) = range.bounds();
+    let key = context.idempotency_key.as_ref().map_or(&[][..], |key| &key.key);
+    query_hash(&[from, to.map_or(&[], |to| to), key])
+}
+
+/// The content of a deletion's cursor.
+#[derive(Default, Serialize, Deserialize)]
+struct PausedDeletion {
+    /// The first key that is left.
+    from: Bytes,
+    deleted: u64,
+    /// The number of the note that has the cutoff.
+    cutoff_note: Option<u64>,
+}
+
+/// One step of a deletion.
+struct DeletionStep<'a> {
+    remaining: KeyRange,
+    cutoff: Option<Cutoff>,
+    end: StepEnd<'a>,
+    deleted: RangeDeleted,
 }
 
 /// A key as the scan has found it.
@@ -95,26 +128,47 @@ impl Service {
         &self,
         name: &str,
         range: KeyRange,
+        stepping: Stepping,
         context: Context,
     ) -> Result<RangeDeleted, ServiceError> {
         let context = self.coordinator.with_strict_deadline(&context)?;
-        let mut deleted = RangeDeleted { keys: 0, seen: Session::default(), replayed: false };
+        let end = stepping.end(self.env(), &context);
+        let query = query_of_deletion(&range, &context);
+        let scope = |namespace| StepScope { kind: DELETION_STEP, namespace, query };
+        let mut earlier = PausedDeletion::default();
+        if stepping.cursor.is_some() {
+            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
+            earlier = scope(namespace.scope()).decode(&stepping)?.unwrap_or_default();
+        }
         let cutoff = across_resharding!(
             self.coordinator,
             &context,
-            self.first_cutoff(name, &range, &context).await
+            self.first_cutoff(name, &range, earlier.cutoff_note, &context).await
         )?;
         // The conditions make the single deletes safe to repeat.
         let context = Context { idempotency_key: None, ..context };
-        across_resharding!(
+        let mut step =
+            DeletionStep { remaining: range, cutoff, end, deleted: RangeDeleted::default() };
+        step.remaining.advance_to(earlier.from);
+        let paused_in = across_resharding!(
             self.coordinator,
             &context,
-            self.delete_all(name, (range.clone(), cutoff.as_ref()), context.clone(), &mut deleted)
-                .await
-        )
-        .map_err(|error| partial_failure(deleted.keys, error))?;
-        // All keys are deleted, whether or not their number can be stored.
-        if let Some(cutoff) = cutoff
+            self.delete_step(name, &mut step, &context).await
+        );
+        let DeletionStep { remaining, cutoff, mut deleted, .. } = step;
+        let of_step = deleted.keys;
+        let failed = |error| partial_failure(of_step, error);
+        deleted.keys = of_step.saturating_add(earlier.deleted);
+        if let Some(namespace) = paused_in.map_err(failed)? {
+            let from = remaining.bounds().0.clone();
+            let mut paused = PausedDeletion { from, deleted: deleted.keys, cutoff_note: None };
+            if let Some(cutoff) = &cutoff {
+                let note = self.keep_cutoff(name, cutoff, &context).await;
+                paused.cutoff_note = Some(note.map_err(failed)?);
+            }
+            deleted.next = Some(scope(namespace).encode(&paused));
+        } else if let Some(cutoff) = cutoff
+            // All keys are deleted, whether or not their number can be stored.
             && let Ok(Some(keys)) = self.earlier_count(name, &cutoff, deleted.keys, &context).await
         {
             (deleted.keys, deleted.replayed) = (keys, true);
@@ -122,44 +176,37 @@ impl Service {
         Ok(deleted)
     }
 
-    async fn delete_all(
+    /// Deletes the remaining keys until the step ends. Returns their namespace if some may be left.
+    async fn delete_step(
         &self,
         name: &str,
-        (range, cutoff): (KeyRange, Option<&Cutoff>),
-        context: Context,
-        deleted: &mut RangeDeleted,
-    ) -> Result<(), ServiceError> {
-        let mut namespace = self.query_context.namespace_groups(name, context.deadline).await?;
-        let request = ScanRequest {
-            range,
-            fields: RowFields::Heads,
-            read: ReadMode::Linearizable,
-            ..ScanRequest::default()
-        };
-        let begin = async |namespace: &NamespaceGroups| {
-            Scan { query_context: &self.query_context, namespace, request: &request }
-                .begin(BATCH_PORTION, &context)
-                .await
-        };
-        let mut merge = begin(&namespace).await?;
+        step: &mut DeletionStep<'_>,
+        context: &Context,
+    ) -> Result<Option<CursorScope>, ServiceError> {
+        let DeletionStep { remaining, cutoff, end, deleted } = step;
+        let (cutoff, deadline) = (cutoff.as_ref(), context.deadline);
+        let mut namespace = self.query_context.namespace_groups(name, deadline).await?;
+        let mut merge = self.scan_heads(&namespace, remaining, context).await?;
         let bytes = merge.bytes_max(BATCH_PORTION, SCAN_PAGE_BYTES_MAX);
-        let _memory = self.reserve_for_scan(bytes, &context).await?;
+        let _memory = self.reserve_for_scan(bytes, context).await?;
+        let whole = remaining.clone();
         loop {
-            let deadline = context.deadline;
             let taken = merge.take(BATCH_PORTION, SCAN_PAGE_BYTES_MAX, deadline).await;
             let taken = match taken.map_err(scan_error) {
                 // A node with a full disk drops the history of the view. A newer one has all remaining keys.
                 Err(ServiceError { kind: ErrorKind::CursorGone { .. }, .. })
                     if self.coordinator.env.clock.now() < deadline =>
                 {
-                    merge = begin(&namespace).await?;
+                    merge = self.scan_heads(&namespace, remaining, context).await?;
                     continue;
                 }
                 taken => taken?,
             };
             if !self.query_context.is_current(&namespace, merge.epoch(), deadline).await? {
                 namespace = self.query_context.namespace_groups(name, deadline).await?;
-                merge = begin(&namespace).await?;
+                // The name may belong to another namespace now.
+                remaining.clone_from(&whole);
+                merge = self.scan_heads(&namespace, remaining, context).await?;
                 continue;
             }
             if let Some(cutoff) = cutoff {
@@ -167,23 +214,43 @@ impl Service {
                 // The view has the deletes of earlier tries.
                 merge.view().into_iter().for_each(|(group, index)| deleted.seen.note(group, index));
             }
-            if taken.is_empty() {
-                return Ok(());
-            }
-            let mut keys = Vec::with_capacity(taken.len());
+            let (mut keys, mut last) = (Vec::with_capacity(taken.len()), None);
             for merged in taken {
                 let Item::Key { key, group, row: Some(row), .. } = item(merged, namespace.tags)?
                 else {
                     let reason = "a scan found a key without its row".to_owned();
                     return Err(ErrorKind::Internal { reason }.into());
                 };
+                last = Some(key.clone());
                 if cutoff.is_none_or(|it| it.covers(namespace.tags.slot(&key), row.write_index)) {
                     let tag = EntityTag { group, at: row.write_index };
                     keys.push(FoundKey { key, tag, created: row.created });
                 }
             }
-            self.delete_keys(name, &keys, cutoff.is_some(), &context, deleted).await?;
+            let Some(last) = last else { return Ok(None) };
+            self.delete_keys(name, &keys, cutoff.is_some(), context, deleted).await?;
+            remaining.advance_to(after(&last));
+            if end.has_passed() {
+                return Ok(Some(namespace.scope()));
+            }
         }
+    }
+
+    /// Starts a linearizable scan of a range, without the values.
+    async fn scan_heads(
+        &self,
+        namespace: &NamespaceGroups,
+        range: &KeyRange,
+        context: &Context,
+    ) -> Result<MergeScan, ServiceError> {
+        let request = &ScanRequest {
+            range: range.clone(),
+            fields: RowFields::Heads,
+            read: ReadMode::Linearizable,
+            ..ScanRequest::default()
+        };
+        let scan = Scan { query_context: &self.query_context, namespace, request };
+        scan.begin(BATCH_PORTION, context).await
     }
 
     /// Deletes keys in a batch, on the condition of their ETags. A key that has changed stays if there is a

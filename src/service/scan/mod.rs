@@ -19,6 +19,7 @@ mod renewal;
 mod resume;
 mod short_cursor;
 mod start;
+pub(crate) mod steps;
 mod stream;
 
 #[cfg(test)]
@@ -34,7 +35,7 @@ use super::cursor::{edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
 use super::history::deadlines::{Deadlines, Expiry};
 use super::memory::{Purpose, Reservation};
-use super::overload::{ReadKind, ReadPath, count_cost};
+use super::overload::{ReadKind, ReadPath};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::replica_read::{PrefixGrouping, RowFields};
@@ -48,10 +49,12 @@ use start::OpenScan;
 use tetrarch_model::{GroupId, Row, split_data_key};
 use tetrarch_runtime::{CollectBTree, Instant, boxed};
 
+pub use count::CountResult;
 pub use delete::RangeDeleted;
 pub use range::KeyRange;
 pub use short_cursor::CursorCapacity;
 pub(crate) use start::ScanOpener;
+pub use steps::Stepping;
 pub use stream::ScanStream;
 
 /// A scan: its keys, and the form of the result.
@@ -118,15 +121,6 @@ pub struct ScanPage {
     pub view: Session,
     /// The memory of the items.
     pub memory: Reservation,
-}
-
-/// The number of keys of a view.
-#[derive(Clone, Debug)]
-pub struct CountResult {
-    /// The number of keys; with a delimiter, of items.
-    pub count: u64,
-    /// The index of each group.
-    pub view: Session,
 }
 
 impl Service {
@@ -199,55 +193,6 @@ impl Service {
             let page = scan.page(&mut merge, view_ms, items, memory, context.deadline).await?;
             if self.query_context.is_current(&namespace, merge.epoch(), context.deadline).await? {
                 return Ok(page);
-            }
-        }
-    }
-
-    /// Returns the number of keys, or of items when they are grouped.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`Service::scan`].
-    #[boxed]
-    pub async fn count(
-        &self,
-        name: &str,
-        request: ScanRequest,
-        context: Context,
-    ) -> Result<CountResult, ServiceError> {
-        let request = ScanRequest { fields: RowFields::Keys, ..request };
-        let path = || self.scan_path(name, request.read, &context);
-        let permit = self
-            .admission_control()
-            .admit_read(ReadKind::Page, || self.namespace_id(name), path, &context)
-            .await?;
-        let counted = self.read_view(true, &context, || self.count_once(name, &request, &context));
-        permit.finish(counted.await, |it| count_cost(it.count))
-    }
-
-    async fn count_once(
-        &self,
-        name: &str,
-        request: &ScanRequest,
-        context: &Context,
-    ) -> Result<CountResult, ServiceError> {
-        self.coordinator.catch_up_with_session(|routes| routes.is_home(name), context).await?;
-        loop {
-            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
-            let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
-            let opener = ScanOpener { service: self, scan: &scan, hint: 0, context };
-            let OpenScan { merge, memory, .. } = opener.open(None).await?;
-            drop(memory);
-            let (start, is_fixed) =
-                (merge.cut(), merge.has_view() && request.read == ReadMode::Linearizable);
-            let _memory = self.reserve_for_scan(SCAN_PAGE_BYTES_MAX, context).await?;
-            let (counted, epoch) = if request.delimiter.is_some() {
-                scan.count_items(start, is_fixed, context).await?
-            } else {
-                scan.count_rows(start, is_fixed, context).await?
-            };
-            if self.query_context.is_current(&namespace, epoch, context.deadline).await? {
-                return Ok(counted);
             }
         }
     }

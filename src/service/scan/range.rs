@@ -32,6 +32,11 @@ impl KeyRange {
         Self { from: Bytes::copy_from_slice(key), to: Some(after(key)) }
     }
 
+    /// Removes the keys below this one.
+    pub(crate) fn advance_to(&mut self, key: Bytes) {
+        self.from = key.max(self.from.clone());
+    }
+
     /// Returns whether the range contains the key.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.from <= key && self.to.as_ref().is_none_or(|to| key < to)

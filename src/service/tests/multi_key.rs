@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::Namespaces;
+use crate::Stepping;
 use tetrarch_model::Cmp;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
 
@@ -270,11 +271,16 @@ async fn partial_range_deletion_is_reported() {
     assert!(groups.len() > 1);
     world.silence(groups.first().copied());
     let range = || KeyRange::new(b"k", b"", None);
-    let error =
-        service.delete_range("default", range(), within(&service, 3_000)).await.unwrap_err();
+    let error = service
+        .delete_range("default", range(), Stepping::default(), within(&service, 3_000))
+        .await
+        .unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown);
     assert!(error.to_string().contains("keys are deleted, then the request failed"), "{error}");
     world.silence(None);
-    let rest = service.delete_range("default", range(), within(&service, 5_000)).await.unwrap();
+    let rest = service
+        .delete_range("default", range(), Stepping::default(), within(&service, 5_000))
+        .await
+        .unwrap();
     assert!((1..40).contains(&rest.keys), "{} keys were left", rest.keys);
 }

@@ -4,6 +4,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::Namespaces;
+use crate::Stepping;
 use crate::cursor::ScanCursor;
 use crate::usage::UsageSource;
 use tetrarch_consensus::maintenance::usage_reports::GroupUsage;
@@ -52,7 +53,7 @@ async fn row_in(service: &Service, key: &str) -> Option<tetrarch_model::Row> {
 
 async fn count_keys(service: &Service) -> u64 {
     let request = ScanRequest::default();
-    service.count(NAME, request, within(service, 5_000)).await.unwrap().count
+    service.count(NAME, request, Stepping::default(), within(service, 5_000)).await.unwrap().count
 }
 
 async fn scan_keys(service: &Service) -> usize {

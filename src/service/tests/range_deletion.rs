@@ -1,9 +1,15 @@
 //! Tests of the deletion of a range beside other writes.
 
 use super::*;
+use crate::Stepping;
 
 async fn delete_all(service: &Service) -> Result<u64, ServiceError> {
-    let deleted = service.delete_range("default", KeyRange::default(), within(service, 5_000));
+    let deleted = service.delete_range(
+        "default",
+        KeyRange::default(),
+        Stepping::default(),
+        within(service, 5_000),
+    );
     Ok(deleted.await?.keys)
 }
 
@@ -127,7 +133,7 @@ async fn count_begins_again_when_its_view_is_gone() {
         }
     };
     let request = ScanRequest { delimiter: Some("/".into()), ..ScanRequest::default() };
-    let count = |ms| far.count("default", request.clone(), within(&far, ms));
+    let count = |ms| far.count("default", request.clone(), Stepping::default(), within(&far, ms));
     assert_eq!(count(400).await.unwrap().count, keys);
     let (hasty, patient, ()) = tokio::join!(count(400), count(5_000), trimming);
     assert_eq!(hasty.unwrap_err().code(), "view_gone");
@@ -148,7 +154,11 @@ async fn put_all(service: &Service, keys: std::ops::Range<u64>) {
 
 async fn count(service: &Service) -> u64 {
     let request = ScanRequest { read: ReadMode::Linearizable, ..ScanRequest::default() };
-    service.count("default", request, within(service, 1_000)).await.unwrap().count
+    service
+        .count("default", request, Stepping::default(), within(service, 1_000))
+        .await
+        .unwrap()
+        .count
 }
 
 #[tokio::test(start_paused = true)]
@@ -163,7 +173,14 @@ async fn repetition_with_its_key_deletes_only_what_the_first_try_has_found() {
         });
         put_all(&service, 0..40).await;
         let delete = async |service: &Service| {
-            service.delete_range("default", KeyRange::default(), keyed(service, 2_000)).await
+            service
+                .delete_range(
+                    "default",
+                    KeyRange::default(),
+                    Stepping::default(),
+                    keyed(service, 2_000),
+                )
+                .await
         };
         let catalog = world.catalog.borrow().clone().unwrap();
         let entry = catalog.namespace("default").unwrap();
@@ -189,8 +206,14 @@ async fn late_try_with_its_key_removes_no_write_that_follows_the_repetition() {
         let world = World::new();
         let service = world.service(1, true);
         put(&service, 1_000).await.unwrap();
-        let delete =
-            || service.delete_range("default", KeyRange::default(), keyed(&service, 5_000));
+        let delete = || {
+            service.delete_range(
+                "default",
+                KeyRange::default(),
+                Stepping::default(),
+                keyed(&service, 5_000),
+            )
+        };
         world.disturb(Some(seed));
         let repeat_and_write = async {
             tokio::time::sleep(Duration::from_millis(seed % 40)).await;
@@ -218,9 +241,52 @@ async fn nothing_is_proposed_after_the_deadline() {
             tokio::time::sleep(Duration::from_millis(ms + 11)).await;
             world.proposals()
         };
-        let deleting = far.delete_range("default", KeyRange::default(), context);
+        let deleting =
+            far.delete_range("default", KeyRange::default(), Stepping::default(), context);
         let (_, proposals) = tokio::join!(deleting, at_deadline);
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(world.proposals(), proposals, "{ms} ms");
     }
+}
+
+/// Returns a step that does as little as it can.
+fn shortest_step(cursor: Option<String>) -> Stepping {
+    Stepping { time: Some(Duration::ZERO), cursor }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_in_steps_keeps_its_cutoff_and_its_number() {
+    let world = World::new();
+    let (service, other) = (world.service(1, true), world.service(2, true));
+    let keys = limits::BATCH_PORTION as u64 + 40;
+    put_all(&service, 1_000..1_000 + keys).await;
+    let step = async |service: &Service, cursor| {
+        let (range, context) = (KeyRange::default(), keyed(service, 2_000));
+        service.delete_range("default", range, shortest_step(cursor), context).await
+    };
+    let mut deleted = step(&service, None).await.unwrap();
+    assert!((1..keys).contains(&deleted.keys), "{deleted:?}");
+    // The next step has these keys ahead of it.
+    put_all(&service, 9_000..9_005).await;
+    let (range, context) = (KeyRange::new(b"1", b"", None), keyed(&service, 2_000));
+    let foreign =
+        service.delete_range("default", range, shortest_step(deleted.next.clone()), context);
+    assert!(matches!(foreign.await.unwrap_err().kind, ErrorKind::InvalidCursor { .. }));
+    while deleted.next.is_some() {
+        deleted = step(&other, deleted.next).await.unwrap();
+    }
+    assert_eq!((deleted.keys, deleted.replayed, count(&service).await), (keys, false, 5));
+    let context = keyed(&service, 2_000);
+    let again = service.delete_range("default", KeyRange::default(), Stepping::default(), context);
+    let again = again.await.unwrap();
+    assert_eq!((again.keys, again.replayed), (keys, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_without_time_says_so_and_blames_no_replica() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let (reader, deadline) = (&*service.query_context.reader, service.env().clock.now());
+    let error = crate::replica_read::read_index(reader, GroupId(1), deadline).await.unwrap_err();
+    assert!(error.to_string().ends_with(crate::replica_read::READ_TIMED_OUT), "{error}");
 }

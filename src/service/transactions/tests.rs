@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::resolver;
+use crate::Stepping;
 use crate::testing::World;
 use crate::{
     Comparison, Context, IdempotencyKey, KeyStep, KeyTest, Outcome, ReadMode, ScanRequest, Service,
@@ -165,7 +166,12 @@ async fn keys_of_a_dead_coordinator_are_free_in_two_seconds() {
         }
         assert!(!world.rows_at(LOCKS_KEY).is_empty());
         let request = ScanRequest { read: ReadMode::Linearizable, ..ScanRequest::default() };
-        let counted = leader.service.count("default", request, within(&leader.service, 2_000));
+        let counted = leader.service.count(
+            "default",
+            request,
+            Stepping::default(),
+            within(&leader.service, 2_000),
+        );
         assert_eq!(counted.await.unwrap().count, if value.is_some() { 2 } else { 0 });
         let values = join_all(["a", "b"].map(|key| leader.value(key))).await;
         assert!(values.iter().all(|found| found.as_deref() == value), "{values:?}");

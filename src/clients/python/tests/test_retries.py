@@ -154,6 +154,24 @@ class Retries(Case):
         await self.fails(kv.delete_prefix("p"), "bad_response", "applied")
 
     @simulated
+    async def test_count_and_prefix_deletion_go_on_in_steps(self) -> None:
+        first = reply({"deleted": 7, "count": 7, "next": "c"})
+        refusal = problem(403, "forbidden")
+        node = await self.node(first, reply({"deleted": 9}), first, reply({"count": 8}), first, refusal)
+        kv = self.client(node)
+        self.assertEqual(await kv.delete_prefix("p"), 9)
+        self.assertEqual(len(set(node.header("Idempotency-Key"))), 1)
+        self.assertEqual(await kv.count("p"), 8)
+        await self.fails(kv.delete_prefix("p"), "forbidden", "unknown")
+        self.assertEqual(node.header("KV-Step-Cursor"), [None, "c"] * 3)
+
+    def test_files_have_a_limit(self) -> None:
+        with self.assertRaisesRegex(ValueError, "token file.*1048576"):
+            Client(token_file="/dev/zero")
+        with self.assertRaisesRegex(ValueError, "/dev/zero.*1048576"):
+            Client(ca_file="/dev/zero")
+
+    @simulated
     async def test_rollback_that_may_have_written_is_unknown(self) -> None:
         for status in None, "done", "overwritten":
             changes = [{"key": "k", "action": "update", "status": status}]

@@ -29,6 +29,7 @@ from ._results import (
     BatchResult, Entry, Holder, Patched, Rollback, Sibling, TxnResult, Version, Written, read_entry, read_key,
 )
 from ._retry import send
+from ._steps import run_steps
 from ._transaction import Rounds, Transaction, send_txn
 from ._watch import Watch
 from .check import Condition
@@ -92,8 +93,8 @@ class Client(BaseClient):
         if not to_bytes(prefix):
             raise ValueError("an empty prefix would delete every key")
         path = self._view.path("keys", prefix=to_bytes(prefix))
-        reply = await send(self._view, Call("DELETE", path, headers={"KV-Confirm": "prefix"}, kind="delete_prefix"))
-        return reply.parse(lambda result: int(result["deleted"]))
+        call = Call("DELETE", path, headers={"KV-Confirm": "prefix"}, kind="delete_prefix")
+        return await run_steps(self._view, call, "deleted")
 
     async def add(
         self, key: Key, amount: Number = 1, *, ttl: Duration | None = None, keep_ttl: bool = False,
@@ -171,8 +172,7 @@ class Client(BaseClient):
     async def count(self, prefix: Key = "") -> int:
         """Counts the keys with a prefix."""
         path = self._view.path("keys", prefix=to_bytes(prefix) or None, fields="count")
-        reply = await send(self._view, Call("GET", path))
-        return reply.parse(lambda result: int(result["count"]))
+        return await run_steps(self._view, Call("GET", path), "count")
 
     def history(self, key: Key) -> Pages[Version]:
         """Iterates over the retained versions of a key, the newest first."""

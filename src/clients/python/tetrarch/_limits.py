@@ -14,6 +14,8 @@ SUCCESSES_PER_RETRY = 10
 OVERLOAD_PAUSE = 1.0  # The lines of a batch have no Retry-After.
 ROLLBACK_STEP_MIN = 60.0
 REQUESTS_PER_ADDRESS_MAX = 256
+STEP_MS = 2000  # After this time a node may end a step of a count or a deletion.
+FILE_BYTES_MAX = MIB  # Of a token, a certificate or a key.
 
 # Connections
 CONNECT = 1.0  # How long a try waits for a setup: the name lookup, TCP and TLS.

@@ -1,5 +1,6 @@
 """Endpoints and credentials, from arguments and the command line's environment variables."""
 
+import errno
 import ipaddress
 import os
 import re
@@ -9,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
+from stat import S_ISCHR
 from typing import Any, TypeAlias
 
 from yarl import URL
@@ -16,6 +18,8 @@ from yarl import URL
 from . import _limits as limits
 
 File: TypeAlias = str | os.PathLike[str]
+
+_TOO_LARGE = f"it is no file of at most {limits.FILE_BYTES_MAX} bytes"
 
 
 def variable(name: str) -> str | None:
@@ -48,7 +52,11 @@ class Token:
 
 def _read_token(file: Path) -> str:
     try:
-        return _clean_token(file.read_text("utf-8", "replace"))
+        with file.open("rb") as opened:
+            content = opened.read(limits.FILE_BYTES_MAX + 1)
+        if len(content) > limits.FILE_BYTES_MAX:
+            raise OSError(errno.EFBIG, _TOO_LARGE)
+        return _clean_token(content.decode("utf-8", "replace"))
     except OSError as error:
         # The name is left out, since it may be a token in the wrong place.
         raise ValueError(f"cannot read the token file: {error.strerror}") from None
@@ -120,6 +128,10 @@ class Tls:
         versions = [(stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns) for stat in stats]
         if versions == self._versions:
             return
+        # OpenSSL reads the files itself, without a limit.
+        for file, stat in zip(filter(None, self._files), stats):
+            if stat.st_size > limits.FILE_BYTES_MAX or S_ISCHR(stat.st_mode):
+                raise OSError(errno.EFBIG, _TOO_LARGE, str(file))
         ca, cert, key = self._files
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if self.has_files else ssl.create_default_context()
         context.sslobject_class = TlsConnection

@@ -94,3 +94,7 @@ export const ELECTION_PAUSE_MIN_MS = 500;
 export const ELECTION_PAUSE_MAX_MS = 30_000;
 /** How long closing an election waits for its `lead`, which may itself be waiting for the close. */
 export const LEAD_END_MS = 10_000;
+/** The time after which a node may end a step of a count or a deletion. */
+export const STEP_MS = 2_000;
+/** The longest file with a token, a certificate or a key. */
+export const FILE_BYTES_MAX = 1024 * 1024;

@@ -3,9 +3,10 @@
 import type { CallOptions } from "./abort.js";
 import { atLeast, decodeKey, encodeKey, encodePrefix, type Key } from "./encoding.js";
 import { entryOf, keyOf, type Entry } from "./entry.js";
-import { PAGE_SIZE_DEFAULT } from "./limits.js";
+import { amend, TetrarchError } from "./errors.js";
+import { PAGE_SIZE_DEFAULT, STEP_MS } from "./limits.js";
 import { keyQuery, namespacePath, withQuery, type Query } from "./paths.js";
-import { idempotent, send } from "./retry.js";
+import { abortedWrite, idempotent, send, type Call } from "./retry.js";
 import type { View } from "./shared.js";
 import { required } from "./wire.js";
 import type * as wire from "./wire.js";
@@ -52,14 +53,40 @@ export function keys(view: View, prefix: Key, options: ScanOptions): AsyncGenera
 
 export async function count(view: View, prefix: Key, { signal }: CallOptions): Promise<number> {
   const path = namespacePath(view.namespace, "keys", { ...prefixQuery(prefix), fields: "count" });
-  return (await send(view, { path, signal })).parse((body: { count: number }) => required(body.count));
+  return runSteps(view, { path, signal }, "count");
 }
 
 export async function deletePrefix(view: View, prefix: Key, { signal }: CallOptions): Promise<number> {
   const path = namespacePath(view.namespace, "keys", prefixQuery(encodeKey(prefix)));
   const headers = { "kv-confirm": "prefix" };
-  const reply = await send(view, { method: "DELETE", path, headers, kind: "deletePrefix", signal, ...idempotent() });
-  return reply.parse((body: { deleted: number }) => required(body.deleted));
+  return runSteps(view, { method: "DELETE", path, headers, kind: "deletePrefix", signal, ...idempotent() }, "deleted");
+}
+
+/** The response to a step of a count or a deletion. */
+interface Step {
+  count?: number;
+  deleted?: number;
+  next?: string;
+}
+
+/** Repeats a call until its response has no cursor. A node that knows no steps does all the work in the first one. */
+async function runSteps(view: View, call: Call, field: "count" | "deleted"): Promise<number> {
+  const read = (body: Step): [number, string | undefined] => [required(body[field]), body.next];
+  let keys: number;
+  let cursor: string | undefined;
+  do {
+    const headers: Record<string, string> = { "kv-step-ms": String(STEP_MS) };
+    if (cursor) headers["kv-step-cursor"] = cursor;
+    try {
+      [keys, cursor] = (await send(view, { ...call, headers: { ...call.headers, ...headers } })).parse(read);
+    } catch (error) {
+      if (!cursor || !call.isWrite) throw error;
+      // Earlier steps have deleted keys, and others may be left.
+      const failure = error instanceof TetrarchError ? error : abortedWrite(error);
+      throw amend(failure, { outcome: "unknown", idempotencyKey: call.idempotencyKey });
+    }
+  } while (cursor);
+  return keys;
 }
 
 /** Returns the parameter for a prefix, or none for all keys. */

@@ -1,8 +1,8 @@
 // The settings of a client, from its options and the environment variables of the command line.
 
-import { readFile } from "node:fs/promises";
 import { isIPv4 } from "node:net";
 import { atLeast } from "./encoding.js";
+import { readSmallFile, TOO_LARGE } from "./files.js";
 import { TIMEOUT_DEFAULT_MS } from "./limits.js";
 import { checkNamespace } from "./paths.js";
 import { TlsFiles } from "./tls.js";
@@ -64,7 +64,7 @@ export class Token {
 
   async reload(): Promise<void> {
     try {
-      if (this.#file) this.#text = checkToken(await readFile(this.#file, "utf8"));
+      if (this.#file) this.#text = checkToken(await readSmallFile(this.#file));
     } catch {
       // The file may be in the middle of its replacement. The caller reports the node's refusal.
     }
@@ -123,10 +123,11 @@ function isLoopback(address: string): boolean {
 }
 
 async function readTokenFile(file: string): Promise<string> {
-  const read = await readFile(file, "utf8").catch((error: NodeJS.ErrnoException) => error);
+  const read = await readSmallFile(file).catch((error: NodeJS.ErrnoException) => error);
   if (typeof read === "string") return read;
   // Node's error has the name, which may be a token in the wrong place.
-  throw Object.assign(new Error(`cannot read the token file: ${read.code}`), { code: read.code });
+  const reason = read.code === "EFBIG" ? TOO_LARGE : read.code;
+  throw Object.assign(new Error(`cannot read the token file: ${reason}`), { code: read.code });
 }
 
 /** Returns an address as a URL without a final slash, or null if it is invalid. */

@@ -1,9 +1,10 @@
 // The CA, certificate and key of a client, which follow their files.
 
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { readFile, stat } from "node:fs/promises";
+import { stat } from "node:fs/promises";
 import { resolve } from "node:path";
 import { createSecureContext, type SecureContext } from "node:tls";
+import { readSmallFile } from "./files.js";
 
 /** The CA, the certificate and its key, as paths or as contents. */
 type Files = (string | undefined)[];
@@ -31,7 +32,7 @@ export class TlsFiles {
 
   static async load(ca?: string, cert?: string, key?: string): Promise<TlsFiles> {
     const paths = [ca, cert, key].map((path) => (path ? resolve(path) : undefined));
-    const pems = await Promise.all(paths.map((path) => path && readFile(path, "utf8")));
+    const pems = await Promise.all(paths.map((path) => path && readSmallFile(path)));
     if (pems.some((pem) => pem !== undefined && !pem.includes("-----BEGIN "))) {
       throw new RangeError("the files of the CA, the certificate and its key must be in PEM format");
     }
@@ -73,7 +74,7 @@ export class TlsFiles {
   async #reload(): Promise<void> {
     // A pipe can be read only once.
     const read = async (path: string | undefined, at: number) =>
-      path && (await stat(path)).isFile() ? readFile(path, "utf8") : this.#pems[at];
+      path && (await stat(path)).isFile() ? readSmallFile(path) : this.#pems[at];
     const pems = await Promise.all(this.#paths.map(read));
     if (pems.every((pem, at) => pem === this.#pems[at]) || !pems.every(isWhole)) return;
     const [ca, cert, key] = pems;

@@ -144,6 +144,24 @@ test("deleting a prefix is retried unless it is undetermined", async (t) => {
   assert.deepEqual(sent.map(({ headers }) => headers["kv-tried-elsewhere"]), [undefined, "?1", undefined, "?1"]);
 });
 
+test("counting and deleting a prefix go on in steps", async (t) => {
+  const first = { json: { deleted: 7, count: 7, next: "c" } };
+  const refusal = problem(403, "forbidden");
+  const script = inTurn(first, { json: { deleted: 9 } }, first, { json: { count: 8 } }, first, refusal);
+  const { kv, sent } = await simulate(t, script);
+  assert.equal(await kv.deletePrefix("p"), 9);
+  assert.equal(new Set(sent.map(({ headers }) => headers["idempotency-key"])).size, 1);
+  assert.equal(await kv.count("p"), 8);
+  await assert.rejects(kv.deletePrefix("p"), UNKNOWN);
+  const cursors = sent.map(({ headers }) => headers["kv-step-cursor"]);
+  assert.deepEqual(cursors, [undefined, "c", undefined, "c", undefined, "c"]);
+});
+
+test("files have a limit", async () => {
+  await assert.rejects(connect({ tokenFile: "/dev/zero" }), /token file.*1048576/);
+  await assert.rejects(connect({ caFile: "/dev/zero" }), /dev.zero.*1048576/);
+});
+
 test("a rollback writes by cursors, and is unknown once begun", async (t) => {
   const step = (status: string) => ({ json: { start: "s", next: "n", changes: [{ key: "k", status }] } });
   for (const [second, cursor] of [[step("done"), "n"], ["lost", "s"]] as const) {

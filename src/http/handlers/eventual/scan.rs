@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::super::keys::envelope::json;
-use super::super::scan::{capacity_in_link, link, prefix_to_delete, short_line};
+use super::super::scan::{capacity_in_link, link, prefix_to_delete, short_line, stepping};
 use super::field_types::field_types;
 use super::{EventualRequest, read_query, render};
 use crate::limits::SCAN_LIMIT_DEFAULT;
@@ -107,9 +107,10 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
         if !whole {
             return Err(HttpError::invalid("fields=count takes no limit and no cursor"));
         }
-        let (count, vector) = eventual.namespace.count(&scan, &context).await?;
+        let (count, vector, next) =
+            eventual.namespace.count(&scan, &stepping(parts)?, &context).await?;
         let view = view(eventual, &vector);
-        let page = ScanPage { count: Some(count), view, ..ScanPage::default() };
+        let page = ScanPage { items: None, count: Some(count), next, view };
         return Ok(with_headers(eventual, json(StatusCode::OK, &page), &vector));
     }
     if form == NDJSON {
@@ -233,13 +234,14 @@ pub(crate) async fn delete(
 ) -> Result<Response, HttpError> {
     let range = prefix_to_delete(parts)?;
     let context = eventual.request_ctx.context_with_idempotency(idempotency::key_of(parts, b"")?);
-    // A deletion cannot be taken back, and the other node may still execute it.
-    if !eventual.namespace.has_begun(&context)? {
+    let stepping = stepping(parts)?;
+    // A deletion cannot be taken back, and the other node may still execute it. A cursor says which keys are older.
+    if stepping.cursor.is_none() && !eventual.namespace.has_begun(&context)? {
         idempotency::refuse_tried_elsewhere(&parts.headers)?;
     }
-    let DeletedRange { deleted, vector, replayed } =
-        eventual.namespace.delete_range(range, &context).await?;
-    let response = json(StatusCode::OK, &PrefixDeleted { deleted });
+    let DeletedRange { deleted, next, vector, replayed } =
+        eventual.namespace.delete_range(range, &stepping, &context).await?;
+    let response = json(StatusCode::OK, &PrefixDeleted::new(deleted, next));
     Ok(eventual.with_vector_headers(response, &vector, &vector, replayed))
 }
 

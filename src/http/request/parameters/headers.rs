@@ -33,6 +33,11 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
 pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere").describe(
     "`?1`: another node may have executed it. An eventual namespace that could not take a duplicate back returns 504.",
 );
+pub(super) const STEP_MS: Parameter = header("KV-Step-Ms").describe(
+    "Lets a count or a deletion stop after so many milliseconds, or half of the timeout, and return a cursor as `next`.",
+);
+pub(super) const STEP_CURSOR: Parameter = header("KV-Step-Cursor")
+    .describe("Continues a count or a deletion: `next` of the previous step. The rest of the request must be the same.");
 pub(super) const BATCH_DEADLINE: Parameter = header("KV-Batch-Deadline")
     .describe("Times of the nodes' monotonic clocks, after which no write enters a log.")
     .pattern("^[0-9a-f]{1,16}:[0-9]{1,13}(, ?[0-9a-f]{1,16}:[0-9]{1,13})*$");

@@ -84,6 +84,8 @@ sets! {
         // Accepted so that `read=bounded` is refused as it is for a key: with `mode_unsupported`.
         query::MAX_STALENESS.eventual_only().undocumented(),
         query::MIN_VECTOR,
+        headers::STEP_MS,
+        headers::STEP_CURSOR,
     ];
     DELETE_PREFIX for "delete_prefix" => [
         query::PREFIX.describe("All keys with this prefix; it may be empty."),
@@ -91,6 +93,8 @@ sets! {
         headers::CONFIRM,
         headers::IDEMPOTENCY_KEY,
         headers::TRIED_ELSEWHERE,
+        headers::STEP_MS,
+        headers::STEP_CURSOR,
     ];
     WATCH for "watch" => [
         query::KEY.max(query::BOUND_BYTES_MAX as u64).describe("Only this key; not together with `prefix`, `start` and `end`."),

@@ -6,6 +6,7 @@ use tetrarch_consensus::maintenance::limits::IDEMPOTENCY_KEEP;
 use tetrarch_model::rows::{INHERITED, kind_rows};
 use tetrarch_model::{GroupId, Patch};
 use tetrarch_placement::{AccessState, Right, Rule};
+use tetrarch_service::Stepping;
 use tetrarch_storage::state::Page;
 
 const KEY: Bytes = Bytes::from_static(b"k");
@@ -174,12 +175,22 @@ async fn inherited_records_are_removed_after_their_time() {
 async fn deletion_of_a_range_is_not_executed_again_after_a_switch() {
     let (world, services) = cluster(None).await;
     let [service, ..] = &services;
-    let delete = || service.delete_range(NAME, KeyRange::default(), keyed(service, "purge", 1));
+    let delete = || {
+        service.delete_range(
+            NAME,
+            KeyRange::default(),
+            Stepping::default(),
+            keyed(service, "purge", 1),
+        )
+    };
     delete().await.unwrap();
     switch_over(&world, &services).await;
     let context = keyed(service, "purge", 1);
     let eventual = service.eventual(NAME, &context).await.unwrap().unwrap();
-    let refused = eventual.delete_range(KeyRange::default(), &context).await.unwrap_err();
+    let refused = eventual
+        .delete_range(KeyRange::default(), &Stepping::default(), &context)
+        .await
+        .unwrap_err();
     assert_eq!(Err(refusal(&refused)), EXECUTED);
     switch_over(&world, &services).await;
     assert_eq!(Err(refusal(&delete().await.unwrap_err())), EXECUTED);

@@ -5,6 +5,8 @@
 //!   repetition:  get that cutoff ---> delete what is left of them ---> get that number, or note its own
 //! ```
 //!
+//! A deletion in steps may take longer than a note is kept. So each step notes the cutoff again for the next one.
+//!
 //! Promises: all tries use one cutoff, and every later write of a key lies above it. No clock is involved. Relies
 //! on the numbers of the writes of a slot to grow, also across reshardings, and on idempotency records for the notes.
 
@@ -47,6 +49,10 @@ pub(crate) fn key_of_count(key: &IdempotencyKey) -> IdempotencyKey {
     key.part("deleted", 0)
 }
 
+fn key_of_step(key: &IdempotencyKey, number: u64) -> IdempotencyKey {
+    key.part("step", number)
+}
+
 fn damaged(error: &CodecError) -> ServiceError {
     internal(GroupId::SYSTEM, &error.to_string())
 }
@@ -77,11 +83,13 @@ impl Notes {
 }
 
 impl Service {
-    /// Returns the cutoff of the first try with the request's idempotency key; `None` if there is no key.
+    /// Returns the cutoff of the first try with the request's idempotency key; `None` if there is no key. A later step
+    /// finds it in the note that the step before has made.
     pub(super) async fn first_cutoff(
         &self,
         name: &str,
         range: &KeyRange,
+        step_note: Option<u64>,
         context: &Context,
     ) -> Result<Option<Cutoff>, ServiceError> {
         let Some(key) = context.key_of_user() else { return Ok(None) };
@@ -92,11 +100,32 @@ impl Service {
         }
         let slot = slot_of(entry.id, entry.layout, &range.row_bounds(entry.id).0);
         let notes = Notes { namespace: entry.id, slot, key };
-        let present = self.newest_writes(&routes, name, context).await?;
-        let present = codec::encode(&present, &[]);
-        let (first, _) = self.note(name, &notes, &notes.key, present, context).await?;
-        let newest = codec::decode_whole("cutoff of a deletion", &first);
-        Ok(Some(Cutoff { notes, newest: newest.map_err(|error| damaged(&error))? }))
+        let (key, present) = match step_note {
+            Some(number) => (key_of_step(&notes.key, number), Vec::new()),
+            None => (notes.key.clone(), self.newest_writes(&routes, name, context).await?),
+        };
+        let (first, _) =
+            self.note(name, &notes, &key, codec::encode(&present, &[]), context).await?;
+        let newest: Vec<(SlotRange, u64)> =
+            codec::decode_whole("cutoff of a deletion", &first).map_err(|error| damaged(&error))?;
+        if step_note.is_some() && newest.is_empty() {
+            let reason = "the cursor of the deletion has expired: start the deletion again";
+            return Err(ErrorKind::InvalidCursor { reason: reason.to_owned() }.into());
+        }
+        Ok(Some(Cutoff { notes, newest }))
+    }
+
+    /// Notes the cutoff for the next step, and returns the number of that note.
+    pub(super) async fn keep_cutoff(
+        &self,
+        name: &str,
+        Cutoff { notes, newest }: &Cutoff,
+        context: &Context,
+    ) -> Result<u64, ServiceError> {
+        let number = self.env().rng.next();
+        let key = key_of_step(&notes.key, number);
+        self.note(name, notes, &key, codec::encode(newest, &[]), context).await?;
+        Ok(number)
     }
 
     /// Notes that a deletion is complete. Returns the number of keys that an earlier try has noted, if one has.

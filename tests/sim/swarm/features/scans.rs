@@ -1,10 +1,10 @@
 //! The pages of a scan show the view of the first one, at any node and beside writes. A scan of a tag has all
-//! its keys, also among many deleted ones.
+//! its keys, also among many deleted ones. A count and a deletion in steps get to all keys of their prefix.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
@@ -50,6 +50,35 @@ async fn check_queue(user: &User) -> Verdict {
     Ok(())
 }
 
+/// Repeats a call in the shortest steps, each at any node, and returns the last response.
+async fn in_steps(user: &User, call: Call) -> Verdict<Value> {
+    let first = call.header("kv-step-ms", "0");
+    let mut last = user.decide(&first).await?.json();
+    while let Some(cursor) = last["next"].as_str() {
+        last = user.decide(&first.clone().header("kv-step-cursor", cursor)).await?.json();
+    }
+    Ok(last)
+}
+
+/// Writes keys with a new prefix, counts them, and deletes them.
+async fn check_steps(user: &User) -> Verdict {
+    let prefix = format!("{}/", user.fresh("steps"));
+    for number in 0..TAGGED {
+        user.decide(&Call::put(&format!("/v1/ns/tagged/keys/{prefix}{number}"), "v")).await?;
+    }
+    let path = format!("/v1/ns/tagged/keys?prefix={prefix}");
+    let count = Call::get(&format!("{path}&fields=count"));
+    let before = in_steps(user, count.clone()).await?;
+    let delete = Call::delete(&path).header("kv-confirm", "prefix");
+    in_steps(user, delete.header("idempotency-key", &user.fresh("deletion"))).await?;
+    let after = user.decide(&count).await?.json();
+    ensure!(
+        before["count"] == TAGGED && after["count"] == 0,
+        "{prefix} had {before}, then {after}"
+    );
+    Ok(())
+}
+
 impl Scans {
     /// Reads the pages of several scans, with a write after each page.
     async fn check_scans(&self, user: &User) -> Verdict {
@@ -65,6 +94,9 @@ impl Scans {
         Dataset::check(&*self.0, &user.world, &items, began..=first_page.get().unwrap())?;
         let tagged = scan("/v1/ns/tagged/keys?prefix=%7Bt%7D&limit=2", &read).await?;
         ensure!(tagged.len() == TAGGED, "a scan of a tag has only {tagged:?}");
+        if user.rng().u8(..4) == 0 {
+            check_steps(user).await?;
+        }
         check_queue(user).await
     }
 }
