@@ -2,7 +2,7 @@
 //!
 //! Promises: all pages of a scan, and all lines of a stream, show one view, with each transaction whole or not at
 //! all. Memory holds at most one page. A stream that ends early is an error, never a short result. Does not promise:
-//! that a scan which takes longer than the namespace's history can be completed ([`ClientError::Gone`]).
+//! that a scan which pauses for longer than the namespace's history can be completed ([`ClientError::Gone`]).
 //!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
