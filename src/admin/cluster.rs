@@ -8,6 +8,7 @@
 mod drain;
 pub(crate) mod homes;
 mod join;
+mod lag;
 mod name;
 pub(crate) mod tolerance;
 
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{PlacementInfo, UpgradeInfo};
 use crate::Admin;
 use crate::rpc_server::STATUS;
+use tetrarch_consensus::fitness::{Lag, LagCause, Lags};
 use tetrarch_consensus::{GroupStatus, Role, VoterSets};
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId, SlotRange};
@@ -39,6 +41,9 @@ pub struct NodeReport {
     pub version: String,
     /// Its replicas.
     pub groups: Vec<GroupStatus>,
+    /// Those that lag, also if they are not open. They follow the sets of voters; release 0.6.0 sends none.
+    #[serde(skip)]
+    pub lags: Lags,
 }
 
 const WHAT: &str = "node report";
@@ -54,13 +59,17 @@ impl NodeReport {
             VoterSets::Joint(sets) => Some((status.group, sets.clone())),
             VoterSets::Uniform => None,
         });
-        codec::encode(self, &[&codec::encode(&joint.collect_btree::<JointChanges>(), &[])])
+        let joint = codec::encode(&joint.collect_btree::<JointChanges>(), &[]);
+        codec::encode(self, &[&joint, &codec::encode(&self.lags, &[])])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (mut report, appended): (Self, _) = codec::decode(WHAT, bytes)?;
-        // A later release may append more.
-        let (mut joint, _): (JointChanges, _) = codec::decode(WHAT, &appended)?;
+        let (mut joint, rest): (JointChanges, _) = codec::decode(WHAT, &appended)?;
+        if !rest.is_empty() {
+            // A later release may append more.
+            report.lags = codec::decode(WHAT, &rest)?.0;
+        }
         for status in &mut report.groups {
             status.voter_sets =
                 joint.remove(&status.group).map_or(VoterSets::Uniform, VoterSets::Joint);
@@ -123,6 +132,8 @@ pub struct ReplicaInfo {
     pub status: Option<GroupStatus>,
     /// The number of entries of the leader that the replica is not known to have.
     pub lag: Option<u64>,
+    /// Why it lags, by the report of its node. [`GroupInfo::lag_of`] adds what the leader knows.
+    pub reported: Option<Lag>,
 }
 
 /// A group, merged from all reports.
@@ -261,6 +272,7 @@ impl Admin {
             uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             groups: self.coordinator.groups.statuses(),
+            lags: self.coordinator.groups.lags(self.coordinator.node),
         }
     }
 }
@@ -281,7 +293,9 @@ pub(super) fn merge(
     let groups: Vec<GroupInfo> = catalog
         .groups
         .iter()
-        .map(|(id, entry)| group_overview(*id, entry, statuses.get(id).unwrap_or(&nothing)))
+        .map(|(id, entry)| {
+            group_overview(*id, entry, statuses.get(id).unwrap_or(&nothing), reports)
+        })
         .collect();
     let count = |matches: &dyn Fn(&GroupInfo) -> bool| {
         groups.iter().map(|group| u64::from(matches(group))).sum::<u64>()
@@ -321,6 +335,7 @@ fn group_overview(
     id: GroupId,
     entry: &GroupEntry,
     statuses: &BTreeMap<NodeId, &GroupStatus>,
+    reports: &BTreeMap<NodeId, NodeReport>,
 ) -> GroupInfo {
     let newest = |read: fn(&GroupStatus) -> Option<u64>| {
         statuses.values().filter_map(|status| read(status)).max().unwrap_or(0)
@@ -337,8 +352,15 @@ fn group_overview(
     let members = leading
         .map(|(_, status)| *status)
         .or_else(|| statuses.values().copied().max_by_key(|status| (status.term, status.last)));
+    let reported = |node: &NodeId| reports.get(node)?.lags.get(&id).copied();
+    // A replica that waits for a copy may not be open.
+    let has_replica = |node: &&NodeId| {
+        statuses.contains_key(*node)
+            || reported(node).is_some_and(|lag| matches!(lag.cause, LagCause::Copy(_)))
+    };
     let mut holders = entry.replicas.clone();
-    holders.extend(statuses.keys().filter(|node| !entry.replicas.contains(node)));
+    holders
+        .extend(reports.keys().filter(has_replica).filter(|node| !entry.replicas.contains(node)));
     let replicas = holders
         .into_iter()
         .map(|node| {
@@ -346,7 +368,7 @@ fn group_overview(
             let matched = leading.and_then(|(_, leader)| leader.replication.get(&node).copied());
             let held = matched.or_else(|| status.and_then(|status| status.last));
             let lag = held.map(|held| last.saturating_sub(held));
-            ReplicaInfo { node, status: status.cloned(), lag }
+            ReplicaInfo { node, status: status.cloned(), lag, reported: reported(&node) }
         })
         .collect();
     GroupInfo {

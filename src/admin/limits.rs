@@ -76,6 +76,9 @@ pub const HEALTH_EVENTUAL_LAG: Duration = Duration::from_secs(60);
 /// The share of a disk in percent that should stay free.
 pub const HEALTH_DISK_FREE_PERCENT: u64 = 10;
 
+/// The disk space that live data needs with its obsolete values and a compaction, in percent of its size.
+pub const HEALTH_DISK_DATA_PERCENT: u64 = 250;
+
 /// How many times longer than its work the pause after an overview of the cluster is: viewers cost at
 /// most a hundredth of a processor.
 pub const OVERVIEW_PAUSE_FACTOR: u32 = 100;

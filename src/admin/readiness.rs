@@ -135,7 +135,26 @@ impl Admin {
             true => coordinator.describe_unreachable_home(silent),
             false => coordinator.describe_unreachable(silent),
         }));
+        obstacles.extend(self.lag_obstacle(&catalog, &groups));
         obstacles
+    }
+
+    /// Names those of these groups whose voter or read replica here is far behind. A learner that is being added does
+    /// not count: the node forwards as it did before.
+    fn lag_obstacle(&self, catalog: &Catalog, groups: &[GroupId]) -> Option<String> {
+        let node = self.coordinator.node;
+        let lags = self.coordinator.groups.lags(node);
+        let is_behind = |group: &GroupId| {
+            let votes = catalog.groups.get(group).is_some_and(|it| it.replicas.contains(&node));
+            (votes || catalog.is_reader_of(*group, node))
+                && lags.get(group).is_some_and(|lag| lag.cause.is_far_behind())
+        };
+        let behind: Vec<GroupId> = groups.iter().copied().filter(is_behind).collect();
+        behind.first()?;
+        Some(format!(
+            "groups whose replica here has not caught up: {}; `tetrarch cluster health` says why",
+            numbers(&behind)
+        ))
     }
 
     /// Returns each home that is not deleted, and whether this node can serve it.

@@ -47,6 +47,7 @@ pub(super) fn describe(
             memory_bytes: memory_bytes().filter(|_| root.is_some()),
             data_bytes: Some(usage.files().iter().map(|(_, bytes)| bytes).sum()),
             disk_usage: Some(usage),
+            live_bytes: Some(groups.live_bytes()),
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),
             inodes: space.and_then(|space| space.inodes),

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
 
+use crate::AwaitedCopy;
 use crate::limits::{APPEND_SPACE_RETRY, DISK_REPORT_MAX, LEADER_BALANCE_TICK};
 use crate::membership::node_report;
 use crate::raft::group::Group;
@@ -113,6 +114,34 @@ impl Groups {
     /// Returns whether the disks of a group that is led here have space for renewals.
     pub(crate) fn takes_renewals(&self, group: &Group) -> bool {
         self.disk_pressure().max(self.quorum_pressure(group)) < DiskPressure::Exhausted
+    }
+
+    /// Returns the live bytes of the groups that this node serves or is to receive, and of its eventual namespaces.
+    pub fn live_bytes(&self) -> u64 {
+        let state = self.state();
+        let mut sizes = BTreeMap::new();
+        for id in state.groups() {
+            sizes.insert(GroupId(id), state.live_bytes(id));
+        }
+        for (id, copy) in self.awaited_copies() {
+            let bytes = match copy {
+                AwaitedCopy::Requested => 0,
+                AwaitedCopy::Receiving { total, .. } => total,
+                AwaitedCopy::NoSpace { needed, .. } => needed,
+            };
+            let size = sizes.entry(id).or_default();
+            *size = bytes.max(*size);
+        }
+        let catalog = self.catalog().borrow().clone();
+        if let Some(catalog) = catalog {
+            // A resharding has the same rows a second time, and gives them up when space is short.
+            let operation = catalog.resharding.operation.as_ref();
+            sizes.retain(|id, _| {
+                let is_child = operation.is_some_and(|it| it.children.contains_key(id));
+                !is_child && catalog.retired(*id).is_none() && !catalog.is_dropped(*id)
+            });
+        }
+        sizes.values().sum()
     }
 
     /// Returns what uses the disk of this node.

@@ -3,7 +3,7 @@
 //! A loss is tolerated if every group, the system group too, keeps a majority of its voters. During a
 //! joint membership change a group needs a majority of both sets of voters.
 //!
-//! Promises: the result depends on the arguments alone. Relies on the caller to know which voters answer.
+//! Promises: the result depends on the arguments alone. Relies on the caller to know which voters answer, and which lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +21,14 @@ pub struct GroupVoters {
     pub sets: Vec<BTreeSet<NodeId>>,
     /// The nodes whose replicas answer.
     pub answering: BTreeSet<NodeId>,
+    /// The nodes whose replicas lag. They are part of the present majority, but cannot stand in for a lost voter.
+    pub lagging: BTreeSet<NodeId>,
+}
+
+impl GroupVoters {
+    fn can_rely_on(&self, node: NodeId) -> bool {
+        self.answering.contains(&node) && !self.lagging.contains(&node)
+    }
 }
 
 /// What the cluster can lose, in addition to the nodes that do not answer.
@@ -76,13 +84,20 @@ impl Catalog {
         let (mut critical_nodes, mut without_majority) = (BTreeSet::new(), BTreeSet::new());
         for group in groups {
             for set in &group.sets {
-                let spare = spare(set, |node| group.answering.contains(&node));
+                if spare(set, |node| group.answering.contains(&node)).is_none() {
+                    without_majority.insert(group.group);
+                    spares.push(None);
+                    continue;
+                }
+                let spare = spare(set, |node| group.can_rely_on(node));
                 match spare {
-                    None => without_majority.extend([group.group]),
-                    Some(0) => critical_nodes.extend(set.intersection(&group.answering)),
+                    None => critical_nodes.extend(set.intersection(&group.answering)),
+                    Some(0) => {
+                        critical_nodes.extend(set.iter().filter(|it| group.can_rely_on(**it)))
+                    }
                     Some(_) => {}
                 }
-                spares.push(spare);
+                spares.push(Some(spare.unwrap_or(0)));
             }
         }
         let voters: BTreeSet<NodeId> =
@@ -96,7 +111,7 @@ impl Catalog {
             let mut zone = ZoneTolerance { can_be_lost: true, majority_of: vec![], has_all_voters };
             for group @ GroupVoters { sets, .. } in groups {
                 let is_outside = |node| outside.contains(&node);
-                let is_left = |node| is_outside(node) && group.answering.contains(&node);
+                let is_left = |node| is_outside(node) && group.can_rely_on(node);
                 zone.can_be_lost &= sets.iter().all(|set| spare(set, is_left).is_some());
                 if sets.iter().any(|set| spare(set, is_outside).is_none()) {
                     zone.majority_of.push(group.group);
@@ -120,6 +135,7 @@ impl Catalog {
             group: *group,
             sets: vec![entry.replicas.iter().copied().collect()],
             answering: answering.clone(),
+            lagging: BTreeSet::new(),
         });
         self.fault_tolerance(&groups.collect::<Vec<_>>())
     }

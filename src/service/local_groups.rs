@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
-use tetrarch_consensus::fitness::Assessment;
+use tetrarch_consensus::fitness::{Assessment, Lags};
 use tetrarch_consensus::membership::{finalization, gate, placement_view};
 use tetrarch_consensus::raft::write_hold::HoldRequest;
 use tetrarch_consensus::resharding::{self, ReshardProgress};
@@ -184,6 +184,9 @@ pub trait LocalGroups: LocalReader {
 
     /// Returns the divergences that this node knows of its replicas.
     fn findings(&self) -> BTreeMap<GroupId, Finding>;
+
+    /// Returns the lagging replicas of a node: of this one as they are now, of another as it has last reported them.
+    fn lags(&self, node: NodeId) -> Lags;
 
     /// Returns the present rows of the local replica. Blocks.
     fn checkpoint(&self, group: GroupId) -> Result<CheckpointRows, ReadError>;
@@ -358,6 +361,10 @@ impl LocalGroups for Groups {
 
     fn findings(&self) -> BTreeMap<GroupId, Finding> {
         Self::findings(self)
+    }
+
+    fn lags(&self, node: NodeId) -> Lags {
+        Self::lags(self, node)
     }
 
     fn checkpoint(&self, group: GroupId) -> Result<CheckpointRows, ReadError> {

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use super::{Service, ServiceMetrics, ServiceParts, ServiceRpcServer};
 use local_groups::FakeLocalGroups;
 use machine::AllRows;
+use tetrarch_consensus::fitness::Lags;
 use tetrarch_consensus::{
     GroupStatus, PendingUpgrade, PlacementReport, ProposeError, Role, VoterSets,
 };
@@ -101,6 +102,7 @@ struct State {
     services: BTreeMap<NodeId, (Service, Dispatcher)>,
     forwards: Vec<NodeId>,
     age: Option<Duration>,
+    lags: BTreeMap<NodeId, Lags>,
     pending_upgrade: PendingUpgrade,
     placement: Option<PlacementReport>,
     /// How the nodes 1 to 3 form the sets of voters of all groups.
@@ -190,6 +192,7 @@ impl World {
                 services: BTreeMap::new(),
                 forwards: Vec::new(),
                 age: Some(Duration::from_millis(20)),
+                lags: BTreeMap::new(),
                 pending_upgrade: PendingUpgrade::default(),
                 placement: None,
                 voter_sets: VoterSets::Uniform,
@@ -329,6 +332,11 @@ impl World {
 
     pub fn set_age(&self, age: Option<Duration>) {
         self.state.lock().age = age;
+    }
+
+    /// Sets the lagging replicas of a node.
+    pub fn set_lags(&self, node: u64, lags: Lags) {
+        self.state.lock().lags.insert(NodeId(node), lags);
     }
 
     pub fn refuse_next(&self, error: ProposeError) {

@@ -44,7 +44,8 @@ impl ClusterView {
     fn why_no_other_leads(&self, group: &GroupInfo, drained: NodeId) -> Option<String> {
         let others =
             self.nodes.iter().filter(|node| node.id != drained && group.voters.contains(&node.id));
-        let reasons: Vec<String> = others.map(why_it_cannot_lead).collect::<Option<_>>()?;
+        let reasons: Vec<String> =
+            others.map(|node| why_it_cannot_lead(group, node)).collect::<Option<_>>()?;
         if reasons.is_empty() {
             return Some(format!("node {drained} is the only voter"));
         }
@@ -52,12 +53,14 @@ impl ClusterView {
     }
 }
 
-fn why_it_cannot_lead(node: &NodeInfo) -> Option<String> {
+fn why_it_cannot_lead(group: &GroupInfo, node: &NodeInfo) -> Option<String> {
+    let is_behind = group.lag_of(node.id).is_some_and(|lag| lag.cause.is_far_behind());
     let reasons = [
         (node.is_drained, "is drained"),
         (node.state.is_leaving(), "is leaving"),
         (node.is_reader, "is a read replica"),
         (node.answered.is_none(), "does not respond"),
+        (is_behind, "has not caught up"),
     ];
     let (_, reason) = reasons.into_iter().find(|(holds, _)| *holds)?;
     Some(format!("node {} {reason}", node.id))

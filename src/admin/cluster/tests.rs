@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::tests::admin;
+use tetrarch_consensus::AwaitedCopy;
 use tetrarch_service::testing::{LinkState, World, status};
 
 fn report(groups: Vec<GroupStatus>) -> NodeReport {
-    NodeReport { uptime_ms: 1, version: "0".into(), groups }
+    NodeReport { uptime_ms: 1, version: "0".into(), groups, lags: Lags::new() }
 }
 
 /// Returns the sets of a group that loses the voter 2.
@@ -119,4 +120,56 @@ async fn silent_node_is_shown_without_a_report() {
     let answered: Vec<_> = view.nodes.iter().map(|node| node.answered.is_some()).collect();
     assert_eq!(answered, [true, true, false]);
     assert_eq!(view.nodes.first().unwrap().leads, 9);
+}
+
+fn lags(cause: LagCause) -> Lags {
+    Lags::from([(GroupId(1), Lag { cause, is_stuck: false })])
+}
+
+#[test]
+fn lags_follow_what_the_last_release_sends() {
+    let old = report(vec![status(1, None, Role::Follower)]);
+    let old_bytes = codec::encode(&old, &[&codec::encode(&JointChanges::new(), &[])]);
+    assert_eq!(NodeReport::decode(&old_bytes).unwrap(), old);
+    let new = NodeReport { lags: lags(LagCause::Behind { ms: 11_000 }), ..old };
+    assert!(new.encode().starts_with(&old_bytes));
+    assert_eq!(NodeReport::decode(&new.encode()).unwrap(), new);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_display_counts_a_replica_that_lags() {
+    let world = World::inline();
+    let nodes = [1, 2, 3].map(|node| admin(&world, world.service(node, true)));
+    let no_space = AwaitedCopy::NoSpace { needed: 9, available: 1 };
+    let causes = [
+        LagCause::Quarantined,
+        LagCause::Copy(AwaitedCopy::Requested),
+        LagCause::Copy(no_space),
+        LagCause::DiskFull,
+        LagCause::DiskStalled,
+        LagCause::Behind { ms: 11_000 },
+        LagCause::Unconfirmed,
+    ];
+    for cause in causes.map(Some).into_iter().chain([None]) {
+        world.set_lags(3, cause.map(lags).unwrap_or_default());
+        for node in &nodes {
+            let by_reports = node.cluster().await.fault_tolerance.unwrap();
+            assert_eq!(by_reports.nodes, Some(u64::from(cause.is_none())), "{cause:?}");
+            assert!(!by_reports.critical_nodes.contains(&NodeId(3)));
+            assert_eq!(node.local_fault_tolerance().unwrap(), by_reports);
+        }
+    }
+}
+
+#[test]
+fn node_that_reports_no_lags_needs_a_copy_once_the_leader_has_purged_its_entries() {
+    let cause = |purged| {
+        let leader = status(1, Some(NodeId(1)), Role::Leader);
+        let leader = GroupStatus { last: Some(9), purged: Some(purged), ..leader };
+        let follower = status(1, Some(NodeId(1)), Role::Follower);
+        let reports = [(NodeId(1), report(vec![leader])), (NodeId(2), report(vec![follower]))];
+        let view = merge(&catalog(), NodeId(1), &reports.into());
+        group(&view, 1).lag_of(NodeId(2)).map(|lag| lag.cause)
+    };
+    assert_eq!([cause(5), cause(6)], [None, Some(LagCause::Copy(AwaitedCopy::Requested))]);
 }

@@ -3,14 +3,16 @@
 //!
 //! A *home* is a namespace with a Raft group of its own, whose voters are in one zone.
 //!
-//! Promises: a home limits the number of nodes that can fail only while it has a majority. It never makes a zone count
-//! as one that cannot be lost, since it is meant to depend on its zone. Relies on `placement` for the computation.
+//! Promises: a replica that lags cannot stand in for another one. A home limits the number of nodes that can fail only
+//! while it has a majority. It never makes a zone count as one that cannot be lost, since it is meant to depend on its
+//! zone. Relies on `placement` for the computation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Admin;
 use crate::cluster::{GroupInfo, ReplicaInfo};
 use tetrarch_consensus::Role;
+use tetrarch_consensus::fitness::{Lag, Lags};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, FaultTolerance, GroupVoters, ZoneTolerance};
 use tetrarch_runtime::CollectBTree;
@@ -25,11 +27,27 @@ pub(super) fn voters_of(group: &GroupInfo) -> GroupVoters {
     let runs = |replica: &&ReplicaInfo| {
         replica.status.as_ref().is_some_and(|status| status.role != Role::Stopped)
     };
-    GroupVoters {
-        group: group.id,
-        sets: group.voter_sets.clone(),
-        answering: group.replicas.iter().filter(runs).map(|replica| replica.node).collect_btree(),
+    let running = group.replicas.iter().filter(runs);
+    let lags = running.map(|replica| (replica.node, group.lag_of(replica.node)));
+    voters(group.id, group.voter_sets.clone(), lags)
+}
+
+/// Returns the voters of a group by the replicas that run, each with its lag.
+fn voters(
+    group: GroupId,
+    sets: Vec<BTreeSet<NodeId>>,
+    running: impl Iterator<Item = (NodeId, Option<Lag>)>,
+) -> GroupVoters {
+    let (mut answering, mut lagging) = (BTreeSet::new(), BTreeSet::new());
+    for (node, lag) in running {
+        if !lag.is_some_and(|lag| lag.cause.lacks_rows()) {
+            answering.insert(node);
+        }
+        if lag.is_some() {
+            lagging.insert(node);
+        }
     }
+    GroupVoters { group, sets, answering, lagging }
 }
 
 fn of_voters(catalog: &Catalog, mut groups: Vec<GroupVoters>) -> FaultTolerance {
@@ -57,17 +75,20 @@ fn of_voters(catalog: &Catalog, mut groups: Vec<GroupVoters>) -> FaultTolerance 
 }
 
 impl Admin {
-    /// Returns what the cluster can lose by the connections of this node, without a request to another one;
+    /// Returns what the cluster can lose by the connections of this node and the lags that it has heard of;
     /// `None` without a catalog. The voters of a group are those of the replica here, or else of the catalog.
     pub fn local_fault_tolerance(&self) -> Option<FaultTolerance> {
         let (coordinator, catalog) = (&self.coordinator, self.service.catalog()?);
         let answers =
             |node: &NodeId| *node == coordinator.node || coordinator.transport.is_connected(*node);
         let present = catalog.present_nodes().map(|(node, _)| node);
-        let answering: BTreeSet<NodeId> = present.filter(answers).collect_btree();
+        let with_lags = |node| (node, coordinator.groups.lags(node));
+        let answering: BTreeMap<NodeId, Lags> =
+            present.filter(answers).map(with_lags).collect_btree();
         let of_group = |group: &GroupId| {
             let sets = coordinator.known_voter_sets(&catalog, *group)?;
-            Some(GroupVoters { group: *group, sets, answering: answering.clone() })
+            let lags = answering.iter().map(|(node, lags)| (*node, lags.get(group).copied()));
+            Some(voters(*group, sets, lags))
         };
         Some(of_voters(&catalog, catalog.groups.keys().filter_map(of_group).collect()))
     }

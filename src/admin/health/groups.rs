@@ -1,4 +1,4 @@
-//! Problems of groups: no majority, no leader, replicas that lag or are copied. A stopped home is a problem of its own.
+//! Problems of groups: no majority, no leader, replicas that move. A stopped home is a problem of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::text::{capitalized, count, count_groups, names, nodes, size, time, unserved_keys};
 use super::{Facts, Problem, Severity, Subject, homes};
 use crate::cluster::{GroupInfo, HomeInfo};
-use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
+use crate::limits::HEALTH_ELECTION_MAX;
 use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::weakest_voters;
@@ -77,6 +77,7 @@ impl<'a> Assessment<'a> {
                 running.contains(&node)
                     && !stopped(role(info, node))
                     && !facts.is_quarantined(node, info.id)
+                    && !info.lag_of(node).is_some_and(|lag| lag.cause.lacks_rows())
             };
             let (voters, count) = weakest_voters(&info.voter_sets, is_running);
             let confirmation = confirmation(info, &ages);
@@ -221,7 +222,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
             ..problem
         }));
     }
-    found.extend(lagging(facts));
+    found.extend(super::lag::problems(groups));
     found.extend(copying(facts));
     found
 }
@@ -337,37 +338,6 @@ fn effect(facts: &Facts, groups: &[&Assessed<'_>]) -> String {
         effect.push("Namespaces, users, nodes and settings cannot be changed.".to_owned());
     }
     effect.join(" ")
-}
-
-fn lagging(facts: &Facts) -> Vec<Problem> {
-    let mut by_node: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
-    for group in &facts.view.groups {
-        for replica in group.replicas.iter().filter(|replica| replica.status.is_some()) {
-            let is_copied = !group.voters.contains(&replica.node);
-            let lag = replica.lag.filter(|lag| *lag > HEALTH_LAG_ENTRIES && !is_copied);
-            if let Some(lag) = lag {
-                let (groups, most) = by_node.entry(replica.node).or_default();
-                (*groups, *most) = (*groups + 1, lag.max(*most));
-            }
-        }
-    }
-    let problem = |(node, (groups, most)): (NodeId, (usize, u64))| Problem {
-        code: "replicas_lag",
-        severity: Severity::Warning,
-        subject: node.into(),
-        title: format!("The copies on node {node} lag behind"),
-        since_ms: None,
-        effect: format!(
-            "{} on this node lack up to {most} writes. Until it has them, the failure of another node \
-             can stop these groups, and reads with `read=stale` are old there.",
-            capitalized(&count(groups, "copy").replace("copys", "copies"))
-        ),
-        remedy: "Nothing, if the lag becomes smaller. Otherwise check the load and the disk \
-             of this node."
-            .to_owned(),
-        command: Some("tetrarch cluster status --watch".to_owned()),
-    };
-    by_node.into_iter().map(problem).collect()
 }
 
 fn copying(facts: &Facts) -> Option<Problem> {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::text::{size, time};
 use super::{BackupReport, Facts, MachineReport, Problem, Severity, Subject};
-use crate::limits::{HEALTH_CERTIFICATE, HEALTH_DISK_FREE_PERCENT, HEALTH_INTENT_AGE};
+use crate::limits::{
+    HEALTH_CERTIFICATE, HEALTH_DISK_DATA_PERCENT, HEALTH_DISK_FREE_PERCENT, HEALTH_INTENT_AGE,
+};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::clock::ms;
 use tetrarch_storage::log::DiskProblem;
@@ -17,7 +19,8 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         let machine = &report.machine;
         found.extend(log(*node, machine));
         found.extend(disk_trouble(facts, *node, machine));
-        found.extend(inodes(*node, machine).or_else(|| disk_space(*node, machine)));
+        let space = || disk_space(*node, machine).or_else(|| outgrown_disk(*node, machine));
+        found.extend(inodes(*node, machine).or_else(space));
         found.extend(certificate(facts, *node, machine));
         found
             .extend(report.transactions.and_then(|open| old_intent(facts, *node, open.oldest_ms?)));
@@ -55,7 +58,7 @@ fn disk_trouble(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<
         since_ms: Some(facts.at(*age)),
         effect: format!(
             "Other nodes lead the groups of this node, if they can; otherwise writes to these groups \
-             fail: {reason}."
+             fail: {reason}. While this lasts, the node cannot stand in for another one."
         ),
         remedy:
             "Free disk space, or look for what keeps the disk busy. The node leads again when its disk has been \
@@ -155,6 +158,33 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
     })
 }
 
+/// Returns the problem that a disk is smaller than the data of its node needs. The space of other programs counts as
+/// missing, so the share of the disk that is free does not matter.
+fn outgrown_disk(node: NodeId, machine: &MachineReport) -> Option<Problem> {
+    let (needed, live) = machine.disk_needed_bytes().zip(machine.live_bytes)?;
+    let usable = machine.disk_free_bytes?.saturating_add(machine.data_bytes?);
+    (needed > usable).then(|| Problem {
+        code: "disk_nearly_full",
+        severity: Severity::Warning,
+        subject: node.into(),
+        title: format!("The data of node {node} is outgrowing its disk"),
+        since_ms: None,
+        effect: format!(
+            "Its {} of live data need {} with compaction, history and log, and the node can use {}. With less, it \
+             compacts more often, may have no space for a resharding, and at last drops history and refuses writes.",
+            size(live),
+            size(needed),
+            size(usable)
+        ),
+        remedy: format!(
+            "Enlarge the disk or its quota by at least {}, delete keys or namespaces, or shorten histories. No restart \
+             is needed.",
+            size(needed - usable)
+        ),
+        command: Some("tetrarch ns list".to_owned()),
+    })
+}
+
 /// Returns whether full disks leave voters without a majority that has space. Each item says whether a voter is full,
 /// and is `None` for a silent one.
 pub fn lack_space(voters: impl Iterator<Item = Option<bool>> + Clone) -> bool {
@@ -163,6 +193,13 @@ pub fn lack_space(voters: impl Iterator<Item = Option<bool>> + Clone) -> bool {
 }
 
 impl MachineReport {
+    /// Returns the disk space that the node needs by the sizing formula, with its present history and log.
+    pub fn disk_needed_bytes(&self) -> Option<u64> {
+        let (live, usage) = self.live_bytes.zip(self.disk_usage)?;
+        let rows = live.saturating_mul(HEALTH_DISK_DATA_PERCENT) / 100;
+        Some(rows.saturating_add(usage.history).saturating_add(usage.log))
+    }
+
     /// Returns whether the disk has no space for writes.
     pub fn is_disk_full(&self) -> bool {
         self.disk_usage.is_some_and(|usage| usage.available == 0)

@@ -17,6 +17,7 @@ mod drains;
 mod forks;
 mod groups;
 mod homes;
+mod lag;
 mod last_backup;
 mod links;
 mod machines;

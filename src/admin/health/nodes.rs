@@ -72,7 +72,10 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
             effect
                 .push_str(&format!(", counting {}, which {does} not answer in time", nodes(slow)));
         }
-        if running == weakest.needed() {
+        let lags =
+            |node: &&NodeId| weakest.info.lag_of(**node).is_some_and(|lag| !lag.cause.lacks_rows());
+        let lagging = weakest.voters.iter().filter(lags).count();
+        if running >= weakest.needed() && running.saturating_sub(lagging) <= weakest.needed() {
             effect.push_str(&format!(": the failure of one more node would stop {them}"));
         }
         effect.push('.');

@@ -124,6 +124,9 @@ pub struct MachineReport {
     /// Whether such a listener serves clients without a token. It follows that.
     #[serde(skip)]
     pub lacks_tokens: bool,
+    /// The bytes of the rows that it holds or is to receive, without obsolete ones. They follow that.
+    #[serde(skip)]
+    pub live_bytes: Option<u64>,
 }
 
 /// The backups that the nodes make at intervals.
@@ -156,8 +159,10 @@ impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::encode(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
-        let exposure = codec::encode(&(self.machine.lacks_tls, self.machine.lacks_tokens), &[]);
-        let stalls = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[&exposure]);
+        let machine = &self.machine;
+        let newest =
+            codec::encode(&(machine.lacks_tls, machine.lacks_tokens, machine.live_bytes), &[]);
+        let stalls = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[&newest]);
         let refusals = codec::encode(
             &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
             &[&stalls],
@@ -182,7 +187,9 @@ impl HealthReport {
         let ((stalled_groups, degraded_links), rest) = codec::decode(WHAT, &rest)?;
         // The report of release 0.6.0 ends here, and a later release may append fields.
         if !rest.is_empty() {
-            (report.machine.lacks_tls, report.machine.lacks_tokens) = codec::decode(WHAT, &rest)?.0;
+            let machine = &mut report.machine;
+            (machine.lacks_tls, machine.lacks_tokens, machine.live_bytes) =
+                codec::decode(WHAT, &rest)?.0;
         }
         Ok(Self {
             stalled_groups,

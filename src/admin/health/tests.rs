@@ -3,7 +3,7 @@
 use super::report::TransactionHealth;
 use super::*;
 use crate::cluster::{GroupInfo, ReplicaInfo};
-use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
+use crate::limits::HEALTH_ELECTION_MAX;
 use crate::{PlacementInfo, UpgradeInfo};
 use tetrarch_consensus::Role;
 use tetrarch_model::{ClusterId, Incarnation, Slot, SlotRange};
@@ -15,6 +15,7 @@ use tetrarch_service::testing::status;
 mod changes;
 mod copies;
 pub(crate) mod homes;
+mod lag;
 
 const NOW: u64 = 1_700_000_000_000;
 const DAY: u64 = 86_400_000;
@@ -42,7 +43,8 @@ fn group(id: u64, slots: Option<(u16, u16)>) -> GroupInfo {
     let leader = NodeId(id.clamp(1, 3));
     let replica = |node| {
         let role = if node == leader { Role::Leader } else { Role::Follower };
-        ReplicaInfo { node, status: Some(status(id, Some(leader), role)), lag: Some(0) }
+        let status = Some(status(id, Some(leader), role));
+        ReplicaInfo { node, status, lag: Some(0), reported: None }
     };
     GroupInfo {
         id: GroupId(id),
@@ -304,11 +306,7 @@ fn starting_node_reports_its_progress() {
 }
 
 #[test]
-fn replicas_that_lag_or_move_are_reported() {
-    let mut facts = healthy();
-    facts.view.groups[1].replicas[2].lag = Some(HEALTH_LAG_ENTRIES + 1);
-    let problem = only(&facts);
-    assert_eq!((problem.code, problem.subject.node), ("replicas_lag", Some(NodeId(3))));
+fn replicas_that_move_are_reported() {
     let mut facts = healthy();
     let placement = facts.view.placement.as_mut().unwrap();
     (placement.left.changes, placement.left.bytes) = (2, 3 << 20);
@@ -491,8 +489,8 @@ fn report_decodes_with_appended_fields() {
     sent.lost_nodes.push((NodeId(2), Some(5)));
     let mut bytes = sent.encode().to_vec();
     assert_eq!(HealthReport::decode(&bytes.clone().into()).unwrap(), sent);
-    // Release 0.6.0 does not send the last part: a version byte and two flags.
-    let without_exposure = bytes[..bytes.len() - 3].to_vec();
+    // Release 0.6.0 does not send the last part: a version byte, two flags and an option.
+    let without_exposure = bytes[..bytes.len() - 4].to_vec();
     assert_eq!(HealthReport::decode(&without_exposure.into()).unwrap(), sent);
     bytes.push(7);
     assert_eq!(HealthReport::decode(&bytes.into()).unwrap(), sent);

@@ -3,6 +3,7 @@
 use super::*;
 use crate::health::tests::homes::creation;
 use crate::limits::READY_CONNECT_MAX;
+use tetrarch_consensus::fitness::{Lag, LagCause, Lags};
 use tetrarch_model::Slot;
 
 /// Creates homes with these voters. The other groups are on the nodes 1 to 3.
@@ -90,4 +91,23 @@ async fn unknown_name_is_told_only_to_clients_that_may_know() {
         assert_eq!(of_default.is_empty(), closed.is_empty());
         assert_eq!(node.namespace_obstacles("typo", false), of_default);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_replica_that_stays_behind_is_not_ready_for_its_namespaces() {
+    let world = World::inline();
+    let node = admin(&world, world.service(4, true));
+    let lag = Lag { cause: LagCause::Behind { ms: 200_000 }, is_stuck: true };
+    world.set_lags(4, Lags::from([(GroupId(1), lag)]));
+    assert!(node.namespace_obstacles("default", true).is_empty(), "it is only being added");
+    assert_eq!(node.lagging_replicas()["behind"], 1);
+
+    world.edit_catalog(|catalog| {
+        let attributes = catalog.placement.as_mut().unwrap().nodes.entry(NodeId(4));
+        attributes.or_default().is_reader = true;
+    });
+    let reason = node.namespace_obstacles("default", true).concat();
+    assert!(reason.contains("has not caught up: 1;"), "{reason}");
+    world.set_lags(4, Lags::new());
+    assert!(node.namespace_obstacles("default", true).is_empty());
 }

@@ -154,3 +154,12 @@ pub(super) const LINK_PROBE_ALONE_MAX: Duration = Duration::from_secs(1);
 
 /// The longest round trip in an assessment is a multiple of this.
 pub(super) const ROUND_TRIP_STEP: Duration = Duration::from_millis(250);
+
+/// The time by which a replica may be behind its leader, and still count for the fault tolerance.
+pub(super) const LAG_BEHIND_MAX: Duration = Duration::from_secs(10);
+
+/// The time after which the replicas on a stalled disk no longer count: the default timeout of a write.
+pub(super) const LAG_DISK_STALLED: Duration = Duration::from_secs(5);
+
+/// The time without progress after which a lagging replica is stuck.
+pub(super) const LAG_LASTING: Duration = Duration::from_secs(60);

@@ -10,6 +10,7 @@
 //!   `diagnosis`   each node compares all reports: who reaches a majority much worse than most nodes do?
 //!   `assessment`  what follows: which nodes are unfit for which group, relays, and when leadership may return
 //!   `avoided_links`, `link_test`   which links half work, and are gone around until they pass a test
+//!   `lag`         which replicas a group cannot rely on, and why
 //! ```
 //!
 //! For example, nodes 1 and 2 each report that node 3 answers 400 ms later than it used to, and that the other one
@@ -25,6 +26,7 @@ mod avoided_links;
 mod backoff;
 mod diagnosis;
 mod disks;
+mod lag;
 mod limits;
 mod link_test;
 mod meter;
@@ -41,12 +43,15 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 
 pub use assessment::Assessment;
 pub use diagnosis::{Diagnosis, Symptom};
+pub(crate) use lag::lags_to_tell;
+pub use lag::{Lag, LagCause, Lags};
 pub(crate) use report::{FitnessReport, ms};
 
 use crate::raft::groups::Groups;
 use assessment::{Assessor, GroupsByVoters};
 use avoided_links::LinkTest;
 use disks::DiskTrouble;
+use lag::LagTracker;
 use limits::{DEGRADED_DELAY_MS, ROUND_TRIP_STEP, SAMPLE_PAUSE_MAX, SAMPLE_PAUSE_MIN};
 use meter::{Meter, Replication};
 use report::{Delay, Link};
@@ -60,6 +65,7 @@ use tetrarch_runtime::{CollectBTree, Instant};
 #[derive(Debug, Default)]
 pub(crate) struct Fitness {
     pub(crate) disks: DiskTrouble,
+    pub(crate) lags: LagTracker,
     pub(crate) meter: Mutex<Meter>,
     assessor: Mutex<Assessor>,
     assessment: watch::Sender<Assessment>,

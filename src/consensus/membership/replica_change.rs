@@ -94,6 +94,14 @@ pub(crate) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
             return reply;
         }
     }
+    let is_behind = |node| groups.lags(node).get(&id).is_some_and(|lag| lag.cause.is_far_behind());
+    // A joint change has these voters already, and must end.
+    if let Some(node) = needed_but_behind(&voters, is_behind).filter(|_| !members.is_joint) {
+        return pending(format!(
+            "{BLOCKED_STEP}the new majority would need node {node}, which has not caught up; \
+             `tetrarch cluster health` says why"
+        ));
+    }
     let wanted: BTreeSet<u64> = voters.into_iter().map(|node| node.0).collect_btree();
     // Every node follows the system group, also without a vote.
     let stays_learner = id == GroupId::SYSTEM;
@@ -101,6 +109,15 @@ pub(crate) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
         Ok(()) => pending("the voters have changed"),
         Err(error) => pending(error),
     }
+}
+
+/// Returns a voter that is far behind, if the others are no majority: writes would wait for it.
+fn needed_but_behind(
+    voters: &BTreeSet<NodeId>,
+    is_behind: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let behind: Vec<NodeId> = voters.iter().copied().filter(|node| is_behind(*node)).collect();
+    behind.first().copied().filter(|_| behind.len() * 2 >= voters.len())
 }
 
 /// Returns whether the present membership is committed; another leader may still undo one that is
@@ -314,6 +331,17 @@ mod tests {
         let plan = CatalogCommand::Placement(PlacementCommand::PlanChange { group, change });
         assert!(catalog.apply(&plan).epoch().is_some());
         (catalog, group)
+    }
+
+    #[test]
+    fn group_does_not_shrink_to_a_majority_that_needs_a_lagging_voter() {
+        let needed = |voters: &[u64]| {
+            needed_but_behind(&voters.iter().copied().map(NodeId).collect(), |node| node.0 == 3)
+        };
+        assert_eq!(
+            [needed(&[1, 3]), needed(&[1, 3, 4]), needed(&[1, 2])],
+            [Some(NodeId(3)), None, None]
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,7 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 
 use super::confirmations;
-use crate::fitness::{FitnessReport, ms};
+use crate::fitness::{FitnessReport, Lags, lags_to_tell, ms};
 use crate::limits::{COMMIT_REPORTS_INTERVAL, COMMIT_REPORTS_WAIT_MAX, CONFIRMATION_WAIT_MAX};
 use crate::raft::check_quorum::has_lost_quorum;
 use crate::raft::group::Group;
@@ -66,18 +66,30 @@ pub(crate) struct ReportsReply {
     /// For how many milliseconds the sender has waited for confirmations, and its fitness. It is appended only if the
     /// request had a report.
     fitness: Option<(u32, FitnessReport)>,
+    /// The sender's lagging replicas. They follow the fitness, unless there are none.
+    lags: Lags,
 }
 
 impl ReportsReply {
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
-        |reply| match &reply.fitness {
-            Some(fitness) => codec::encode(&reply.reports, &[&codec::encode(fitness, &[])]),
-            None => codec::encode(&reply.reports, &[]),
+        |reply| {
+            let Some(fitness) = &reply.fitness else { return codec::encode(&reply.reports, &[]) };
+            let fitness = codec::encode(fitness, &[]);
+            match reply.lags.is_empty() {
+                true => codec::encode(&reply.reports, &[&fitness]),
+                false => {
+                    codec::encode(&reply.reports, &[&fitness, &codec::encode(&reply.lags, &[])])
+                }
+            }
         },
         |bytes| {
             let (reports, rest) = codec::decode(WHAT, bytes)?;
-            let fitness = if rest.is_empty() { None } else { Some(codec::decode(WHAT, &rest)?.0) };
-            Ok(Self { reports, fitness })
+            if rest.is_empty() {
+                return Ok(Self { reports, fitness: None, lags: Lags::new() });
+            }
+            let (fitness, rest) = codec::decode(WHAT, &rest)?;
+            let lags = if rest.is_empty() { Lags::new() } else { codec::decode(WHAT, &rest)?.0 };
+            Ok(Self { reports, fitness: Some(fitness), lags })
         },
     );
 }
@@ -92,7 +104,8 @@ pub(crate) async fn answer(groups: &Groups, from: NodeId, request: ReportsReques
     }
     let reports = local_commit_reports(groups).await;
     let waited = ms(groups.env().clock.now().since(asked));
-    ReportsReply { reports, fitness: has_fitness.then(|| (waited, groups.fitness_report())) }
+    let fitness = has_fitness.then(|| (waited, groups.fitness_report()));
+    ReportsReply { reports, fitness, lags: lags_to_tell(groups) }
 }
 
 /// Returns the reports of all groups that this node leads. Their ages count up to the call.
@@ -190,6 +203,7 @@ async fn fetch_directly(groups: &Groups, peer: NodeId, requested_at: Instant) {
     if let Ok(reply) = result {
         record(groups, &reply.reports, requested_at);
         if let Some((waited, report)) = reply.fitness {
+            fitness.lags.record(peer, reply.lags);
             fitness.meter.lock().call_answered(now, peer, Duration::from_millis(waited.into()));
             return fitness.record_report(now, peer, report);
         }

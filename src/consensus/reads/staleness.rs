@@ -48,6 +48,11 @@ impl StalenessTracker {
         inner.pending.iter().map(|(_, instant)| *instant).chain(inner.confirmed).max()
     }
 
+    /// Returns the time of the oldest report that the replica has not reached.
+    pub fn oldest_unapplied(&self) -> Option<Instant> {
+        self.inner.lock().pending.front().map(|(_, instant)| *instant)
+    }
+
     /// Returns the maximum staleness of a read that reflects `applied`; `None` when it is not
     /// known.
     pub fn age(&self, applied: Option<u64>, now: Instant) -> Option<Duration> {

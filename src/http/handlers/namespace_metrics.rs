@@ -25,7 +25,7 @@ pub(crate) struct NamespaceCollector(Admin, NamesShown);
 
 type MachineGauge = (&'static str, &'static str, fn(&MachineReport) -> Option<u64>);
 
-const MACHINE: [MachineGauge; 7] = [
+const MACHINE: [MachineGauge; 8] = [
     (
         "disk_available_bytes",
         "Free bytes of the disk beyond its reserve, which writes may take",
@@ -35,6 +35,11 @@ const MACHINE: [MachineGauge; 7] = [
     ("disk_free_inodes", "Files that can still be created on the disk", |m| {
         Some(m.inodes.unwrap_or_default().0)
     }),
+    (
+        "disk_needed_bytes",
+        "Disk space that the node needs: 2.5 times its live data, with its history and log",
+        MachineReport::disk_needed_bytes,
+    ),
     ("disk_total_inodes", "Inodes of the disk; 0 if it has no such limit", |m| {
         Some(m.inodes.unwrap_or_default().1)
     }),

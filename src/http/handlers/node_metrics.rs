@@ -38,6 +38,8 @@ pub(crate) fn encode(
     family(encoder, "limit_used", help, "limit", limits.iter().map(|(name, it)| (name, it.used)))?;
     let help = "The value from which a shared limit refuses new work, except from its reserve";
     family(encoder, "limit_max", help, "limit", limits.iter().map(|(name, it)| (name, it.max)))?;
+    let help = "Voters on this node that lag, and other replicas that do not catch up, by cause";
+    family(encoder, "node_lagging_replicas", help, "cause", admin.lagging_replicas())?;
     homes(admin, has_names, encoder)?;
     overload(service, has_names, encoder)?;
     quotas(service, has_names, encoder)?;

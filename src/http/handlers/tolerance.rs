@@ -44,8 +44,7 @@ pub(crate) fn encode_metrics(
     tolerance: &FaultTolerance,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> Result<(), fmt::Error> {
-    let help =
-        "Nodes that can fail beside those that this node does not reach; -1 without a majority";
+    let help = "Nodes that can fail beside those that lag or that this node does not reach; -1 without a majority";
     let nodes = tolerance.nodes.map_or(-1, u64::cast_signed);
     let name = "node_failures_tolerated";
     ConstGauge::new(nodes).encode(encoder.encode_descriptor(

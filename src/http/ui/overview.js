@@ -84,7 +84,7 @@ function lastBackup({ backup, wall_ms }) {
 function problems(doc) {
   if (doc.problems.length === 0) return null;
   const one = (problem) =>
-    el(`li.problem.${problem.severity}`, { key: [problem.code, problem.node, problem.group, problem.namespace].join() },
+    el(`li.problem.${problem.severity}`, { key: [problem.code, problem.node, problem.group, problem.namespace, problem.title].join() },
       el("div", {},
         el("h2", {}, problem.title),
         problem.since_ms

@@ -27,7 +27,12 @@ fn cluster(zones: &[&str]) -> Catalog {
 }
 
 fn group(group: u64, voters: &[u64], answering: &[u64]) -> GroupVoters {
-    GroupVoters { group: GroupId(group), sets: vec![ids(voters)], answering: ids(answering) }
+    GroupVoters {
+        group: GroupId(group),
+        sets: vec![ids(voters)],
+        answering: ids(answering),
+        lagging: ids(&[]),
+    }
 }
 
 fn losable(tolerance: &FaultTolerance) -> Vec<&str> {
@@ -52,6 +57,21 @@ fn only_nodes_that_answer_count() {
 fn five_nodes_with_three_copies_can_lose_one() {
     let tolerance = cluster(&[""; 5]).recorded_fault_tolerance(&ids(&[1, 2, 3, 4, 5]));
     assert_eq!((tolerance.nodes, tolerance.zones.len()), (Some(1), 0));
+}
+
+#[test]
+fn lagging_voter_cannot_stand_in_for_another() {
+    let (catalog, all) = (cluster(&["a", "b", "c"]), [1, 2, 3]);
+    let with = |lagging: &[u64]| {
+        catalog.fault_tolerance(&[GroupVoters { lagging: ids(lagging), ..group(0, &all, &all) }])
+    };
+    let one = with(&[3]);
+    assert_eq!(
+        (one.nodes, &one.critical_nodes, losable(&one)),
+        (Some(0), &ids(&[1, 2]), vec!["c"])
+    );
+    let two = with(&[2, 3]);
+    assert_eq!((two.nodes, two.critical_nodes), (Some(0), ids(&all)), "the quorum is not lost");
 }
 
 #[test]
@@ -86,6 +106,7 @@ proptest! {
         let catalog = cluster(&["a", "a", "b", "b", "c", "c"]);
         let nodes = |mask: u32| (0..6).filter(move |at| mask >> at & 1 == 1).map(|at| NodeId(at + 1));
         let groups = (0..).zip(&voters).map(|(id, mask)| GroupVoters {
+            lagging: ids(&[]),
             group: GroupId(id),
             sets: vec![nodes(*mask).collect()],
             answering: nodes(answering).collect(),

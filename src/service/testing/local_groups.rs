@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
+use tetrarch_consensus::fitness::Lags;
 use tetrarch_consensus::membership::gate::FinalizeError;
 use tetrarch_consensus::raft::write_hold::HoldRequest;
 use tetrarch_consensus::{
@@ -231,6 +232,10 @@ impl LocalGroups for FakeLocalGroups {
     async fn compare_replicas(&self, pass: &mut Pass, _deadline: Instant) {
         // These replicas share their rows.
         pass.next = None;
+    }
+
+    fn lags(&self, node: NodeId) -> Lags {
+        self.world.state.lock().lags.get(&node).cloned().unwrap_or_default()
     }
 
     fn findings(&self) -> BTreeMap<GroupId, Finding> {

@@ -13,6 +13,7 @@ use self::copies::CopySpace;
 use super::group::{Group, Layers};
 use super::{Inner, State};
 use crate::budget::{DiskBudget, DiskPressure, Purpose, Refusal};
+use crate::checkpoint::Checkpoint;
 use crate::limits::{
     BASE_RESERVE_PART, BASE_RESERVE_SEGMENTS, CHECKPOINT_SPARE_BYTES, GARBAGE_ERROR_PART,
     HISTORY_KEPT_BYTES_MIN, LOG_SEGMENT_BYTES, MEASURE_AFTER_PART, NEGLIGIBLE_SEGMENT_PART,
@@ -46,7 +47,7 @@ pub(super) const fn file_bytes(row_bytes: u64) -> u64 {
 
 /// Returns about the bytes that a compaction of a group would write, if its files have so much garbage.
 fn live_bytes(layers: &Layers, garbage: u64) -> u64 {
-    let files = layers.base.as_ref().map_or(0, |base| base.rows_files_bytes());
+    let files = layers.base.as_ref().map_or(0, Checkpoint::rows_files_bytes);
     let garbage = garbage.saturating_sub(files / GARBAGE_ERROR_PART);
     files.saturating_sub(garbage) + layers.changed_bytes()
 }

@@ -206,14 +206,15 @@ groups:
             (tetrarch_group_applied_index > 0)
             < on (job, group) group_left () max by (job, group) (tetrarch_group_committed_index offset 5m)
           ) > 0
+          or sum by (job, instance) (tetrarch_node_lagging_replicas) > 0
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.instance }} lag by more than five minutes"
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have not caught up"
           description: >-
             Until they catch up, another node failure can stall their groups, and read=stale returns old values on this
-            node. Check its load, disk and network.
+            node. `tetrarch cluster health` names the cause.
           runbook: docs/guides/troubleshooting.md#tetrarchreplicasbehind
 
       - alert: TetrarchClockAhead
@@ -268,14 +269,19 @@ groups:
         expr: >-
           tetrarch_disk_available_bytes / tetrarch_disk_total_bytes < 0.1
           or tetrarch_disk_free_inodes / tetrarch_disk_total_inodes < 0.1
+          or (
+            tetrarch_disk_available_bytes / tetrarch_disk_total_bytes
+            and tetrarch_disk_needed_bytes > tetrarch_disk_free_bytes + tetrarch_data_bytes
+          )
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is available for writes"
           description: >-
-            When the disk fills, the node drops history and rejects writes other than deletions and lease renewals.
-            Enlarge the disk, delete keys or namespaces, or shorten their history.
+            The disk is nearly full, or has less than 2.5 times the size of its data. When it fills, the node drops
+            history and rejects writes other than deletions and lease renewals. Enlarge the disk, delete keys or
+            namespaces, or shorten their history.
           runbook: docs/guides/troubleshooting.md#tetrarchdisknearlyfull
 
       - alert: TetrarchDiskSlow

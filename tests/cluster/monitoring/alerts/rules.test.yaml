@@ -248,10 +248,14 @@ tests:
       - {series: 'tetrarch_group_applied_index{job="tetrarch-a", instance="n2", group="1"}', values: "1000 1000+60000x39"}
       - {series: 'tetrarch_group_applied_index{job="tetrarch-a", instance="n3", group="1"}', values: "1000x40"}
       - {series: 'tetrarch_group_applied_index{job="tetrarch-a", instance="n4", group="1"}', values: "0x40"}
+      - {series: 'tetrarch_node_lagging_replicas{job="tetrarch-a", instance="n2", cause="copy"}', values: "0x25 1x5 0x10"}
+      - {series: 'tetrarch_node_lagging_replicas{job="tetrarch-a", instance="n5", cause="no_space"}', values: "1x40"}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{labels: '{alertname="TetrarchReplicasBehind", instance="n3"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="TetrarchReplicasBehind", instance="n3"}', value: 1}
+          - {labels: '{alertname="TetrarchReplicasBehind", instance="n5"}', value: 1}
 
   - name: disks
     interval: 1m
@@ -266,6 +270,14 @@ tests:
       - {series: 'tetrarch_disk_total_bytes{instance="full"}', values: "100x20"}
       - {series: 'tetrarch_disk_available_bytes{instance="fine"}', values: "30x20"}
       - {series: 'tetrarch_disk_total_bytes{instance="fine"}', values: "100x20"}
+      - {series: 'tetrarch_disk_free_bytes{instance="fine"}', values: "35x20"}
+      - {series: 'tetrarch_data_bytes{instance="fine"}', values: "2x20"}
+      - {series: 'tetrarch_disk_needed_bytes{instance="fine"}', values: "5x20"}
+      - {series: 'tetrarch_disk_available_bytes{instance="outgrown"}', values: "40x20"}
+      - {series: 'tetrarch_disk_total_bytes{instance="outgrown"}', values: "100x20"}
+      - {series: 'tetrarch_disk_free_bytes{instance="outgrown"}', values: "50x20"}
+      - {series: 'tetrarch_data_bytes{instance="outgrown"}', values: "50x20"}
+      - {series: 'tetrarch_disk_needed_bytes{instance="outgrown"}', values: "125x20"}
       - {series: 'tetrarch_log_fsync_seconds_bucket{instance="slow", le="0.5"}', values: "0+50x30"}
       - {series: 'tetrarch_log_fsync_seconds_bucket{instance="slow", le="1"}', values: "0+100x30"}
       - {series: 'tetrarch_log_fsync_seconds_bucket{instance="slow", le="+Inf"}', values: "0+100x30"}
@@ -281,6 +293,7 @@ tests:
           - {labels: '{alertname="TetrarchDiskInTrouble", instance="hangs"}', value: 1}
           - {labels: '{alertname="TetrarchLogFailed", instance="broken"}', value: 1}
           - {labels: '{alertname="TetrarchDiskNearlyFull", instance="full"}', value: 1}
+          - {labels: '{alertname="TetrarchDiskNearlyFull", instance="outgrown"}', value: 1}
           - {labels: '{alertname="TetrarchDiskSlow", instance="slow"}', value: 1}
 
   - name: requests of a namespace fail and are slow; a single failure in an idle one is no rate
