@@ -192,7 +192,7 @@ all_bugs_are_found() {
     sed -E 's/\B[A-Z]/-&/g; s/.*/\L&/')
   for bug in "${bugs[@]}"; do
     has_passed "planted bug $bug" ||
-      { has_passed "planted bugs in the simulation" && grep -qF "\"$bug\"" tests/sim/planted.rs; } ||
+      { has_passed "planted bugs in the simulation" && grep -qrF "\"$bug\"" tests/sim/planted*; } ||
       jq -e --arg bug "$bug" 'any(.bug == $bug and .said == "invalid")' "$state/self-test/self-test.json" >/dev/null ||
       missed+=("$bug")
   done

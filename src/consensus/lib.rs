@@ -57,6 +57,7 @@ pub use membership::finalization::PendingUpgrade;
 pub use membership::node_report::SelfDescription;
 pub use membership::placement_view::PlacementReport;
 pub use raft::groups::{Groups, GroupsConfig};
+pub use raft::incoming::AwaitedCopy;
 pub use raft::proposal_queue::Proposed;
 pub use raft::status::{GroupStatus, Role, VoterSets};
 pub use raft::types::CommandBytes;

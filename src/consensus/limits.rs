@@ -301,6 +301,9 @@ pub const HELD_LOG_BUDGETS: u64 = 4;
 /// lack are smaller than the checkpoint that they would need.
 pub const HELD_LOG_BUDGETS_MAX: u64 = 16;
 
+/// The most entries that a group keeps for followers beyond that, while the disk has space. Each takes 16 bytes of memory.
+pub const HELD_LOG_ENTRIES_MAX: u64 = 4_000_000;
+
 /// How often the size of the log is checked.
 pub const UPKEEP_TICK: Duration = Duration::from_millis(500);
 

@@ -20,8 +20,8 @@ use super::membership::member_list::MemberList;
 use super::membership::{node_report, placement_view, replica_change};
 use super::raft::group::Group;
 use super::raft::groups::Groups;
-use super::raft::types::{AppendRequest, LeaderId, Snapshot, SnapshotMeta};
-use super::raft::{codec, rebuild};
+use super::raft::types::{AppendRequest, LeaderId};
+use super::raft::{codec, rebuild, receive};
 use super::reads::commit_reports;
 use super::rpc_channels::{
     ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
@@ -37,7 +37,6 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
 use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_storage::Checkpoint;
 
 /// The request handler of the consensus module. It handles bootstrap from the start, and the
 /// groups' messages once the node may take part in the cluster.
@@ -102,43 +101,14 @@ impl ConsensusRpcServer {
         Ok(groups.log().flushed_lsn())
     }
 
-    /// Stores the bytes of a checkpoint, and checks them.
-    async fn receive(
-        &self,
-        from: NodeId,
-        id: GroupId,
-        mut body: mpsc::Receiver<io::Result<Bytes>>,
-    ) -> Result<Checkpoint, Rejected> {
-        let groups = self.groups()?;
-        let (state, tasks) = (groups.state().clone(), &groups.env().tasks);
-        tracing::info!(group = %id, %from, "receiving a snapshot");
-        let mut receiver = tasks.blocking(move || state.receive(id.0)).await.map_err(failed)?;
-        while let Some(chunk) = body.recv().await {
-            let chunk = chunk.map_err(failed)?;
-            let state = groups.state().clone();
-            let written = tasks
-                .blocking(move || {
-                    state.check_space_for(chunk.len() as u64)?;
-                    receiver.write(&chunk).map(|()| receiver)
-                })
-                .await;
-            receiver = written.map_err(failed)?;
-        }
-        tasks.blocking(move || receiver.finish()).await.map_err(failed)
-    }
-
     async fn rebuild_checkpoint(
         &self,
         from: NodeId,
         header: &Bytes,
-        body: mpsc::Receiver<io::Result<Bytes>>,
+        body: receive::Body,
     ) -> Result<Bytes, Rejected> {
-        let (header, groups) = (REBUILD_CHECKPOINT.decode_header(header)?, self.groups()?);
-        if !rebuild::is_needed(groups, header.group) {
-            return Err(Rejected::new(format!("group {} needs no checkpoint", header.group)));
-        }
-        let checkpoint = self.receive(from, header.group, body).await?;
-        rebuild::install(groups, &header, checkpoint).await.map_err(failed)?;
+        let header = REBUILD_CHECKPOINT.decode_header(header)?;
+        receive::requested(self.groups()?, from, &header, body).await?;
         Ok(REBUILD_CHECKPOINT.encode_reply(&()))
     }
 
@@ -146,20 +116,16 @@ impl ConsensusRpcServer {
         &self,
         from: NodeId,
         header: &Bytes,
-        body: mpsc::Receiver<io::Result<Bytes>>,
+        body: receive::Body,
     ) -> Result<Bytes, Rejected> {
-        let header = SNAPSHOT.decode_header(header)?;
-        let group = self.group(header.group)?;
-        // Not `from`, which may be a relay.
-        let leader = NodeId(header.vote.leader_id.node_id);
-        log_check::check_sender(self.groups()?, header.group, leader)?;
-        let checkpoint = self.receive(from, header.group, body).await?;
-        log_check::check_snapshot(self.groups()?, &group, &header, &checkpoint)?;
-        let meta =
-            SnapshotMeta { last_log_id: header.last_log_id, last_membership: header.membership };
-        let snapshot = Snapshot { meta, snapshot: checkpoint };
-        let answer = group.raft().install_full_snapshot(header.vote, snapshot).await;
-        Ok(SNAPSHOT.encode_reply(&self.flushed(answer)?))
+        let (header, groups) = (SNAPSHOT.decode_header(header)?, self.groups()?);
+        if rebuild::is_needed(groups, header.group) {
+            gate::check_peer_request(groups)?;
+        } else {
+            self.group(header.group)?;
+        }
+        let reply = receive::snapshot(groups, from, &header, body).await?;
+        Ok(SNAPSHOT.encode_reply(&Flushed { lsn: groups.log().flushed_lsn(), reply }))
     }
 
     async fn append_stream(&self, header: &Bytes, stream: PeerStream) -> Result<(), Rejected> {
@@ -276,7 +242,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             PURGED_NAMESPACES(()) => namespace_purge::local_purged(groups()?),
             REMOTE_LEASES((id, leases)) => remote_leases::expired_locally(groups()?, id, &leases).await,
             NAMESPACE_USAGE(wanted) => usage_reports::answer(groups()?, &wanted),
-            REBUILD_REQUEST((id, least)) => rebuild::answer(groups()?, from, id, least).await?,
+            REBUILD_REQUEST((id, least)) => rebuild::answer(groups()?, from, (id, least, Bytes::new())).await?,
             RESHARD_PROPOSE((id, command)) =>
                 Box::pin(resharding::propose_here(groups()?, id, command)).await,
             RESHARD_COPY(order) => Box::pin(resharding::order(groups()?, order)).await,
@@ -328,7 +294,10 @@ impl PeerRequestHandler for ConsensusRpcServer {
         } else {
             return Err(Rejected::unknown_channel(from, channel));
         };
-        if let Err(refused) = &result {
+        // A lack of room is logged once, and not for each attempt.
+        if let Err(refused) = &result
+            && !receive::is_no_room(&refused.reason)
+        {
             tracing::warn!(%from, %refused, "cannot install a snapshot");
         }
         result

@@ -254,6 +254,8 @@ pub enum Bug {
     BackupOmitsHome,
     /// A node executes a batch after its deadline.
     BatchDeadlineIgnored,
+    /// A replica that gives up its rows for a copy deletes its log too.
+    LogGivenUpWithRows,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -221,6 +221,9 @@ pub const INDEX_DISK_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// Most free bytes that must remain beside a checkpoint or a merge. The log grows meanwhile.
 pub const CHECKPOINT_SPARE_BYTES: u64 = 16 * 1024 * 1024;
 
+/// How long the log and the histories make space for the checkpoint of another node after it was last refused.
+pub const REFUSED_COPY_KEPT: Duration = Duration::from_secs(30);
+
 /// Replaces `CHECKPOINT_DUE_PERCENT` while the working index is too large.
 pub const CHECKPOINT_DUE_EARLY_PERCENT: u64 = 10;
 

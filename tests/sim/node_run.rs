@@ -280,6 +280,10 @@ async fn run_node(world: &Arc<World>, node_run: &Arc<NodeRun>) -> String {
         Ok(node) => Arc::new(node),
         Err(error) => return chain(&error),
     };
+    // The groups of a random run are so small that no disk lacks the space for a second copy.
+    if !world.plan.faults.is_empty() && (world.plan.seed ^ node_run.id).is_multiple_of(2) {
+        node.groups().state().prefer_copies_in_place();
+    }
     let log = node.groups().log().clone();
     world.opened(node_run, &log);
     assert!(node_run.node.set(Arc::clone(&node)).is_ok(), "a run builds its node once");

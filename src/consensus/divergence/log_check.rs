@@ -18,7 +18,6 @@ use crate::raft::state_machine::applied_log_id;
 use crate::raft::types::{AppendRequest, LeaderId, LogId};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Rejected;
-use tetrarch_storage::Checkpoint;
 
 /// Checks a request to append entries.
 pub(crate) fn check_append(
@@ -46,15 +45,15 @@ pub(crate) fn check_sender(groups: &Groups, group: GroupId, from: NodeId) -> Res
     Ok(())
 }
 
-/// Checks a snapshot.
+/// Checks a snapshot, whose applied index has this metadata.
 pub(crate) fn check_snapshot(
     groups: &Groups,
     group: &Group,
     header: &SnapshotHeader,
-    checkpoint: &Checkpoint,
+    metadata: &[u8],
 ) -> Result<(), Rejected> {
     let leader = header.vote.leader_id;
-    let changes = leader_changes::in_metadata(&checkpoint.applied().metadata);
+    let changes = leader_changes::in_metadata(metadata);
     let mut ids = changes.into_iter().chain(header.last_log_id);
     check(groups, group, leader, |applied| ids.any(|id| contradict(id, applied)))
 }

@@ -15,7 +15,8 @@
 //! delays that.
 //!
 //! A slow follower delays the purge of its leader's log, because a checkpoint costs more than the
-//! entries that the follower lacks. It may do so until the log exceeds several budgets; then it
+//! entries that the follower lacks. It may do so until the log exceeds several budgets, and
+//! beyond that while the log is smaller than the checkpoint and the disk has space; then it
 //! gets a checkpoint. While the checkpoint is being sent, the entries after it are kept by the same
 //! rule, so that the follower does not need another one at once. Log that is kept in this way does
 //! not count for other groups: purging more of theirs would not shorten it, and their followers
@@ -29,9 +30,9 @@ use std::sync::Arc;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::limits::{
-    CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, LOG_KEPT_PART,
-    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, LOG_SPACE_PURGE_EVERY, PURGE_WAIT_MAX,
-    UPKEEP_TICK,
+    CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, HELD_LOG_ENTRIES_MAX,
+    LOG_BUDGETS_MAX, LOG_KEPT_PART, LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES,
+    LOG_SPACE_PURGE_EVERY, PURGE_WAIT_MAX, UPKEEP_TICK,
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
@@ -209,18 +210,42 @@ fn purgeable(groups: &Groups, id: GroupId, kept_bytes: u64) -> u64 {
     covered.saturating_sub(groups.timing().keep_entries).max(first_kept.saturating_sub(1))
 }
 
-/// Returns whether slow followers may still delay the purge of this group's log: the whole log is
-/// smaller than [`HELD_LOG_BUDGETS`] budgets, or it is smaller than [`HELD_LOG_BUDGETS_MAX`]
-/// budgets and the group's part of it is smaller than the checkpoint that the followers would get.
+/// Returns whether slow followers may still delay the purge of this group's log.
 fn may_wait(groups: &Groups, group: &Group, budget: u64, live: &LiveLog) -> bool {
-    if groups.disk_pressure() >= DiskPressure::Full {
-        return false;
+    let id = group.id();
+    let first = groups.log().state(id.0).first_index;
+    let held = HeldLog {
+        all_bytes: live.values().sum(),
+        own_bytes: live.get(&id.0).copied().unwrap_or(0),
+        own_entries: first.map_or(0, |first| groups.next_index(id).saturating_sub(first)),
+        checkpoint_bytes: groups.state().current_checkpoint(id.0).map_or(0, |c| c.bytes()),
+    };
+    held.may_stay(budget, groups.disk_pressure())
+}
+
+/// The sizes that decide whether a group keeps its log for followers.
+#[derive(Clone, Copy, Debug)]
+struct HeldLog {
+    /// The live log of all groups.
+    all_bytes: u64,
+    own_bytes: u64,
+    own_entries: u64,
+    /// What the followers would get instead.
+    checkpoint_bytes: u64,
+}
+
+impl HeldLog {
+    /// Up to [`HELD_LOG_BUDGETS`] budgets the log stays, and beyond them while it is smaller than the checkpoint. A copy
+    /// that is faster than the writes therefore ends before its log is purged, whatever its size. Beyond
+    /// [`HELD_LOG_BUDGETS_MAX`] budgets that needs spare disk space, and memory for the positions of the entries.
+    fn may_stay(self, budget: u64, pressure: DiskPressure) -> bool {
+        let is_within = |budgets| self.all_bytes <= budget.saturating_mul(budgets);
+        let has_space = pressure < DiskPressure::Tight && self.own_entries <= HELD_LOG_ENTRIES_MAX;
+        let is_cheaper = self.own_bytes <= self.checkpoint_bytes;
+        pressure < DiskPressure::Full
+            && (is_within(HELD_LOG_BUDGETS)
+                || (is_cheaper && (is_within(HELD_LOG_BUDGETS_MAX) || has_space)))
     }
-    let total: u64 = live.values().sum();
-    let own = live.get(&group.id().0).copied().unwrap_or(0);
-    let checkpoint = groups.state().current_checkpoint(group.id().0).map_or(0, |c| c.bytes());
-    total <= budget.saturating_mul(HELD_LOG_BUDGETS)
-        || (total <= budget.saturating_mul(HELD_LOG_BUDGETS_MAX) && own <= checkpoint)
 }
 
 /// Returns whether the purge of a group's log waits for followers, and will happen without another
@@ -415,6 +440,22 @@ mod tests {
         assert!(writes.record(at(4), 2 * LOG_QUIET_BYTES + 99, false));
         assert!(!writes.record(at(5), 0, false) && writes.is_quiet);
         assert!(!writes.record(at(6), 0, true) && !writes.is_quiet);
+    }
+
+    #[test]
+    fn log_stays_for_a_copy_of_any_size_while_there_is_space() {
+        let own_bytes = 100 * HELD_LOG_BUDGETS_MAX;
+        let held = HeldLog {
+            all_bytes: own_bytes,
+            own_bytes,
+            own_entries: 9,
+            checkpoint_bytes: own_bytes,
+        };
+        assert!(held.may_stay(1, DiskPressure::Short));
+        assert!(!held.may_stay(1, DiskPressure::Tight) && held.may_stay(100, DiskPressure::Tight));
+        let larger = HeldLog { checkpoint_bytes: own_bytes - 1, ..held };
+        let longer = HeldLog { own_entries: HELD_LOG_ENTRIES_MAX + 1, ..held };
+        assert!(!larger.may_stay(1, DiskPressure::None) && !longer.may_stay(1, DiskPressure::None));
     }
 
     #[test]

@@ -121,10 +121,7 @@ async fn reconcile(
             }
             continue;
         }
-        // A retired parent that no other node has is dropped instead.
-        if rebuild::is_needed(groups, *id)
-            && (rebuild::is_possible(catalog, *id, node) || catalog.retired(*id).is_some())
-        {
+        if awaits_checkpoint(groups, catalog, *id) {
             is_settled = false;
             continue;
         }
@@ -164,7 +161,15 @@ async fn reconcile(
     Ok(is_settled)
 }
 
-/// Opens a replica, after giving a new one its first state. `None`: it is quarantined, or waits for disk space.
+/// Returns whether a replica stays closed until it has the checkpoint of another one. A retired parent that no other
+/// node has is dropped instead.
+fn awaits_checkpoint(groups: &Groups, catalog: &Catalog, id: GroupId) -> bool {
+    rebuild::is_needed(groups, id)
+        && (rebuild::is_possible(catalog, id, groups.node()) || catalog.retired(id).is_some())
+}
+
+/// Opens a replica, after giving a new one its first state. `None`: it is quarantined, or waits for disk space or a
+/// checkpoint.
 async fn seed_and_open(
     groups: &Groups,
     catalog: &Catalog,
@@ -175,6 +180,12 @@ async fn seed_and_open(
     match groups.open(id).await {
         Ok(group) => Ok(Some(group)),
         Err(OpenError::Quarantined { .. }) => Ok(None),
+        // The replica has given up its rows meanwhile.
+        Err(OpenError::NeedsCheckpoint { .. })
+            if rebuild::is_possible(catalog, id, groups.node()) =>
+        {
+            Ok(None)
+        }
         // A new replica needs a first checkpoint. The node goes on, so that its disk can be freed.
         Err(OpenError::Storage { source, .. }) if source.kind() == ErrorKind::StorageFull => {
             tracing::debug!(group = %id, %source, "a replica waits for disk space");

@@ -7,6 +7,7 @@
 //! Relies on: `copy_pace`, `followers`.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -92,6 +93,21 @@ pub(super) fn paced_chunks(
         Some((chunk, (copy, chunks)))
     });
     paced.boxed()
+}
+
+/// Holds back the files of a checkpoint for a while. The follower decides by the manifest, so a refusal costs no more.
+pub(super) fn pausing_after_manifest(
+    chunks: BoxStream<'static, io::Result<Bytes>>,
+    pause: Duration,
+) -> BoxStream<'static, io::Result<Bytes>> {
+    let paused = stream::unfold((chunks, 0_u64), move |(mut chunks, sent)| async move {
+        if sent == 1 {
+            tokio::time::sleep(pause).await;
+        }
+        let chunk = chunks.next().await?;
+        Some((chunk, (chunks, sent + 1)))
+    });
+    paused.boxed()
 }
 
 /// Removes the entries that the follower has from the first request of a stream. Returns the result of the

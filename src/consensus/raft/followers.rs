@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -15,8 +15,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::limits::ALLOW_REVERT_MAX;
 use super::types::{LeaderId, Raft, StoredMembership, TypeConfig};
 use crate::limits::{CATCH_UP_CHECKPOINTS_MAX, FOLLOWER_DELAY_MAX};
 use tetrarch_model::NodeId;
@@ -33,6 +34,8 @@ struct Shared {
     transport: Arc<dyn Transport>,
     /// The members of the group, and the bytes appended to its log, once the replica runs.
     replica: OnceLock<(ServerMetrics, Arc<AtomicU64>)>,
+    /// Weak, because its tasks have clones of this.
+    raft: OnceLock<Weak<Raft>>,
     progress: Mutex<BTreeMap<NodeId, Arc<Progress>>>,
 }
 
@@ -83,13 +86,24 @@ impl Followers {
             node,
             transport,
             replica: OnceLock::new(),
+            raft: OnceLock::new(),
             progress: Mutex::default(),
         }))
     }
 
     /// Sets the replica; `appended` counts the bytes of the commands in its log.
-    pub(super) fn attach(&self, raft: &Raft, appended: Arc<AtomicU64>) {
+    pub(super) fn attach(&self, raft: &Arc<Raft>, appended: Arc<AtomicU64>) {
         self.0.replica.get_or_init(|| (raft.server_metrics(), appended));
+        self.0.raft.get_or_init(|| Arc::downgrade(raft));
+    }
+
+    /// Sets whether the next conflict may show that a follower has lost entries that it had acknowledged; returns whether
+    /// the leader has taken note.
+    pub(super) async fn allow_revert(&self, follower: NodeId, is_allowed: bool) -> bool {
+        let Some(raft) = self.0.raft.get().and_then(Weak::upgrade) else { return false };
+        let trigger = raft.trigger();
+        let noted = timeout(ALLOW_REVERT_MAX, trigger.allow_next_revert(&follower.0, is_allowed));
+        matches!(noted.await, Ok(Ok(Ok(()))))
     }
 
     pub(super) fn progress(&self, follower: NodeId) -> Arc<Progress> {

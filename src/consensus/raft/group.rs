@@ -130,7 +130,7 @@ pub struct GroupParts {
 pub struct Group {
     id: GroupId,
     node: NodeId,
-    raft: Raft,
+    raft: Arc<Raft>,
     quiesce_state: Arc<QuiesceState>,
     behind: Behind,
     followers: Followers,
@@ -193,7 +193,8 @@ impl Group {
         let (transactions, changed_rows) = (machine.transactions(), machine.changed_rows());
         machine.log = Some(log.clone());
         let raft = Raft::new(node.0, config, network, log, machine).await?;
-        followers.attach(&raft, appended);
+        let shared_raft = Arc::new(raft.clone());
+        followers.attach(&shared_raft, appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
         let closing = Arc::new(AtomicBool::new(false));
         let leader = watch_leader(id, node, &raft, env, &closing, &metrics);
@@ -228,7 +229,7 @@ impl Group {
             state,
             state_users,
             staleness: StalenessTracker::default(),
-            raft,
+            raft: shared_raft,
             leader,
             purged_namespaces: Mutex::default(),
             env: env.clone(),

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use super::copy_pace::CopyPace;
 use super::format_gate;
 use super::group::{Group, RaftTiming};
+use super::incoming::IncomingCopies;
 use super::proposal_queue::{self, Proposed};
 use super::state_machine::CatalogSender;
 use super::status::GroupStatus;
@@ -90,7 +91,8 @@ pub struct Groups {
     config: GroupsConfig,
     timing: RwLock<(RaftTiming, Arc<openraft::Config>)>,
     open: RwLock<BTreeMap<GroupId, Arc<Group>>>,
-    pub(super) opening: tokio::sync::Mutex<()>,
+    pub(super) incoming: IncomingCopies,
+    opening: tokio::sync::Mutex<()>,
     leases: RwLock<BTreeMap<GroupId, Arc<LeaseTable>>>,
     /// Created with the first group.
     leadership_checker: OnceLock<Arc<LeadershipChecker>>,
@@ -145,6 +147,7 @@ impl Groups {
             quiesce,
             timing,
             open: RwLock::default(),
+            incoming: IncomingCopies::default(),
             opening: tokio::sync::Mutex::default(),
             leases: RwLock::default(),
             leadership_checker: OnceLock::new(),

@@ -29,7 +29,7 @@
 //! **Offline use.** `offline` reads the replicas of a stopped node without starting Raft, and applies their logs with
 //! the same state machine. Disaster recovery uses it to form a new cluster after a majority is lost. A running node
 //! whose checkpoint is damaged needs less: it keeps its log and its vote, and fetches another replica's checkpoint
-//! (`rebuild`).
+//! (`rebuild`). So does one whose disk has no space for a checkpoint beside the old one (`receive`).
 
 mod append_stream;
 mod apply_entry;
@@ -48,11 +48,14 @@ mod format_gate;
 pub mod group;
 pub mod groups;
 mod heartbeats;
+pub mod incoming;
+mod limits;
 pub mod log_store;
 pub mod network;
 pub mod offline;
 pub mod proposal_queue;
 pub mod rebuild;
+pub(crate) mod receive;
 mod renewal_pace;
 pub mod request_counters;
 mod rows;

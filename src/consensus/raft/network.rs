@@ -9,6 +9,7 @@
 
 use std::future::Future;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,12 +28,14 @@ use super::copy_pace::CopyPace;
 use super::followers::{Followers, Progress};
 use super::groups::GroupsConfig;
 use super::heartbeats::Heartbeats;
+use super::limits::{NO_ROOM_ANSWER_WAIT, NO_ROOM_RETRY};
 use super::types::{
-    AppendRequest, AppendResponse, LogId, RpcError, Snapshot, SnapshotResponse, StoredMembership,
-    TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
+    AppendError, AppendRequest, AppendResponse, LogId, RpcError, Snapshot, SnapshotResponse,
+    StoredMembership, TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest,
+    VoteResponse,
 };
 use super::wire::{self, AppendReply};
-use super::{catch_up, codec};
+use super::{catch_up, codec, receive};
 use crate::detour::Detours;
 use crate::follower_commit::leader::FlushNotices;
 use crate::limits::{FIRST_VOTE_RETRY, RAFT_ANSWER_MAX, SNAPSHOT_CHUNK_BYTES};
@@ -145,13 +148,15 @@ pub struct Network {
     /// For a planted bug: whether a request was reported as accepted that the follower may not have
     /// accepted.
     pub(super) has_reported: bool,
+    /// Whether the follower had no room for the last checkpoint.
+    lacks_room: bool,
 }
 
 impl Network {
     pub(super) fn new(factory: NetworkFactory, target: NodeId, is_heartbeat: bool) -> Self {
         let progress = factory.followers.progress(target);
         let heartbeats = is_heartbeat.then(Heartbeats::default);
-        Self { factory, target, heartbeats, progress, has_reported: false }
+        Self { factory, target, heartbeats, progress, has_reported: false, lacks_room: false }
     }
 
     pub(super) fn is_distant(&self) -> bool {
@@ -236,6 +241,20 @@ fn rpc_error(error: PeerError) -> RpcError {
     }
 }
 
+/// Returns the result of an append, after the leader has accepted that a conflict may be that of a learner whose node has
+/// deleted its replica. openraft would otherwise go on from the entries that the deleted one had, for ever.
+async fn allowing_new_learner(
+    followers: Followers,
+    target: NodeId,
+    result: Result<AppendResponse, RpcError>,
+) -> Result<AppendResponse, RpcError> {
+    let is_conflict = matches!(result, Ok(Err(AppendError::Conflict { .. })));
+    if is_conflict && !followers.is_voter(target) && !followers.allow_revert(target, true).await {
+        return Err(network("the leader cannot take the conflict of a learner now"));
+    }
+    result
+}
+
 pub(super) fn network(what: &'static str) -> RpcError {
     RpcError::Network(NetworkError::new(&AnyError::error(what)))
 }
@@ -248,7 +267,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendResponse, RpcError> {
-        self.heartbeat(rpc, option.hard_ttl()).await
+        let result = self.heartbeat(rpc, option.hard_ttl()).await;
+        allowing_new_learner(self.factory.followers.clone(), self.target, result).await
     }
 
     fn stream_append<'s, S>(
@@ -264,9 +284,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
         Box::pin(async move {
             let Some(mut first) = input.next().await else { return Ok(stream::empty().boxed()) };
+            let (followers, target) = (self.factory.followers.clone(), self.target);
             let known = catch_up::trim(self, &mut first).await;
             if let Some(Err(conflict)) = known {
-                return Ok(stream::iter([Ok(Err(conflict))]).boxed());
+                let result = allowing_new_learner(followers, target, Ok(Err(conflict))).await;
+                return Ok(stream::iter([result]).boxed());
             }
             let input = stream::iter(known.is_none().then_some(first)).chain(input);
             let input = catch_up::paced_entries(&self.factory, self.target, input);
@@ -275,7 +297,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let stream = opened.await.map_err(rpc_error)?;
             let flow = AppendStream::new(self, stream, input);
             let results = stream::unfold(Some(flow), AppendStream::next);
-            Ok(stream::iter(known.map(Ok)).chain(results).boxed())
+            let results = stream::iter(known.map(Ok)).chain(results);
+            if followers.is_voter(target) {
+                return Ok(results.boxed());
+            }
+            let checked = move |result| allowing_new_learner(followers.clone(), target, result);
+            Ok(results.then(checked).boxed())
         })
     }
 
@@ -313,12 +340,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let group = self.factory.group;
-        tracing::info!(
-            %group,
-            to = %self.target,
-            bytes = snapshot.snapshot.bytes(),
-            "sending a snapshot"
-        );
+        if !self.lacks_room {
+            let bytes = snapshot.snapshot.bytes();
+            tracing::info!(%group, to = %self.target, bytes, "sending a snapshot");
+        }
         if let Some(reason) = self.factory.followers.obstacle(self.target) {
             tracing::warn!(%group, to = %self.target, reason, "a follower does not catch up");
         }
@@ -330,16 +355,28 @@ impl RaftNetworkV2<TypeConfig> for Network {
             membership: snapshot.meta.last_membership,
         };
         let last = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let _sending = self.factory.behind.sending(last);
-        let body = chunks(&snapshot.snapshot, &self.factory.tasks);
+        let sending = self.factory.behind.sending(last);
+        let mut body = chunks(&snapshot.snapshot, &self.factory.tasks);
+        if self.lacks_room {
+            let wait = self.factory.followers.time_limit(self.target, NO_ROOM_ANSWER_WAIT, 2);
+            body = catch_up::pausing_after_manifest(body, wait);
+        }
         let body = catch_up::paced_chunks(&self.factory, self.target, body);
-        let sent = SNAPSHOT.send(&self.factory.transport, self.target, &header, body);
+        let mut cancel = pin!(cancel);
         let answer = tokio::select! {
-            closed = cancel => return Err(StreamingError::Closed(closed)),
-            answer = sent => answer,
+            closed = &mut cancel => return Err(StreamingError::Closed(closed)),
+            answer = SNAPSHOT.send(&self.factory.transport, self.target, &header, body) => answer,
         };
+        drop(sending);
         if let Err(error) = &answer {
             verify_if_refused(&snapshot.snapshot, &self.factory.tasks, error.to_string()).await;
+        }
+        self.lacks_room =
+            answer.as_ref().is_err_and(|error| receive::is_no_room(&error.to_string()));
+        if self.lacks_room
+            && let Ok(closed) = tokio::time::timeout(NO_ROOM_RETRY, cancel).await
+        {
+            return Err(StreamingError::Closed(closed));
         }
         let answer =
             answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;

@@ -47,7 +47,9 @@ pub(super) fn observe(groups: &Groups, catalog: &Catalog) {
         first_seen.insert(past.id, seen);
     }
     let has_same_groups = first_seen == known.first_seen && catalog.resharding.operation.is_none();
-    let is_scarce = has_same_groups && groups.disk_pressure() >= DiskPressure::Scarce;
+    let lacks_space =
+        groups.disk_pressure() >= DiskPressure::Scarce || groups.lacks_space_for_copy();
+    let is_scarce = has_same_groups && lacks_space;
     let scarce_since = is_scarce.then_some(known.scarce_since.unwrap_or(now));
     *known = Retired { first_seen, scarce_since };
 }

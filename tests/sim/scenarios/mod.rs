@@ -18,6 +18,7 @@
 //! invariants of all replicas are checked meanwhile. Relies on: `child`, since only a process of
 //! its own repeats a run exactly.
 
+mod catch_up;
 mod cluster;
 mod copies;
 mod copy_oracle;

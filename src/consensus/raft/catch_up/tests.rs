@@ -238,6 +238,26 @@ async fn learner_catches_up_under_writes_above_the_copy_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn learner_that_has_lost_its_replica_gets_a_new_one() {
+    let cluster = Cluster::of_three(1, &[1], None).await;
+    cluster.fill(1).await;
+    cluster.add_far_learner().await;
+    cluster.catch_up().await;
+    let (leader, term) = (cluster.replica(1), cluster.replica(1).leader_term());
+    // First from the log, then from a checkpoint.
+    for _ in 0..2 {
+        cluster.node(3).remove_replica(ID).await.unwrap();
+        let learner = cluster.node(3).open(ID).await.unwrap();
+        until(|| learner.status().applied == Some(leader.last_index())).await;
+        cluster.fill(1).await;
+        cluster.catch_up().await;
+        cluster.node(1).state().checkpoint(ID.0).unwrap();
+        Cluster::purge(&leader).await;
+    }
+    assert_eq!(leader.leader_term(), term);
+}
+
+#[tokio::test(start_paused = true)]
 async fn copy_limit_holds_back_nothing_that_a_commit_needs() {
     let cluster = Cluster::of_three(2, &[1, 2, 3], Some(10_000)).await;
     cluster.fill_without_far_node(25).await;

@@ -37,6 +37,12 @@ impl Group {
         assert!(!voters.is_empty(), "group {}: a change would remove all voters", self.id);
         let _no_transfer = self.transfer_lock.lock().await;
         self.wait_until_changeable().await?;
+        // The log of a voter never goes back.
+        for node in voters.iter().copied().map(NodeId) {
+            if !self.followers.is_voter(node) {
+                self.followers.allow_revert(node, false).await;
+            }
+        }
         let changed = self.raft.change_membership(voters, keep_others).await;
         changed.map(drop).map_err(|error| error.to_string())
     }

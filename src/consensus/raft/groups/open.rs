@@ -5,6 +5,9 @@
 use std::io;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
 use super::Groups;
 use crate::maintenance::lease_table::LeaseTable;
 use crate::raft::deletion::delete_replica;
@@ -29,6 +32,15 @@ pub enum OpenError {
         /// The cause.
         #[source]
         source: io::Error,
+    },
+    /// The replica lacks the rows before its log.
+    #[error(
+        "group {group}: its checkpoint is damaged or missing, and no other node can supply one: replace the node, or \
+         if it has the only copy, see `tetrarch recover`"
+    )]
+    NeedsCheckpoint {
+        /// The group.
+        group: GroupId,
     },
     /// openraft cannot start the group.
     #[error("group {group}: cannot start its replica")]
@@ -67,11 +79,19 @@ impl Groups {
     /// See [`OpenError`].
     pub async fn open(&self, id: GroupId) -> Result<Arc<Group>, OpenError> {
         let _one_at_a_time = self.opening.lock().await;
+        self.open_in_turn(id).await
+    }
+
+    /// Opens a group. The caller holds `opening`.
+    async fn open_in_turn(&self, id: GroupId) -> Result<Arc<Group>, OpenError> {
         if let Some(group) = self.group(id) {
             return Ok(group);
         }
         if self.is_quarantined(id) {
             return Err(OpenError::Quarantined { group: id });
+        }
+        if rebuild::is_needed(self, id) {
+            return Err(OpenError::NeedsCheckpoint { group: id });
         }
         let config = &self.config;
         self.keep_unlogged_rows(id)
@@ -120,11 +140,6 @@ impl Groups {
     /// log failed. Such a log is then purged, and the checkpoint is the only durable copy.
     async fn keep_unlogged_rows(&self, id: GroupId) -> Result<(), io::Error> {
         let state = self.config.state.clone();
-        if rebuild::is_needed(self, id) {
-            return Err(io::Error::other(
-                "its checkpoint is damaged or missing, and no other node can supply one: replace the node, or if it has the only copy, see `tetrarch recover`",
-            ));
-        }
         let applied = state.applied(id.0).map(|applied| applied.index);
         let durable = state.current_checkpoint(id.0).map(|checkpoint| checkpoint.applied().index);
         if applied > self.last_index(id) && applied > durable {
@@ -146,6 +161,43 @@ impl Groups {
         }
         let group = self.take(id);
         delete_replica(&self.config, id, group.as_deref()).await
+    }
+
+    /// Stops a replica, changes its files, and opens it again unless it then needs a checkpoint. All of that happens even
+    /// if the caller stops waiting.
+    pub(in crate::raft) async fn while_stopped(
+        self: &Arc<Self>,
+        id: GroupId,
+        change: impl Future<Output = Result<(), io::Error>> + Send + 'static,
+    ) -> Result<(), io::Error> {
+        let (groups, (done, changed)) = (Arc::clone(self), oneshot::channel());
+        self.config.env.tasks.spawn("restart replica", async move {
+            drop(done.send(groups.restart(id, Box::pin(change)).await));
+        });
+        changed.await.map_err(|_stopped| io::Error::other("the node is stopping"))?
+    }
+
+    async fn restart(
+        &self,
+        id: GroupId,
+        change: BoxFuture<'_, Result<(), io::Error>>,
+    ) -> Result<(), io::Error> {
+        let _one_at_a_time = self.opening.lock().await;
+        let is_stopping = self.group(id).is_some_and(|group| group.is_closing());
+        if is_stopping || (self.group(id).is_none() && !rebuild::is_needed(self, id)) {
+            return Err(io::Error::other(format!("group {id} is not here")));
+        }
+        if let Some(group) = self.take(id) {
+            group.stop().await;
+            group.state_released().await;
+            // openraft takes all that it reads at its start for durable.
+            self.flush_log().await;
+        }
+        let changed = change.await;
+        if !rebuild::is_needed(self, id) {
+            self.open_in_turn(id).await.map_err(io::Error::other)?;
+        }
+        changed
     }
 
     /// Stops a replica, and keeps its state and its log.

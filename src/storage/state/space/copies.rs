@@ -5,16 +5,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::budget::{CopyReservation, CopyRoom};
+use crate::limits::REFUSED_COPY_KEPT;
 use crate::{GroupId, State, StorageError};
 use tetrarch_runtime::Instant;
-
-/// How long space is made for a checkpoint after it was last refused.
-const REFUSED_COPY_KEPT: Duration = Duration::from_secs(30);
 
 /// The space that checkpoints of other nodes have, or wait for.
 #[derive(Debug, Default)]
