@@ -58,6 +58,7 @@ mod round_trips;
 mod slow_quorums;
 mod snapshots;
 mod timeline;
+mod tolerance;
 mod transactions;
 mod units;
 mod watches;
