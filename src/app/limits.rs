@@ -2,6 +2,17 @@
 
 use std::time::Duration;
 
+use tetrarch_peer::limits::{PEER_DESCRIPTORS_MAX, PEER_HANDSHAKES_MAX};
+use tetrarch_placement::limits::NODES_MAX;
+use tetrarch_runtime::limits::{DESCRIPTORS_KEPT_MAX, DESCRIPTORS_KEPT_MIN};
+
+const _: () = assert!(
+    DESCRIPTORS_KEPT_MIN + NODES_MAX * PEER_DESCRIPTORS_MAX <= DESCRIPTORS_KEPT_MAX,
+    "the reserved descriptors suffice for the log and for the connections of the largest cluster"
+);
+
+const _: () = assert!(NODES_MAX <= PEER_HANDSHAKES_MAX, "all nodes can connect at once");
+
 /// How often a node compares its connections with the catalog.
 pub const PEERS_TICK: Duration = Duration::from_millis(500);
 

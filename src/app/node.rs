@@ -37,6 +37,7 @@ use tetrarch_model::GroupId;
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Dispatcher, PeerMetrics, PeerPool, Transport};
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::limits::FOUNDING_GROUPS_MAX;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
@@ -98,7 +99,7 @@ impl Node {
         let streams = Streams::new(shards.clone(), transport.clone(), StreamMetrics::new(&metrics));
         let groups = Arc::new(Groups::new(GroupsConfig {
             node: config.node,
-            env: env.clone(),
+            env: Env { tasks: env.tasks.for_raft(), ..env.clone() },
             disk: Arc::clone(&disk),
             log: node_storage.log.clone(),
             state: node_storage.state,
@@ -178,6 +179,9 @@ impl Node {
                 record
             }
             None => match &config.entry {
+                ClusterEntry::Found(settings) if settings.groups > FOUNDING_GROUPS_MAX => {
+                    return Err(AppError::TooManyGroups { groups: settings.groups });
+                }
                 ClusterEntry::Found(settings) => {
                     let mut probe = FoundingProbe::new(config, settings, &self.env)?;
                     self.peers.set_peers(&self.verifier.other_members());

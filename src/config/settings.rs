@@ -180,7 +180,7 @@ declare_settings! {
     /// never [default].
     verify_every: Option<Duration> = duration_or_never, "TIME|never", default "10m";
 
-    /// The number of groups of a new cluster [default: one per node, also as nodes come and go].
+    /// The number of groups of a new cluster, which can have up to 2,000 [default: one per node, also as nodes come and go].
     groups: Option<u64> = number(1..=u64::from(Slot::COUNT)), "N", example 3;
 
     /// The replication factor of a new cluster, once there are enough nodes [default].

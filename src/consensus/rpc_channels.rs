@@ -30,10 +30,28 @@ use crate::reads::commit_reports::{ReportsReply, ReportsRequest};
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
 use tetrarch_model::codec::{CodecError, decode};
-use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
+use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId, Slot};
 use tetrarch_peer::Priority::{Control, Data};
-use tetrarch_peer::{BulkChannel, CallChannel, Channel, Encoding, StreamChannel};
+use tetrarch_peer::limits::{PEER_OLDER_RAFT_STREAMS, PEER_STREAMS_MAX};
+use tetrarch_peer::{BulkChannel, CallChannel, Channel, Encoding, Share, StreamChannel};
 use tetrarch_placement::ReplicaChange;
+use tetrarch_placement::limits::GROUPS_SET_MAX;
+use tetrarch_runtime::limits::GROUPS_MAX;
+
+const _: () = {
+    let shares =
+        [Share::of(RAFT_STREAM.number()), Share::of(FLUSH_NOTICES.number()), Share::of(DETOUR)];
+    assert!(
+        matches!(shares, [Share::Raft, Share::Raft, Share::Raft]),
+        "no other stream competes with these"
+    );
+    let homes = Slot::HOMES as u64;
+    assert!(3 * (GROUPS_MAX + homes) <= PEER_STREAMS_MAX as u64, "each group can have all three");
+    assert!(
+        GROUPS_SET_MAX + homes < PEER_OLDER_RAFT_STREAMS as u64,
+        "one node can lead all groups"
+    );
+};
 
 /// A stream of append requests for one group, and of their results as [`Flushed`].
 pub(crate) const RAFT_STREAM: StreamChannel<GroupId> = StreamChannel::new(1, Encoding::POSTCARD);
@@ -79,10 +97,10 @@ pub(crate) const NODE_REPORT: CallChannel<(), NodeReport> =
     CallChannel::new(12, Data, Encoding::POSTCARD, NodeReport::ENCODING);
 /// The next index of a replica, if the node runs it because of the catalog at this epoch or a later one.
 pub(crate) const REPLICA_READY: CallChannel<(GroupId, u64), Option<u64>> =
-    CallChannel::postcard(13, Data);
+    CallChannel::postcard(13, Control);
 /// One step of a planned replica change.
 pub(crate) const REPLICA_CHANGE: CallChannel<(GroupId, ReplicaChange), MoveReply> =
-    CallChannel::postcard(14, Data);
+    CallChannel::postcard(14, Control);
 /// What the driver of replica changes knows.
 pub(crate) const PLACEMENT_VIEW: CallChannel<(), PlacementReport> =
     CallChannel::new(15, Data, Encoding::POSTCARD, PlacementReport::ENCODING);
@@ -96,7 +114,7 @@ pub(crate) const TAKEOVER: CallChannel<takeover::Request, Vec<Option<takeover::R
     CallChannel::postcard(25, Control);
 /// A replica's request for a checkpoint that reaches at least this index, in place of a damaged one.
 pub(crate) const REBUILD_REQUEST: CallChannel<(GroupId, u64), ()> =
-    CallChannel::new(26, Data, Encoding::POSTCARD, Encoding::EMPTY);
+    CallChannel::new(26, Control, Encoding::POSTCARD, Encoding::EMPTY);
 /// That checkpoint.
 pub(crate) const REBUILD_CHECKPOINT: BulkChannel<SnapshotHeader, ()> =
     BulkChannel::new(27, Encoding::POSTCARD, Encoding::EMPTY);

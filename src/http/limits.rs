@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tetrarch_peer::limits::PEER_CALLS_RUNNING_MAX;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_service::limits::{PROPOSAL_GRACE, TXN_BYTES_MAX};
@@ -53,6 +54,11 @@ pub const HTTP_REQUESTS_MAX: usize = 4 * 1024;
 /// The limits of requests, waits for locks, overviews and imports have this part on top, as a reserve for
 /// users that hold few.
 pub const RESERVE_DIVISOR: usize = 4;
+
+const _: () = assert!(
+    HTTP_REQUESTS_MAX + 2 * (HTTP_REQUESTS_MAX / RESERVE_DIVISOR) < PEER_CALLS_RUNNING_MAX,
+    "one leader accepts all requests of a node, with their reserve and the urgent ones"
+);
 
 /// Batches of one user served at the same time; one more gets 503. All users together have twice as
 /// many places.

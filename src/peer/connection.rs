@@ -25,7 +25,7 @@ use super::send_queue::{NotQueued, SendQueues};
 use super::serve::RequestServer;
 use super::streams::{NotOpened, Streams};
 use super::{Channel, PeerError, PeerMetrics, PeerOptions, PeerStream, Priority, streams};
-use crate::limits::PEER_FRAME_BYTES_MAX;
+use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_STREAMS_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Instant, WhenWoken};
 
@@ -35,7 +35,8 @@ const COPY_BYTES_MAX: usize = 32 * 1024;
 /// The id of the `Pong` with which a node announces that it stops.
 const STOPS: u64 = u64::MAX;
 
-/// The id of the `StreamCredit` by which a node says that it joins parts. No stream has it. Releases 0.1.0 and
+/// The id of the `StreamCredit` by which a node says that it joins parts, and with its argument how many streams it
+/// accepts in each share. No stream has it. Release 0.6.0 sends the argument 0 and ignores it. Releases 0.1.0 and
 /// 0.2.0, which a node meets while it waits for the upgrade of all others, neither send nor read the frame.
 const JOINS_PARTS: u64 = 0;
 
@@ -97,7 +98,9 @@ impl Connection {
         server: Option<RequestServer>,
     ) -> String {
         reader.join_parts(self.queues.backlog.clone());
-        self.queues.push_unbounded(Frame::bare(Kind::StreamCredit, Priority::Control, JOINS_PARTS));
+        let mut announcement = Frame::bare(Kind::StreamCredit, Priority::Control, JOINS_PARTS);
+        announcement.arg = u32::try_from(PEER_STREAMS_MAX).unwrap_or(u32::MAX);
+        self.queues.push_unbounded(announcement);
         let sends_pings = server.is_none();
         let (reads, seen) = (reader.reads(), Mutex::default());
         let keep_alive =
@@ -155,7 +158,10 @@ impl Connection {
                 self.queues.answer(frame.id, Err(PeerError::Refused { reason }));
             }
             (Kind::StreamData, _) => self.streams.data(frame.id, frame.payload)?,
-            (Kind::StreamCredit, _) if frame.id == JOINS_PARTS => self.queues.allow_parts(),
+            (Kind::StreamCredit, _) if frame.id == JOINS_PARTS => {
+                self.queues.allow_parts();
+                self.streams.set_peer_limit(frame.arg);
+            }
             (Kind::StreamCredit, _) => self.streams.credit(frame.id, frame.arg)?,
             (Kind::StreamEnd, _) => self.streams.end(frame.id),
             (Kind::StreamStop, _) => {

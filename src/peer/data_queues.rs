@@ -1,8 +1,8 @@
 //! The order in which the data frames of a connection are written.
 //!
-//! Why it exists: on a slow link one long frame takes seconds, and a backlog minutes. So calls and streams
-//! each have a queue for short, medium and long frames, the queues take turns, and a frame that is longer than
-//! a turn is written in parts.
+//! Why it exists: on a slow link one long frame takes seconds, and a backlog minutes. So calls, Raft's streams and
+//! other streams each have a queue for short, medium and long frames, the queues take turns, and a frame that is
+//! longer than a turn is written in parts.
 //!
 //! # Invariants
 //!
@@ -14,17 +14,44 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use super::Share;
 use super::frame::{Frame, Kind};
-use crate::limits::{PEER_WRITE_BATCH_BYTES, PEER_WRITE_BATCH_BYTES_MIN, PEER_WRITE_SLOW};
+use crate::limits::{
+    PEER_PARTIAL_FRAMES_MAX, PEER_WRITE_BATCH_BYTES, PEER_WRITE_BATCH_BYTES_MIN, PEER_WRITE_SLOW,
+};
 
-/// The queues of calls; those of streams follow.
+/// The queues of one lane.
 const SIZES: usize = 3;
 
+/// The number of lanes.
+const LANES: usize = 3;
+
+const _: () =
+    assert!(LANES * (SIZES - 1) <= PEER_PARTIAL_FRAMES_MAX, "only short frames are never split");
+
+/// The frames that share a bound, and a queue for each size.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lane {
+    Calls,
+    RaftStreams,
+    OtherStreams,
+}
+
+impl Lane {
+    const fn of(frame: &Frame) -> Self {
+        match Share::of(frame.channel) {
+            _ if !is_of_stream(frame) => Self::Calls,
+            Share::Raft => Self::RaftStreams,
+            Share::Other => Self::OtherStreams,
+        }
+    }
+}
+
 /// The number of queues.
-pub(super) const DATA_QUEUES: usize = 2 * SIZES;
+pub(super) const DATA_QUEUES: usize = LANES * SIZES;
 
 /// Returns the queue of a message.
-pub(super) const fn queue_of(is_stream: bool, bytes: usize) -> usize {
+pub(super) const fn queue_of(lane: Lane, bytes: usize) -> usize {
     let size = if is_short(bytes) {
         0
     } else if bytes <= PEER_WRITE_BATCH_BYTES {
@@ -32,7 +59,7 @@ pub(super) const fn queue_of(is_stream: bool, bytes: usize) -> usize {
     } else {
         2
     };
-    if is_stream { SIZES + size } else { size }
+    lane as usize * SIZES + size
 }
 
 /// Returns whether a message is written whole on any link.
@@ -79,13 +106,27 @@ pub(super) struct DataQueues {
     turn: (usize, usize),
     /// For each stream that has a frame in a queue, its later frames.
     later: HashMap<u64, VecDeque<Frame>>,
-    pub(super) calls: Queued,
-    pub(super) streams: Queued,
+    calls: Queued,
+    raft_streams: Queued,
+    other_streams: Queued,
 }
 
 impl DataQueues {
     pub(super) const fn bytes(&self) -> usize {
-        self.calls.bytes + self.streams.bytes
+        self.calls.bytes + self.stream_bytes()
+    }
+
+    pub(super) const fn stream_bytes(&self) -> usize {
+        self.raft_streams.bytes + self.other_streams.bytes
+    }
+
+    /// Returns the size of the lane of a frame.
+    pub(super) const fn size_for(&self, frame: &Frame) -> Queued {
+        match Lane::of(frame) {
+            Lane::Calls => self.calls,
+            Lane::RaftStreams => self.raft_streams,
+            Lane::OtherStreams => self.other_streams,
+        }
     }
 
     /// Returns whether a stream has queued frames.
@@ -94,7 +135,7 @@ impl DataQueues {
     }
 
     pub(super) fn push(&mut self, frame: Frame) {
-        self.queued(&frame).add(&frame);
+        self.queued(Lane::of(&frame)).add(&frame);
         if is_of_stream(&frame) {
             match self.later.entry(frame.id) {
                 Entry::Occupied(later) => return later.into_mut().push_back(frame),
@@ -123,14 +164,14 @@ impl DataQueues {
             let is_wanted = std::mem::take(&mut queue.is_begun) || begins(&frame);
             if is_wanted && splits && frame.payload.len() > turn_bytes {
                 let part = frame.split_part(turn_bytes);
-                let queued = if is_of_stream(&frame) { &mut self.streams } else { &mut self.calls };
-                queued.bytes -= turn_bytes;
+                let lane = Lane::of(&frame);
                 queue.frames.push_front(frame);
                 queue.is_begun = true;
+                self.queued(lane).bytes -= turn_bytes;
                 self.turn.1 += turn_bytes;
                 return Some(part);
             }
-            self.queued(&frame).remove(&frame);
+            self.queued(Lane::of(&frame)).remove(&frame);
             if is_of_stream(&frame) {
                 match self.later.get_mut(&frame.id).and_then(VecDeque::pop_front) {
                     Some(next) => self.enqueue(next),
@@ -155,10 +196,9 @@ impl DataQueues {
             };
             // A frame that is no message keeps its place.
             if queue.frames.get(position).is_some_and(|frame| frame.kind != Kind::StreamData) {
-                frames
-                    .iter()
-                    .filter(|f| f.kind == Kind::StreamData)
-                    .for_each(|f| self.streams.remove(f));
+                for message in frames.iter().filter(|frame| frame.kind == Kind::StreamData) {
+                    self.queued(Lane::of(message)).remove(message);
+                }
                 frames.retain(|frame| frame.kind != Kind::StreamData);
                 self.later.insert(id, frames);
                 return false;
@@ -167,7 +207,7 @@ impl DataQueues {
             queue.frames.remove(position).into_iter().for_each(|frame| frames.push_front(frame));
         }
         for frame in frames {
-            self.streams.remove(&frame);
+            self.queued(Lane::of(&frame)).remove(&frame);
             if frame.kind != Kind::StreamData {
                 self.push(frame);
             }
@@ -175,12 +215,16 @@ impl DataQueues {
         is_begun
     }
 
-    const fn queued(&mut self, frame: &Frame) -> &mut Queued {
-        if is_of_stream(frame) { &mut self.streams } else { &mut self.calls }
+    const fn queued(&mut self, lane: Lane) -> &mut Queued {
+        match lane {
+            Lane::Calls => &mut self.calls,
+            Lane::RaftStreams => &mut self.raft_streams,
+            Lane::OtherStreams => &mut self.other_streams,
+        }
     }
 
     fn enqueue(&mut self, frame: Frame) {
-        let queue = self.queues.get_mut(queue_of(is_of_stream(&frame), frame.payload.len()));
+        let queue = self.queues.get_mut(queue_of(Lane::of(&frame), frame.payload.len()));
         queue.expect("every frame has a queue").frames.push_back(frame);
     }
 }
@@ -218,12 +262,14 @@ mod tests {
 
     use super::*;
     use crate::frame::FrameReader;
-    use crate::{Backlog, Priority};
+    use crate::{Backlog, Channel, Priority};
 
     const TURN: usize = PEER_WRITE_BATCH_BYTES_MIN;
 
     fn frame(kind: Kind, id: u64, bytes: usize, fill: u8) -> Frame {
-        Frame::with(kind, Priority::Data, id, Bytes::from(vec![fill; bytes]))
+        // Odd streams are Raft's.
+        let channel = Channel(u8::from(id % 2 == 1));
+        Frame { channel, ..Frame::with(kind, Priority::Data, id, Bytes::from(vec![fill; bytes])) }
     }
 
     async fn read(wire: &[u8]) -> Vec<Frame> {
@@ -269,7 +315,8 @@ mod tests {
             while let Some(frame) = queues.pop(TURN, true, |_| true) {
                 frame.put(&mut wire);
             }
-            prop_assert_eq!((queues.calls.frames, queues.streams.frames, queues.later.len()), (0, 0, 0));
+            let frames = [queues.calls, queues.raft_streams, queues.other_streams].map(|lane| lane.frames);
+            prop_assert_eq!((frames, queues.later.len()), ([0; 3], 0));
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let arrived = runtime.block_on(read(&wire));
             for Frame { id, kind, .. } in &sent {

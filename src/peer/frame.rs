@@ -10,9 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use super::data_queues::DATA_QUEUES;
 use super::{Backlog, Channel, Priority};
-use crate::limits::PEER_FRAME_BYTES_MAX;
+use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_PARTIAL_FRAMES_MAX};
 use tetrarch_runtime::buffers;
 
 /// The version of the frame format, which every frame contains.
@@ -297,7 +296,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if !fits
             || length >= missing
             || missing > PEER_FRAME_BYTES_MAX
-            || self.begun.len() >= DATA_QUEUES
+            || self.begun.len() >= PEER_PARTIAL_FRAMES_MAX
         {
             return Err(FrameError::Parts);
         }
@@ -439,7 +438,7 @@ mod tests {
             vec![part(1, u32::MAX)],
             vec![part(1, 10), part(1, 10)],
             vec![part(1, 10), frame(Kind::Call, 1, 0, 7)],
-            (0..=DATA_QUEUES as u64).map(|id| part(id, 10)).collect(),
+            (0..=PEER_PARTIAL_FRAMES_MAX as u64).map(|id| part(id, 10)).collect(),
         ] {
             let mut encoded = BytesMut::new();
             frames.iter().for_each(|frame| frame.put(&mut encoded));

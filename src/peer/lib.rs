@@ -13,7 +13,7 @@
 //!
 //! Promises: a message is delivered at most once, since the transport never retries. Messages of
 //! one stream arrive in order. Control messages are sent before data, and calls do not wait behind
-//! streams. Every queue is bounded, and a
+//! streams. Raft's streams have a [`Share`] of their own. Every queue is bounded, and a
 //! message that does not fit is rejected at once. Separate calls may arrive in another order than
 //! they were made.
 //!
@@ -45,6 +45,7 @@ mod secret;
 mod security;
 mod send_queue;
 mod serve;
+mod share;
 mod streams;
 mod suspicion;
 
@@ -79,6 +80,7 @@ pub use options::PeerOptions;
 pub use pool::TcpPeerPool;
 pub use secret::{ClusterSecret, SecretError};
 pub use security::PeerSecurity;
+pub use share::{Share, StreamUsage};
 pub use suspicion::{Suspects, Suspicion};
 
 /// The part of the receiving node to which a message is addressed. The modules above declare each
@@ -234,6 +236,11 @@ pub trait Transport: Send + Sync {
     /// Returns a count that changes whenever a caller wants another node at this node's address. Callers prove nothing.
     fn misdirected_calls(&self) -> u64 {
         0
+    }
+
+    /// Returns the streams of the share and connection that are nearest to their limit; `None` without a connection.
+    fn stream_usage(&self) -> Option<StreamUsage> {
+        None
     }
 
     /// Returns a receiver of the nodes that seem to have failed. A suspicion may be wrong.

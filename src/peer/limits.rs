@@ -6,13 +6,16 @@ use std::time::Duration;
 /// are sent in chunks.
 pub const PEER_FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Most bytes queued on a connection, for each of control frames, calls and streams.
+/// Most bytes queued on a connection, for each of control frames, calls, Raft's streams and other streams.
 /// A gigabit link carries 125 MB per second. A queue
 /// that does not drain in a fraction of that means overload, and the caller must get an error.
 pub const PEER_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Most frames queued per priority and connection: limits the memory of tiny messages.
-pub const PEER_QUEUE_FRAMES_MAX: usize = 16 * 1024;
+/// Most frames in each of these queues: limits the memory of tiny messages. All streams can be opened at once.
+pub const PEER_QUEUE_FRAMES_MAX: usize = PEER_STREAMS_MAX / 2;
+
+/// Most frames of a connection that have arrived in part. Released nodes accept no more.
+pub const PEER_PARTIAL_FRAMES_MAX: usize = 6;
 
 /// Bytes written to the socket at once on a fast link. A control message that arrives meanwhile waits
 /// for them.
@@ -33,11 +36,19 @@ pub const PEER_ROUND_TRIP_COUNTED_MAX: Duration = Duration::from_secs(1);
 /// Round trips by which the timeout of a call in the background grows: its own, and one that the other node makes.
 pub const PEER_CALL_ROUND_TRIPS: u32 = 2;
 
-/// Most calls of one connection that run at the same time; more are rejected as overload.
-pub const PEER_CALLS_RUNNING_MAX: usize = 4 * 1024;
+/// Most calls of one connection and priority that run at the same time; more are rejected as overload. A node can
+/// forward all of its clients' requests to one leader.
+pub const PEER_CALLS_RUNNING_MAX: usize = 8 * 1024;
 
-/// Most open streams of one connection: enough for a thousand groups with several streams each.
-pub const PEER_STREAMS_MAX: usize = 8 * 1024;
+/// Most open streams in each share of a connection. It is twice what the groups or the namespaces need, since a stream
+/// that has ended counts until both ends have noticed. The packages that open streams assert that.
+pub const PEER_STREAMS_MAX: usize = 64 * 1024;
+
+/// Most open streams that release 0.6.0 accepts on a connection, of both shares together.
+pub const PEER_OLDER_STREAMS_MAX: usize = 8 * 1024;
+
+/// The part of these that is left to Raft: enough for one node to lead a thousand groups and all homes.
+pub const PEER_OLDER_RAFT_STREAMS: usize = 1536;
 
 /// Most bytes of one stream that are in flight or not yet read, per direction. Enough for a gigabit
 /// link with a round trip of 16 ms.
@@ -148,6 +159,13 @@ pub const PEER_BULK_QUEUE: usize = 4;
 /// Most bulk transfers that a node receives at the same time: each uses disk bandwidth that writes
 /// need.
 pub const PEER_BULK_RECEIVES_MAX: usize = 4;
+
+/// Most bulk transfers to one node at the same time, each of which holds a file descriptor. The node would reject
+/// further ones, and a transfer may count here a little longer than there.
+pub const PEER_BULK_SENDS_MAX: usize = PEER_BULK_RECEIVES_MAX + 1;
+
+/// Most file descriptors for one other node: both connections, their renewals, and the bulk transfers in both directions.
+pub const PEER_DESCRIPTORS_MAX: usize = 4 + 2 * PEER_BULK_SENDS_MAX;
 
 /// Time without progress after which a bulk transfer is aborted.
 pub const PEER_BULK_STALL_MAX: Duration = Duration::from_secs(30);

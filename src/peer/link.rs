@@ -10,14 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::connection::Connection;
 use super::failure_detector::FailureDetector;
 use super::handshake::{self, ConnectError, ConnectionKind, UpgradedConnection};
 use super::suspicion::Observations;
 use super::{HandshakePolicy, PeerError, PeerMetrics, PeerOptions, renewal};
-use crate::limits::{PEER_BACKOFF_MAX, PEER_BACKOFF_MIN, PEER_CONNECT_WAIT_MAX};
+use crate::limits::{
+    PEER_BACKOFF_MAX, PEER_BACKOFF_MIN, PEER_BULK_SENDS_MAX, PEER_CONNECT_WAIT_MAX,
+};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Backoff;
 use tetrarch_runtime::{Env, Instant};
@@ -69,6 +71,8 @@ pub(super) struct PeerLink {
     shared: Arc<Shared>,
     current: RwLock<Option<Arc<Connection>>>,
     status: watch::Sender<LinkStatus>,
+    /// The bulk transfers to the node.
+    pub(super) bulk_sends: Semaphore,
 }
 
 impl PeerLink {
@@ -78,6 +82,7 @@ impl PeerLink {
             shared,
             current: RwLock::new(None),
             status: watch::Sender::new(LinkStatus::default()),
+            bulk_sends: Semaphore::new(PEER_BULK_SENDS_MAX),
         })
     }
 

@@ -31,8 +31,8 @@ use super::security::{PeerIdentity, PeerRecognizer};
 use super::serve::RequestServer;
 use super::{
     Channel, HandshakePolicy, HandshakeRejection, LinkStatus, PeerError, PeerMetrics, PeerOptions,
-    PeerPool, PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion, Transport, bulk,
-    renewal,
+    PeerPool, PeerRequestHandler, PeerStream, Priority, StreamUsage, Suspects, Suspicion,
+    Transport, bulk, renewal,
 };
 use crate::limits::{PEER_BULK_RECEIVES_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use tetrarch_model::NodeId;
@@ -414,6 +414,10 @@ impl Transport for TcpPeerPool {
         body: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<Bytes, PeerError> {
         let Shared { env, policy, options, .. } = &*self.inner.shared;
+        let link = self.link(to);
+        let Ok(_permit) = link.bulk_sends.try_acquire() else {
+            return Err(PeerError::not_sent("overloaded: too many bulk transfers go to the node"));
+        };
         let connect = handshake::connect(env, policy, to, ConnectionKind::Bulk, options, None);
         let upgraded = connect.await.map_err(|error| PeerError::not_sent(error.to_string()))?;
         tokio::select! {
@@ -442,6 +446,12 @@ impl Transport for TcpPeerPool {
         let tls = self.inner.shared.options.security.tls.as_ref();
         self.inner.misdirected_calls.load(Ordering::Relaxed)
             + tls.map_or(0, NodeTls::misdirected_calls)
+    }
+
+    fn stream_usage(&self) -> Option<StreamUsage> {
+        let links = self.inner.links.read();
+        let usages = links.values().filter_map(|link| link.current()?.streams.usage());
+        usages.max_by_key(|usage| (usage.percent(), usage.open))
     }
 
     fn suspects(&self) -> watch::Receiver<Suspects> {

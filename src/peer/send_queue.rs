@@ -6,8 +6,8 @@
 //!
 //! # Invariants
 //!
-//! * Control frames, calls and streams each have a bound in bytes and frames, so that the backlog of
-//!   streams rejects no call. Frames whose number is limited by other means (replies to pings, credits,
+//! * Control frames, calls and each share of streams have a bound in bytes and frames, so that the backlog of
+//!   one rejects nothing of another. Frames whose number is limited by other means (replies to pings, credits,
 //!   ends of streams) may exceed the bound and are counted. So may the only short message of a stream.
 //! * Control frames are taken before data, in their order; `data_queues` orders the data.
 //! * After `close` no frame is taken, and every waiting call has its result.
@@ -168,9 +168,9 @@ impl SendQueues {
     /// Drops the queued messages of a stream that nobody reads.
     pub(super) fn drop_messages(&self, id: u64) {
         let mut inner = self.inner.lock();
-        let before = inner.data.streams.bytes;
+        let before = inner.data.stream_bytes();
         let is_begun = inner.data.drop_messages(id);
-        let dropped = before - inner.data.streams.bytes;
+        let dropped = before - inner.data.stream_bytes();
         self.gauges.remove(Priority::Data, dropped);
         self.backlog.remove(dropped);
         if is_begun {
@@ -187,8 +187,7 @@ impl SendQueues {
         }
         let queue = match frame.priority {
             Priority::Control => inner.control_size,
-            Priority::Data if is_of_stream(frame) => inner.data.streams,
-            Priority::Data => inner.data.calls,
+            Priority::Data => inner.data.size_for(frame),
         };
         let is_only_of_stream = || {
             is_of_stream(frame) && is_short(frame.payload.len()) && !inner.data.has_stream(frame.id)
@@ -247,7 +246,7 @@ impl SendQueues {
             return true;
         }
         let Inner { control, control_size, data, splits, waiting, .. } = inner;
-        let before = (control_size.bytes, data.bytes(), data.streams.bytes);
+        let before = (control_size.bytes, data.bytes(), data.stream_bytes());
         let mut total = 0usize;
         while total < bytes_max {
             let frame = match control.pop_front() {
@@ -266,8 +265,8 @@ impl SendQueues {
         }
         self.gauges.remove(Priority::Control, before.0 - control_size.bytes);
         self.gauges.remove(Priority::Data, before.1 - data.bytes());
-        self.backlog.remove(before.2 - data.streams.bytes);
-        if (1..before.2).contains(&data.streams.bytes) {
+        self.backlog.remove(before.2 - data.stream_bytes());
+        if (1..before.2).contains(&data.stream_bytes()) {
             self.backlog.record_progress();
         }
         // Frames beyond the batch must be fetched without another notification.
@@ -319,7 +318,7 @@ impl SendQueues {
         self.gauges.remove(Priority::Control, std::mem::take(&mut inner.control_size).bytes);
         let data = std::mem::take(&mut inner.data);
         self.gauges.remove(Priority::Data, data.bytes());
-        self.backlog.remove(data.streams.bytes);
+        self.backlog.remove(data.stream_bytes());
         drop(inner);
         for PendingReply { is_taken, answer } in waiting.into_values() {
             let error =

@@ -14,6 +14,7 @@
 //!   comes.
 //! * The queued messages of a stream are dropped when the peer reads no more, and when the node that
 //!   opened the stream does.
+//! * The streams of one [`Share`] never use up those of the other.
 //! * A peer that exceeds the window, or returns more credit than it was sent, violates the
 //!   protocol, and the connection is closed.
 
@@ -28,11 +29,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection::Connection;
 use super::frame::{Frame, Kind};
-use super::{Channel, PeerStream, Priority};
+use super::{Channel, PeerStream, Priority, Share, StreamUsage};
 use crate::limits::{
     PEER_FRAME_BYTES_MAX, PEER_STREAM_MESSAGE_COST, PEER_STREAM_QUEUE, PEER_STREAM_WINDOW_BYTES,
     PEER_STREAMS_MAX,
 };
+use tetrarch_model::NodeId;
 use tetrarch_runtime::WhenWoken;
 
 const WINDOW: u32 = PEER_STREAM_WINDOW_BYTES;
@@ -49,6 +51,7 @@ fn cost(message: &Bytes) -> u32 {
 
 #[derive(Debug)]
 struct Entry {
+    share: Share,
     /// `None` once the peer has ended its direction.
     inbound: Option<mpsc::Sender<Bytes>>,
     window: Arc<Semaphore>,
@@ -63,15 +66,71 @@ pub(super) enum NotOpened {
     Closed,
 }
 
+/// The number of streams in each share, and what limits them.
+#[derive(Debug, Default)]
+struct Counts {
+    raft: usize,
+    other: usize,
+    /// The limit that the peer announces in its first frame.
+    announced: Option<u32>,
+    has_warned: bool,
+}
+
+impl Counts {
+    const fn of(&mut self, share: Share) -> &mut usize {
+        match share {
+            Share::Raft => &mut self.raft,
+            Share::Other => &mut self.other,
+        }
+    }
+
+    /// Counts a further stream, unless its share is full.
+    fn take(&mut self, share: Share, end: End, peer: NodeId) -> Result<(), NotOpened> {
+        let max = match end {
+            End::Opener => share.streams_max(self.announced.unwrap_or(0)),
+            End::Server => PEER_STREAMS_MAX,
+        };
+        if *self.of(share) < max {
+            *self.of(share) += 1;
+            return Ok(());
+        }
+        // Before the announcement, a refusal lasts only for a round trip.
+        if self.announced.is_some() && !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                %peer, ?share, max,
+                "a connection has no stream left, so some namespaces or groups do not replicate on it; \
+                 if the peer runs an older release, upgrade it"
+            );
+        }
+        Err(NotOpened::TooMany)
+    }
+}
+
 /// The streams of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     open: Mutex<Option<HashMap<u64, Entry>>>,
+    /// Locked after `open`.
+    counts: Mutex<Counts>,
 }
 
 impl Streams {
     pub(super) fn new() -> Self {
-        Self { open: Mutex::new(Some(HashMap::new())) }
+        Self { open: Mutex::new(Some(HashMap::new())), counts: Mutex::default() }
+    }
+
+    /// Handles the limit that the peer announces.
+    pub(super) fn set_peer_limit(&self, announced: u32) {
+        self.counts.lock().announced = Some(announced);
+    }
+
+    /// Returns the usage of the fuller share at the end that opens streams; `None` until the peer has announced its limit.
+    pub(super) fn usage(&self) -> Option<StreamUsage> {
+        let Counts { raft, other, announced, .. } = *self.counts.lock();
+        let announced = announced?;
+        let usage = |open, share: Share| StreamUsage { open, max: share.streams_max(announced) };
+        let shares = [usage(raft, Share::Raft), usage(other, Share::Other)];
+        shares.into_iter().max_by_key(|usage| (usage.percent(), usage.open))
     }
 
     /// Handles a message. `Err` says how the peer violated the protocol.
@@ -121,22 +180,21 @@ impl Streams {
         }
     }
 
-    fn add(&self, id: u64, entry: Entry) -> Result<(), NotOpened> {
+    fn add(&self, id: u64, entry: Entry, end: End, peer: NodeId) -> Result<(), NotOpened> {
         let mut open = self.open.lock();
         let open = open.as_mut().ok_or(NotOpened::Closed)?;
-        if open.len() >= PEER_STREAMS_MAX {
-            return Err(NotOpened::TooMany);
-        }
+        self.counts.lock().take(entry.share, end, peer)?;
         if let Some(replaced) = open.insert(id, entry) {
             // Only a peer that reuses ids gets here; its older stream ends.
             replaced.stopped.cancel();
+            *self.counts.lock().of(replaced.share) -= 1;
         }
         Ok(())
     }
 
     fn remove(&self, id: u64) {
-        if let Some(open) = self.open.lock().as_mut() {
-            open.remove(&id);
+        if let Some(entry) = self.open.lock().as_mut().and_then(|open| open.remove(&id)) {
+            *self.counts.lock().of(entry.share) -= 1;
         }
     }
 }
@@ -161,10 +219,13 @@ pub(super) fn start(
     let (inbound, arrived) = mpsc::channel(WINDOW_MESSAGES);
     let window = Arc::new(Semaphore::new(WINDOW as usize));
     let stopped = CancellationToken::new();
-    connection.streams.add(
-        id,
-        Entry { inbound: Some(inbound), window: Arc::clone(&window), stopped: stopped.clone() },
-    )?;
+    let entry = Entry {
+        share: Share::of(channel),
+        inbound: Some(inbound),
+        window: Arc::clone(&window),
+        stopped: stopped.clone(),
+    };
+    connection.streams.add(id, entry, end, connection.peer)?;
     let task = StreamTask { connection: Arc::clone(connection), id, channel, priority };
     connection.env.tasks.spawn("peer-stream", async move {
         let abandoned = (end == End::Opener).then_some(&stopped);

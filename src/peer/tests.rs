@@ -9,6 +9,7 @@ mod name_server;
 mod one_end;
 mod renewal;
 mod security;
+mod shares;
 mod slow_link;
 mod support;
 mod suspicion;

@@ -5,6 +5,25 @@ use std::time::Duration;
 /// Most groups of a cluster: one for each slot.
 pub const GROUPS_MAX: u64 = 16_384;
 
+/// Most groups of a new cluster: a session or a cursor has a position for each.
+pub const FOUNDING_GROUPS_MAX: u64 = 2_000;
+
+const _: () = assert!(
+    FOUNDING_GROUPS_MAX * 12 < SESSION_TEXT_BYTES_MAX as u64,
+    "a session has an id of two bytes and an index of up to seven for each group, in base64"
+);
+
+/// Most threads for blocking work other than Raft's; further work waits.
+pub const BLOCKING_THREADS_MAX: usize = 256;
+
+/// Most threads for the blocking work of Raft and of the upkeep of its groups.
+pub const BLOCKING_THREADS_RAFT_MAX: usize = 128;
+
+const _: () = assert!(
+    BLOCKING_THREADS_MAX + BLOCKING_THREADS_RAFT_MAX + 128 <= 512,
+    "tokio's pool keeps threads that take over the tasks of a worker which waits for the disk"
+);
+
 /// First storage group id of eventual namespaces, far above every group id that the catalog
 /// assigns.
 pub const EVENTUAL_GROUP_BASE: u64 = 1 << 40;
@@ -45,7 +64,7 @@ pub const TRACE_RECORDS_MAX: u64 = 10_000_000;
 /// Longest key, in bytes after percent-decoding.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
 
-/// Longest text of a session: it has room for a thousand groups, and fits into a request's head
+/// Longest text of a session: it has room for [`FOUNDING_GROUPS_MAX`] groups, and fits into a request's head
 /// many times.
 pub const SESSION_TEXT_BYTES_MAX: usize = 24 * 1024;
 

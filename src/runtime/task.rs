@@ -10,7 +10,8 @@
 //! Work is boxed before it is spawned. Otherwise tokio's code for a task, some hundred functions, is
 //! compiled again for each caller.
 //!
-//! Promises: `stopping` resolves for every caller once the node stops. Relies on: tokio.
+//! Promises: `stopping` resolves for every caller once the node stops. Raft's blocking work does not wait for threads
+//! that other work holds. Relies on: tokio.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -23,9 +24,12 @@ use std::task::Poll;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::task::JoinHandle;
+use tokio::sync::Semaphore;
+use tokio::task::coop::unconstrained;
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
+use super::limits::{BLOCKING_THREADS_MAX, BLOCKING_THREADS_RAFT_MAX};
 use super::{CpuLoad, Progress};
 
 /// The number of times that tasks have run, by their name.
@@ -33,7 +37,15 @@ pub type TaskRuns = BTreeMap<&'static str, u64>;
 
 /// Spawns tasks and threads, and signals them when the node stops.
 #[derive(Clone, Debug, Default)]
-pub struct Tasks(Arc<Shared>);
+pub struct Tasks(Arc<Shared>, ThreadShare);
+
+/// The threads on which blocking work runs.
+#[derive(Clone, Copy, Debug, Default)]
+enum ThreadShare {
+    #[default]
+    Common,
+    Raft,
+}
 
 #[derive(Debug)]
 struct Shared {
@@ -49,6 +61,8 @@ struct Shared {
     /// Shared by all clones of an [`Env`](crate::Env).
     cluster_clock: crate::ClusterClock,
     fatal: parking_lot::Mutex<Option<String>>,
+    common_threads: Arc<Semaphore>,
+    raft_threads: Arc<Semaphore>,
     inline: bool,
     /// How often the inline tasks of each name have run, while a test counts that.
     runs: parking_lot::Mutex<Option<TaskRuns>>,
@@ -70,6 +84,8 @@ impl Default for Shared {
             cpu_load,
             cluster_clock,
             fatal,
+            common_threads: Arc::new(Semaphore::new(BLOCKING_THREADS_MAX)),
+            raft_threads: Arc::new(Semaphore::new(BLOCKING_THREADS_RAFT_MAX)),
             inline: false,
             runs,
         }
@@ -80,7 +96,13 @@ impl Tasks {
     /// Creates tasks that run blocking work on the calling thread. For simulations, in which one
     /// thread runs everything in a repeatable order.
     pub fn inline() -> Self {
-        Self(Arc::new(Shared { inline: true, ..Shared::default() }))
+        Self(Arc::new(Shared { inline: true, ..Shared::default() }), ThreadShare::Common)
+    }
+
+    /// Returns the same tasks, but with the threads that are kept for Raft's blocking work.
+    #[must_use]
+    pub fn for_raft(&self) -> Self {
+        Self(Arc::clone(&self.0), ThreadShare::Raft)
     }
 
     /// Returns how often inline tasks have run since the last call. The first call begins the count.
@@ -184,10 +206,26 @@ impl Tasks {
         if self.0.inline {
             return work();
         }
-        match spawn_blocking(Box::new(|| Box::new(work()))).await {
+        match self.run_blocking(Box::new(|| Box::new(work()))).await {
             Ok(value) => *value.downcast().expect("the work returns a `T`"),
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
+    }
+
+    /// Waits for a thread of this share, which the work keeps even if the caller stops waiting.
+    async fn run_blocking(&self, work: Work) -> Result<AnyResult, JoinError> {
+        let threads = match self.1 {
+            ThreadShare::Common => &self.0.common_threads,
+            ThreadShare::Raft => &self.0.raft_threads,
+        };
+        // Without the budget of the task, so that work for which there is a thread begins at the first poll.
+        let thread = unconstrained(Arc::clone(threads).acquire_owned()).await;
+        let thread = thread.expect("the semaphores of threads are never closed");
+        spawn_blocking(Box::new(move || {
+            let _thread = thread;
+            work()
+        }))
+        .await
     }
 
     /// Returns the progress of the node's start.
@@ -262,8 +300,11 @@ impl Tasks {
 /// The result of blocking work.
 type AnyResult = Box<dyn Any + Send>;
 
+/// Blocking work.
+type Work = Box<dyn FnOnce() -> AnyResult + Send>;
+
 #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
-fn spawn_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
+fn spawn_blocking(work: Work) -> JoinHandle<AnyResult> {
     tokio::task::spawn_blocking(work)
 }
 
@@ -318,6 +359,22 @@ mod tests {
         other.stop();
         other.retries_ended().await;
         assert!(other.are_waits_ended());
+    }
+
+    #[tokio::test]
+    async fn raft_gets_a_thread_while_all_others_are_taken() {
+        let tasks = Tasks::default();
+        let all = u32::try_from(BLOCKING_THREADS_MAX).unwrap();
+        let taken = tasks.0.common_threads.try_acquire_many(all).unwrap();
+        let has_run = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&has_run);
+        let mut other = pin!(tasks.blocking(move || flag.store(true, Ordering::SeqCst)));
+        assert!(other.as_mut().now_or_never().is_none());
+        assert_eq!(tasks.for_raft().blocking(|| 3).await, 3);
+        assert!(!has_run.load(Ordering::SeqCst));
+        drop(taken);
+        other.await;
+        assert!(has_run.load(Ordering::SeqCst));
     }
 
     #[tokio::test(start_paused = true)]

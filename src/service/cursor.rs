@@ -377,8 +377,9 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_groups_and_the_longest_key_fit() {
-        let vector: SnapshotPosition = (1..=1000).map(|g| (GroupId(g), u64::MAX >> 16)).collect();
+    fn most_groups_and_the_longest_key_fit() {
+        let groups = 1..=tetrarch_runtime::limits::FOUNDING_GROUPS_MAX;
+        let vector: SnapshotPosition = groups.map(|g| (GroupId(g), u64::MAX >> 16)).collect();
         let edge = Bytes::from(vec![7; tetrarch_runtime::limits::KEY_BYTES_MAX + 9]);
         let cursor = WatchCursor { initial: Some((u64::MAX, edge)), ..watch(&vector) };
         let text = cursor.encode();

@@ -7,7 +7,9 @@ use std::fs;
 use std::path::Path;
 
 use tetrarch::config::{Machine, RawSetting, SETTINGS, Source, resolve};
+use tetrarch::runtime::limits::HTTP_CONNECTIONS_MAX;
 use tetrarch::service::ErrorCode;
+use tetrarch::service::limits::WATCHES_MAX;
 use tetrarch::wire::LimitsView;
 
 use super::{UPDATE, is_updating};
@@ -53,7 +55,13 @@ async fn the_page_of_limits_has_what_a_node_reports() {
     shape.flags.extend(["--memory-budget-mib", "256"]);
     let cluster = Cluster::start(&shape).await;
     let answer = cluster.api.get_path(&cluster.url(1), "/v1/limits").await.unwrap();
-    let view: LimitsView = serde_json::from_slice(&answer.body).unwrap();
+    let mut view: LimitsView = serde_json::from_slice(&answer.body).unwrap();
+    // A low limit of open files on this machine lowers these two.
+    for (name, highest) in [("connections", HTTP_CONNECTIONS_MAX), ("watches", WATCHES_MAX)] {
+        let limit = view.limits.get_mut(name).unwrap();
+        assert!((1..=highest as u64).contains(&limit.value), "{name}: {}", limit.value);
+        limit.value = highest as u64;
+    }
     let rows = view.limits.iter().map(|(name, limit)| {
         [format!("`{name}`"), amount(limit.value, &limit.unit), limit.what.clone()]
     });

@@ -71,6 +71,10 @@ impl Admin {
             ("users", LimitUsage::of(catalog.access.users.len(), USERS_MAX)),
             ("watches", self.coordinator.watches.usage()),
         ];
+        let streams = self.coordinator.transport.stream_usage();
+        all.extend(
+            streams.map(|streams| ("peer_streams", LimitUsage::of(streams.open, streams.max))),
+        );
         all.extend(self.leases_of_groups(catalog).map(|usage| ("leases", usage)));
         all.extend(self.records_of_groups(catalog).map(|usage| ("once_records", usage)));
         let shards =
@@ -156,6 +160,11 @@ fn describe(name: &str, node: NodeId) -> (Subject, String, &'static str) {
         "connections" => of_node(
             name,
             "Let the clients reuse their connections, or raise the limit of open files.",
+        ),
+        "peer_streams" => of_node(
+            "replication streams",
+            "Upgrade the remaining nodes: an older one accepts fewer streams, so some eventual \
+             namespaces may not replicate from it.",
         ),
         "memory_budget" => of_node(
             "buffered bytes",

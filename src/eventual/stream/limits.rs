@@ -3,7 +3,20 @@
 use std::time::Duration;
 
 use crate::limits::EXPORT_FRAME_BYTES_MAX;
-use tetrarch_peer::limits::PEER_FRAME_BYTES_MAX;
+use tetrarch_peer::limits::{PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_STREAMS_MAX};
+use tetrarch_placement::limits::NAMESPACE_IDS_MAX;
+
+const _: () = assert!(
+    2 * NAMESPACE_IDS_MAX <= PEER_STREAMS_MAX,
+    "each namespace keeps a stream to each node, and may be replacing it"
+);
+
+/// Bytes of operations that the streams of all namespaces may send to one node before it has applied them. More would
+/// only wait for the queue of the connection.
+pub const PEER_UNCREDITED_BYTES_MAX: usize = PEER_QUEUE_BYTES_MAX;
+
+/// State syncs that a node receives from one other node at the same time. Each holds a window and a page at both.
+pub const PEER_STATE_SYNCS_MAX: usize = 16;
 
 /// Bytes of one message of operations: large enough that flushes are shared, small enough that ten
 /// of them are under way within the window.

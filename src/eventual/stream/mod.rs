@@ -36,6 +36,7 @@ mod message;
 mod metrics;
 pub(crate) mod namespace_sync;
 mod open_streams;
+mod peer_budget;
 mod preferred_source;
 pub(crate) mod rate_limit;
 mod relay;

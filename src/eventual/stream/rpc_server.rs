@@ -40,7 +40,8 @@ impl EventualRpcServer {
     ) -> Result<(), SourceEnd> {
         let subscribe = CONVERGE_STREAM.decode_header(header)?;
         let sync = self.streams.namespace_sync(subscribe.namespace).ok_or(SourceEnd::Gone)?;
-        StreamSource::serve(sync, from, subscribe, stream).await
+        let reservation = self.streams.budget_of(from).reservation();
+        StreamSource::serve(sync, from, subscribe, stream, reservation).await
     }
 }
 

@@ -50,8 +50,13 @@ impl SendWindow {
         self.in_flight.is_empty()
     }
 
+    /// Returns the bytes that wait for their credit.
+    pub(super) const fn uncredited(&self) -> u64 {
+        self.sent - self.credited
+    }
+
     pub(super) fn has_space(&self, now: Instant) -> bool {
-        self.is_empty() || self.sent - self.credited < self.limit_at(now).min(self.limit_max)
+        self.is_empty() || self.uncredited() < self.limit_at(now).min(self.limit_max)
     }
 
     fn limit_at(&self, now: Instant) -> u64 {

@@ -7,8 +7,9 @@
 //! directions cannot block each other. Relies on the subscriber to end the stream when it cannot
 //! follow.
 
+mod sending;
+
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use super::message::{SourceMessage, StreamOptions, Subscribe, SubscriberMessage};
 use super::metrics::Kind;
 use super::namespace_sync::NamespaceSync;
+use super::peer_budget::Reservation;
 use super::relay::Relay;
 use super::row_sync;
 use super::send_window::SendWindow;
@@ -23,8 +25,8 @@ use super::sites::{Role, StreamProgress};
 use crate::shard::log_trim::LogHold;
 use crate::shard::types::{LogUnavailable, LoggedOp, ReadError};
 use crate::stream::limits::{
-    SITE_RELAYS_END_EVERY, STATE_SYNC_PART_BYTES, STATE_SYNC_STALL_MAX, STREAM_MESSAGE_COST,
-    STREAM_SILENCE_MAX, VECTOR_EVERY,
+    SITE_RELAYS_END_EVERY, STATE_SYNC_STALL_MAX, STREAM_MESSAGE_COST, STREAM_SILENCE_MAX,
+    VECTOR_EVERY,
 };
 use tetrarch_model::NodeId;
 use tetrarch_model::codec::CodecError;
@@ -72,6 +74,8 @@ pub(super) struct StreamSource {
     /// What was sent: the subscriber has it or will receive it.
     pub(super) sent: Vector,
     window: SendWindow,
+    /// The part of the peer's budget for the operations in the window.
+    reservation: Reservation,
     /// The subscriber's last request in a state sync, if it is not answered yet.
     pub(super) request: Option<SubscriberMessage>,
     next_tick: Instant,
@@ -89,6 +93,7 @@ impl StreamSource {
         peer: NodeId,
         subscribe: Subscribe,
         stream: PeerStream,
+        reservation: Reservation,
     ) -> Result<(), SourceEnd> {
         sync.reset_peer(peer, &subscribe.vector);
         let Subscribe { options, .. } = subscribe;
@@ -102,6 +107,7 @@ impl StreamSource {
             relays_end_at: lively_at + SITE_RELAYS_END_EVERY,
             skipped: BTreeSet::new(),
             window: SendWindow::new(options.window),
+            reservation,
             options,
             stream,
             cursor: 0,
@@ -130,6 +136,7 @@ impl StreamSource {
                 self.begin().await?;
             }
             self.send_ops().await?;
+            self.reservation.shrink_to(self.window.uncredited());
             if self.cursor > self.sync.shard.log_tail() {
                 self.held = None;
             }
@@ -267,6 +274,7 @@ impl StreamSource {
     async fn send_ops(&mut self) -> Result<(), SourceEnd> {
         while self.has_credit() && self.cursor <= self.sync.shard.log_tail() {
             let bytes = self.window.batch_bytes(self.sync.env.clock.now());
+            self.reserve(bytes).await?;
             let part = match self.sync.shard.read_ops(self.cursor, bytes) {
                 // Checked after the read, so that no operation of the part follows an unnoticed gap.
                 Ok(part) if !self.log_has_gap() => part,
@@ -394,6 +402,7 @@ impl StreamSource {
             request if self.request.is_none() => self.request = Some(request),
             _ => return Err(SourceEnd::Protocol("a request came before the last answer")),
         }
+        self.reservation.shrink_to(self.window.uncredited());
         Ok(())
     }
 
@@ -401,75 +410,6 @@ impl StreamSource {
     pub(super) async fn receive(&mut self) -> Result<(), SourceEnd> {
         let received = tokio::time::timeout(STATE_SYNC_STALL_MAX, self.stream.recv.recv()).await;
         self.handle_message(received.map_err(|_late| SourceEnd::Silent)?)
-    }
-
-    /// Sends a message that counts against the window.
-    pub(super) async fn push_counted(
-        &mut self,
-        kind: Kind,
-        message: SourceMessage,
-    ) -> Result<(), SourceEnd> {
-        let bytes = message.encode();
-        self.window.record_sent(self.sync.env.clock.now(), cost(&bytes));
-        self.push(kind, bytes).await
-    }
-
-    /// Sends a message that counts against the window, in parts if it is too long for the network.
-    pub(super) async fn push_in_parts(
-        &mut self,
-        kind: Kind,
-        message: SourceMessage,
-    ) -> Result<(), SourceEnd> {
-        let whole = message.encode();
-        if whole.len() <= STATE_SYNC_PART_BYTES {
-            self.window.record_sent(self.sync.env.clock.now(), cost(&whole));
-            return self.push(kind, whole).await;
-        }
-        let starts = (0..whole.len()).step_by(STATE_SYNC_PART_BYTES);
-        let lefts = (0..u32::try_from(starts.len()).unwrap_or(u32::MAX)).rev();
-        for (start, remaining) in starts.zip(lefts) {
-            let bytes = whole.slice(start..whole.len().min(start + STATE_SYNC_PART_BYTES));
-            while !self.has_credit() {
-                self.receive().await?;
-            }
-            self.push_counted(kind, SourceMessage::Part { left: remaining, bytes }).await?;
-        }
-        Ok(())
-    }
-
-    /// Sends a message at the link's rate.
-    pub(super) async fn push(&mut self, kind: Kind, bytes: Bytes) -> Result<(), SourceEnd> {
-        self.sync.metrics.sent(kind, bytes.len());
-        if !self.window.is_empty() {
-            self.progress.waits_since.lock().get_or_insert(self.sync.env.clock.now());
-        }
-        loop {
-            let wait = self.sync.rate_limit(self.peer, self.options.pace, bytes.len());
-            if wait.is_zero() {
-                break;
-            }
-            let mut paced = pin!(tokio::time::sleep(wait));
-            loop {
-                tokio::select! {
-                    biased;
-                    request = self.stream.recv.recv() => self.handle_message(request)?,
-                    () = &mut paced => break,
-                }
-            }
-        }
-        let send = self.stream.send.clone();
-        loop {
-            tokio::select! {
-                biased;
-                request = self.stream.recv.recv() => self.handle_message(request)?,
-                free_space = send.reserve() => {
-                    free_space.map_err(|_closed| SourceEnd::Gone)?.send(bytes);
-                    self.lively_at = self.sync.env.clock.now();
-                    return Ok(());
-                }
-                () = tokio::time::sleep(STREAM_SILENCE_MAX) => return Err(SourceEnd::Silent),
-            }
-        }
     }
 }
 

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::SemaphorePermit;
 use tokio::time::sleep;
 
 use super::message::{SourceMessage, StreamOptions, Subscribe, SubscriberMessage};
 use super::metrics::Kind;
 use super::namespace_sync::{IntakeResult, NamespaceSync};
+use super::peer_budget::PeerBudget;
 use super::rate_limit::{LinkSchedule, hours, time_of};
 use super::row_sync::{self, SyncAborted};
 use super::rpc_channels::CONVERGE_STREAM;
@@ -65,6 +67,7 @@ enum StreamEnd {
 pub(super) struct Subscriber {
     sync: Arc<NamespaceSync>,
     transport: Arc<dyn Transport>,
+    budget: Arc<PeerBudget>,
     link: Link,
     options: StreamOptions,
 }
@@ -76,6 +79,7 @@ impl Subscriber {
     pub(super) fn new(
         sync: Arc<NamespaceSync>,
         transport: Arc<dyn Transport>,
+        budget: Arc<PeerBudget>,
         link: Link,
         report_vectors: bool,
         rank: u32,
@@ -88,7 +92,7 @@ impl Subscriber {
             window: STREAM_WINDOW_BYTES,
             rank,
         };
-        Self { sync, transport, link, options }
+        Self { sync, transport, budget, link, options }
     }
 
     /// Reads until the shard has stopped.
@@ -266,6 +270,7 @@ impl Subscriber {
                 if !self.sync.accepts_rows(self.link.from, &*self.transport).await {
                     return Err(StreamEnd::RowsDeclined);
                 }
+                let _turn = self.state_sync_turn(stream).await?;
                 let timeout = STATE_SYNC_STALL_MAX + self.timeout_at_rate();
                 row_sync::take(&self.sync, stream, timeout).await.map_err(StreamEnd::Cut)?;
                 self.sync.forward_rows(self.link.from);
@@ -278,6 +283,21 @@ impl Subscriber {
             | SourceMessage::Requests(_)
             | SourceMessage::Part { .. }
             | SourceMessage::Done(..) => Err(StreamEnd::Protocol),
+        }
+    }
+
+    /// Waits until the source may send the rows of a further namespace, unless it gives up before.
+    async fn state_sync_turn(
+        &self,
+        stream: &PeerStream,
+    ) -> Result<Option<SemaphorePermit<'_>>, StreamEnd> {
+        if self.link.bytes_per_s.is_some() {
+            return Ok(None);
+        }
+        tokio::select! {
+            biased;
+            turn = self.budget.state_sync() => Ok(Some(turn)),
+            () = stream.send.closed() => Err(StreamEnd::Gone),
         }
     }
 

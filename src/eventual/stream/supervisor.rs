@@ -17,6 +17,7 @@ use super::clock_exchange;
 use super::first_sync::Goals;
 use super::metrics::StreamMetrics;
 use super::namespace_sync::NamespaceSync;
+use super::peer_budget::PeerBudget;
 use super::subscriber::Subscriber;
 use crate::shards::Shards;
 use crate::stream::limits::LAG_TICK;
@@ -36,6 +37,7 @@ pub struct Streams {
     catalog: watch::Receiver<Option<Arc<Catalog>>>,
     metrics: StreamMetrics,
     running: Mutex<BTreeMap<NamespaceId, NamespaceStreams>>,
+    budgets: Mutex<BTreeMap<NodeId, Arc<PeerBudget>>>,
     /// What the others had of the namespaces that this node is receiving.
     pub(super) goals: Mutex<Goals>,
     /// The nodes that are to be asked what they have.
@@ -85,6 +87,7 @@ impl Streams {
             transport,
             metrics,
             running: Mutex::default(),
+            budgets: Mutex::default(),
             goals: Mutex::default(),
             unknown: Mutex::default(),
         })
@@ -179,6 +182,11 @@ impl Streams {
         self.catalog.borrow().clone()
     }
 
+    /// Returns what the streams of all namespaces to and from a node share.
+    pub(super) fn budget_of(&self, node: NodeId) -> Arc<PeerBudget> {
+        Arc::clone(self.budgets.lock().entry(node).or_default())
+    }
+
     /// Returns all nodes that hold eventual namespaces.
     pub(super) fn holders(&self) -> BTreeSet<NodeId> {
         self.catalog.borrow().as_ref().map(|catalog| holders(&catalog.nodes)).unwrap_or_default()
@@ -205,23 +213,32 @@ impl Streams {
         let here: BTreeSet<NamespaceId> =
             shards.iter().map(|shard| shard.namespace()).collect_btree();
         running.retain(|namespace, _| here.contains(namespace));
+        // The links of a mesh grow with the square of the nodes, and most namespaces have the same.
+        let mut last: Option<(&Topology, BTreeMap<_, _>, BTreeSet<_>)> = None;
         for shard in shards {
             let Some(topology) = topologies.get(&shard.namespace()) else { continue };
             let sites = if **topology == Topology::Zones { &all_sites } else { &no_sites };
-            let plans = plans(topology, &nodes, sites, self.me);
+            last.take_if(|(known, ..)| **known != **topology);
+            let (_, plans, linked) = last.get_or_insert_with(|| {
+                (
+                    &**topology,
+                    plans(topology, &nodes, sites, self.me),
+                    linked(topology, &nodes, self.me),
+                )
+            });
             let entry = running.entry(shard.namespace()).or_insert_with(|| NamespaceStreams {
                 sync: Arc::new(NamespaceSync::new(shard, self.env.clone(), self.metrics.clone())),
                 reading: BTreeMap::new(),
             });
             entry.sync.sites.lock().set(self.me, sites);
-            entry.sync.set_peers(&nodes, linked(topology, &nodes, self.me));
+            entry.sync.set_peers(&nodes, linked.clone());
             if !catalog.is_leaving(self.me) {
                 // After a cancelled removal, the next one hands over what has arrived since.
                 *entry.sync.received_before_leaving.lock() = None;
             }
             entry.reading.retain(|from, reading| plans.get(from) == Some(&reading.plan));
-            for (from, plan) in plans {
-                entry.reading.entry(from).or_insert_with(|| self.read(&entry.sync, plan));
+            for (from, plan) in &*plans {
+                entry.reading.entry(*from).or_insert_with(|| self.read(&entry.sync, plan.clone()));
             }
         }
     }
@@ -230,7 +247,9 @@ impl Streams {
         let end = CancellationToken::new();
         let StreamPlan { link, report_vectors, rank } = plan.clone();
         let transport = Arc::clone(&self.transport);
-        let subscriber = Subscriber::new(Arc::clone(sync), transport, link, report_vectors, rank);
+        let budget = self.budget_of(link.from);
+        let subscriber =
+            Subscriber::new(Arc::clone(sync), transport, budget, link, report_vectors, rank);
         let ended = end.clone();
         self.env.tasks.spawn("subscriber", async move {
             ended.run_until_cancelled(subscriber.run()).await;

@@ -1,6 +1,7 @@
 //! `GET /v1/limits`: all limits that a client can reach, as this release has them.
 //!
-//! Promises: the numbers are taken from the constants that the code uses.
+//! Promises: the numbers are taken from the constants that the code uses, or from the node if they depend on its
+//! settings or its machine. `tests/measure/maxima.py` fails for a limit that it has no entry for.
 
 use std::time::Duration;
 
@@ -14,9 +15,11 @@ use crate::request::error::HttpError;
 use crate::request::parse::refuse_query;
 use crate::request::response_headers::KvHeaders;
 use crate::{ApiState, limits};
+use tetrarch_consensus::limits::COMMAND_BYTES_MAX;
 use tetrarch_consensus::maintenance::limits::IDEMPOTENCY_KEEP;
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_jobs::ROLLBACK_CLOCK_MARGIN;
+use tetrarch_model::Slot;
 use tetrarch_model::eventual::limits::{
     FIELD_BYTES_MAX, OP_CELLS_MAX, OPAQUE_TEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX,
 };
@@ -26,10 +29,14 @@ use tetrarch_model::limits::{
     NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX, PATCH_WORK_MAX,
     RECORD_REPLY_BYTES_MAX, RESULT_BYTES_MAX,
 };
-use tetrarch_placement::limits::VALUE_BYTES_MAX;
+use tetrarch_placement::limits::{
+    CEILINGS_MAX, GROUPS_SET_MAX, HISTORY_MS_MAX, NAMESPACES_MAX, NAMESPACES_RESERVE, NODES_MAX,
+    READ_ZONES_MAX, ROLES_MAX, RULES_MAX, SITE_LINKS_MAX, TOKENS_MAX, USERS_MAX, VALUE_BYTES_MAX,
+};
 use tetrarch_runtime::CollectBTree;
+use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_runtime::limits::{
-    HTTP_CONNECTIONS_MAX, KEY_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, SESSION_TEXT_BYTES_MAX,
+    FOUNDING_GROUPS_MAX, KEY_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, SESSION_TEXT_BYTES_MAX,
 };
 use tetrarch_service::limits::{
     CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
@@ -48,7 +55,7 @@ pub(crate) async fn limits(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let limits = view(state.service.memory().limit(), state.service.watches_max());
+    let limits = view(state.service.memory().limit(), state.permits.watches_max());
     let mut response = json(StatusCode::OK, &limits);
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
@@ -57,7 +64,7 @@ pub(crate) async fn limits(
 /// Name, value, unit, meaning.
 type LimitEntry = (&'static str, u64, &'static str, &'static str);
 
-fn view(memory_budget: usize, watches: usize) -> LimitsView {
+fn view(memory_budget: usize, watches: u64) -> LimitsView {
     let what = "Memory for bodies, results and unsent events at this node; beyond it requests wait or get 503";
     let memory = ("memory_budget", u64::try_from(memory_budget).unwrap_or(u64::MAX), "bytes", what);
     let view = |(name, value, unit, what): LimitEntry| {
@@ -70,6 +77,7 @@ fn view(memory_budget: usize, watches: usize) -> LimitsView {
             ("leases", GRANTED_LEASES_MAX, "leases", "Active granted leases in any group"),
         ])
         .chain(counts(watches))
+        .chain(catalog())
         .chain(records())
         .chain([overviews()])
         .chain([history_page()])
@@ -78,6 +86,31 @@ fn view(memory_budget: usize, watches: usize) -> LimitsView {
         .map(view)
         .collect_btree();
     LimitsView { limits }
+}
+
+fn catalog() -> Vec<LimitEntry> {
+    let count = |name, number: usize, unit, what| (name, number as u64, unit, what);
+    vec![
+        count("namespaces", NAMESPACES_MAX, "namespaces", "Of a cluster"),
+        count(
+            "namespaces_reserve",
+            NAMESPACES_RESERVE,
+            "namespaces",
+            "Further ones, for users that administer few",
+        ),
+        count("homes", Slot::HOMES.into(), "namespaces", "With a home, of a cluster"),
+        count("read_zones", READ_ZONES_MAX, "zones", "Of one home"),
+        count("links", SITE_LINKS_MAX, "links", "In the topology of an eventual namespace"),
+        count("ceilings", CEILINGS_MAX, "ceilings", "Of a cluster"),
+        count("users", USERS_MAX, "users", "Of a cluster"),
+        count("tokens", TOKENS_MAX, "tokens", "Of all users together"),
+        count("roles", ROLES_MAX, "roles", "Of a cluster"),
+        count("role_rules", RULES_MAX, "rules", "Of one role"),
+        count("nodes", NODES_MAX, "nodes", "Of a cluster"),
+        ("groups", GROUPS_SET_MAX, "groups", "To which a running cluster can be resharded"),
+        ("groups_at_founding", FOUNDING_GROUPS_MAX, "groups", "Of a new cluster"),
+        ("history", HISTORY_MS_MAX, "ms", "Longest history of a namespace"),
+    ]
 }
 
 fn history_page() -> LimitEntry {
@@ -116,6 +149,7 @@ fn sizes() -> Vec<LimitEntry> {
             limits::ADMIN_BODY_BYTES_MAX,
             "Longest JSON body of other requests",
         ),
+        bytes("log_entry_bytes", COMMAND_BYTES_MAX, "Longest command of a request in the log"),
         bytes("txn_bytes", TXN_BYTES_MAX, "Keys, values and patches of a transaction"),
         bytes("txn_result_bytes", RESULT_BYTES_MAX, "Values in the result of a transaction"),
         bytes("txn_body_bytes", limits::TXN_BODY_BYTES_MAX, "Longest JSON body of a transaction"),
@@ -164,7 +198,7 @@ fn records() -> Vec<LimitEntry> {
     ]
 }
 
-fn counts(watches: usize) -> Vec<LimitEntry> {
+fn counts(watches: u64) -> Vec<LimitEntry> {
     let count = |name, number: usize, unit, what| {
         (name, u64::try_from(number).unwrap_or(u64::MAX), unit, what)
     };
@@ -189,11 +223,11 @@ fn counts(watches: usize) -> Vec<LimitEntry> {
         count("requests", limits::HTTP_REQUESTS_MAX, "requests", "Served concurrently by a node"),
         count(
             "connections",
-            HTTP_CONNECTIONS_MAX,
+            Descriptors::now().clients(),
             "connections",
             "Open at a node; beyond it, the longest idle are closed",
         ),
-        count("watches", watches, "watches", "Served concurrently by a node"),
+        ("watches", watches, "watches", "Served concurrently by a node"),
         count("batches", limits::BATCHES_MAX, "batches", "Of one user, at a node at the same time"),
         count(
             "scan_streams",
@@ -218,7 +252,12 @@ fn counts(watches: usize) -> Vec<LimitEntry> {
             "units",
             "Bytes read and fields visited by the patches of one request; beyond: patch_invalid",
         ),
-        count("lock_queue", LOCK_QUEUE_MAX, "requests", "Clients waiting for one lock"),
+        count(
+            "lock_queue",
+            LOCK_QUEUE_MAX,
+            "clients",
+            "Of one lock: its holder and those that wait",
+        ),
         ("lease_keys", LEASE_KEYS_MAX, "keys", "Attached to one lease"),
         count("imports", limits::IMPORTS_MAX, "imports", "Of eventual namespaces, at a node"),
         count("lock_waits", limits::LOCK_WAITS_MAX, "requests", "Waiting for locks at a node"),

@@ -170,6 +170,11 @@ impl ConcurrencyLimits {
         })
     }
 
+    /// Returns the number of watches that one user can have, which the limit of open files may lower.
+    pub(crate) fn watches_max(&self) -> u64 {
+        self.watches.usage().max
+    }
+
     /// Returns a permit for a watch.
     pub(crate) fn watch(&self, access: &Access) -> Result<UserPermit, HttpError> {
         take(&self.watches, access, "watches")

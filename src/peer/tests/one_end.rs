@@ -15,7 +15,9 @@ use tetrarch_runtime::Env;
 use tetrarch_runtime::metrics::Metrics;
 
 /// Runs one end of a connection; returns the other end of the pipe, unread.
-fn end(options: &PeerOptions) -> (Arc<Connection>, DuplexStream, tokio::task::JoinHandle<()>) {
+pub(super) fn end(
+    options: &PeerOptions,
+) -> (Arc<Connection>, DuplexStream, tokio::task::JoinHandle<()>) {
     let env = Env::tokio();
     let metrics = PeerMetrics::new(&Metrics::default());
     let connection = Connection::new(B, env.clone(), options, metrics);
@@ -29,7 +31,7 @@ fn end(options: &PeerOptions) -> (Arc<Connection>, DuplexStream, tokio::task::Jo
     (connection, theirs, done)
 }
 
-fn quiet() -> PeerOptions {
+pub(super) fn quiet() -> PeerOptions {
     let hour = Duration::from_secs(3_600);
     PeerOptions { ping_every: hour, silence_max: hour, ..PeerOptions::default() }
 }

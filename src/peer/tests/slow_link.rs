@@ -78,7 +78,9 @@ async fn calls_and_short_messages_do_not_wait_behind_a_backlog() {
         assert_eq!(connection.call(ECHO, priority, body.clone(), limit).await.unwrap(), body);
     }
     let began = Instant::now();
-    let mut short = connection.open_stream(ECHO, Priority::Data, Bytes::from("head")).unwrap();
+    // It echoes too, and is in the share of the backlog.
+    let channel = crate::Channel(4);
+    let mut short = connection.open_stream(channel, Priority::Data, Bytes::from("head")).unwrap();
     short.send.send(Bytes::from("short")).await.unwrap();
     assert_eq!(short.recv.recv().await.unwrap(), "head");
     assert_eq!(short.recv.recv().await.unwrap(), "short");

@@ -190,11 +190,6 @@ impl Service {
         self.query_context.hub.user_permits.resize(limit, reserve);
     }
 
-    /// Returns that limit.
-    pub fn watches_max(&self) -> usize {
-        self.query_context.hub.user_permits.limit()
-    }
-
     /// Returns the shares of the memory budget that the watches of this node use.
     pub fn watch_memory(&self) -> &WatchMemory {
         &self.query_context.hub.memory
