@@ -172,16 +172,18 @@ fn clean_stop_keeps_flushed_history_or_leaves_it_to_the_log() {
         let state = open();
         state.allow_increments();
         checkpoint_and_flush(&state, VALUE_BYTES);
-        // That is enough for the files of a clean stop, and for no checkpoint.
-        disk.set_budget((!has_space).then_some(1_000));
+        write(&state, 11..=50, VALUE_BYTES).unwrap();
+        // That is enough for the working index and the files of a clean stop, but not for a checkpoint.
+        disk.set_budget((!has_space).then_some(20_000));
         state.close().unwrap();
+        assert_eq!(state.stats().memtable_bytes, 0);
         drop(state);
         disk.set_budget(None);
         let state = open();
         let index = state.applied_index(1);
-        assert_eq!(index, if has_space { 10 } else { 4 });
-        write(&state, index + 1..=10, VALUE_BYTES).unwrap();
-        assert_eq!(changes(&state, 0), Ok(expected(10)));
+        assert_eq!(index, if has_space { 50 } else { 4 });
+        write(&state, index + 1..=50, VALUE_BYTES).unwrap();
+        assert_eq!(changes(&state, 0), Ok(expected(50)));
     }
 }
 
