@@ -53,7 +53,9 @@ impl BackupReader<'_> {
             new_homes.retain(|group| !from.contains_key(group) && !self.is_given_up(*group));
             if new_homes.is_empty() || !self.allows_copies {
                 self.skip_unrecorded(&listing.namespaces);
-                return Ok((self.changes_to(cut, listing, &from).await?, copied));
+                let moment = self.changes_to(cut, listing, &from).await?;
+                self.holds.complete();
+                return Ok((moment, copied));
             }
             for group in new_homes {
                 let Some(rows) = self.rows_of(group).await? else { continue };
@@ -145,8 +147,8 @@ impl BackupReader<'_> {
         retry_read(what, self.env, || client.partial_cut()).await
     }
 
-    /// Reads what has changed so far in the groups whose rows were read. The nodes keep changes for some time
-    /// only, and the rows of the other groups may take longer.
+    /// Reads what has changed so far in the groups whose rows were read. The nodes then need not hold these changes
+    /// while the rows of the other groups are read.
     pub(super) async fn follow(
         &mut self,
         groups: &[GroupRows],
@@ -188,11 +190,17 @@ impl BackupReader<'_> {
                 Err(BackupError::Gone(groups.iter().map(|rows| rows.group).collect()))
             } else {
                 self.follow_recorded(&before, &listing.namespaces);
-                self.changes_to(cut, listing, &indexes(groups, &followed)).await
+                match self.changes_to(cut, listing, &indexes(groups, &followed)).await {
+                    Err(gone @ BackupError::Gone(_)) if self.is_too_slow_for_history() => {
+                        return Err(gone);
+                    }
+                    changes => changes,
+                }
             };
             let gone = match changes {
                 Err(BackupError::Gone(gone)) if tries < MOMENT_TRIES => gone,
                 Ok(mut moment) => {
+                    self.holds.complete();
                     followed.append(&mut moment.changes);
                     return Ok(ChangesToMoment { changes: followed, ..moment });
                 }
@@ -256,6 +264,7 @@ impl BackupReader<'_> {
                 }
             }
             stored.last = page.last.min(until);
+            self.holds.advance(group, stored.last);
         }
         if !content.is_empty() {
             stored.chunks.push(self.store(content.freeze()).await?);

@@ -2,7 +2,7 @@
 //!
 //! Promises: the keys of a group are those of one index of its log, which reflects every write that was
 //! acknowledged before the group was read; on request all groups have their keys of one moment
-//! (`changes`). Writes continue meanwhile. Memory holds a few chunks. What an
+//! (`changes`). Writes continue meanwhile, and it may take any time (`holds`). Memory holds a few chunks. What an
 //! earlier backup has stored is not stored again, and a backup that was cut off can be repeated quickly.
 //! One endpoint is enough, all data is of one cluster (`nodes`), and nodes may restart meanwhile.
 //! A home that cannot be read does not keep the rest from being stored (`homes`).
@@ -10,6 +10,7 @@
 mod chunker;
 mod download;
 mod exports;
+mod holds;
 mod homes;
 mod namespaces;
 mod nodes;
@@ -88,7 +89,13 @@ pub async fn create(
         let began_ms = env.clock.wall_ms();
         let mut reader = BackupReader::open(repository, source.clone(), env).await?;
         let groups = ids(&reader);
-        let error = match read_all(&mut reader, &source, began_ms).await {
+        let (holds, client) = (reader.holds.clone(), reader.client().clone());
+        let read = Box::pin(read_all(&mut reader, &source, began_ms));
+        let read = match source.cut_policy {
+            CutPolicy::No => read.await,
+            CutPolicy::Required => holds.during(client, read).await,
+        };
+        let error = match read {
             Ok(manifest) => return repository.put_manifest(&manifest).await.map(|()| manifest),
             Err(error) => error,
         };
@@ -113,7 +120,7 @@ async fn read_all(
     let cluster = reader.nodes.view.cluster.clone();
     let Listing { namespaces: first, homes } = reader.listing().await?;
     reader.follow_recorded(&first, &[]);
-    // Homes come first: while the backup waits for one, the changes of the groups before it would expire.
+    // Homes come first: while the backup waits for one, the nodes would have to hold the changes of the groups before it.
     let mut ids: Vec<u64> = homes.iter().map(|home| home.group).collect();
     let shared = reader.nodes.view.groups.iter().filter(|group| is_shared(group));
     ids.extend(shared.map(|group| group.id));

@@ -185,9 +185,16 @@ pub enum BackupError {
     /// The cluster no longer has the changes of some groups.
     #[error(
         "there is no common point in time: the nodes no longer have all changes of the groups {0:?} since these were \
-         read. Read faster (--limit), or keep changes longer (`tetrarch ns set NAME --history 1h`)"
+         read. A node loses those that it holds for a backup when it restarts, and release 0.6.0 holds none. Read faster \
+         (--limit), or keep changes longer (`tetrarch ns set NAME --history 1h`)"
     )]
     Gone(Vec<u64>),
+    /// The nodes have given up the changes of a group for disk space.
+    #[error(
+        "the nodes have too little disk space to keep the changes of group {0} until the backup has read them: \
+         make room, read faster (--limit), or back up when clients write less"
+    )]
+    NoSpaceForChanges(u64),
     /// No restore point can follow the last one.
     #[error("a full backup is needed, since {0}")]
     NeedsFullBackup(String),

@@ -76,9 +76,17 @@ pub const RESTORE_RECORD_STEPS: u64 = 64;
 /// Leases of a backup that a restore keeps in memory; the others are in a temporary file.
 pub const RESTORE_LEASES_IN_MEMORY_MAX: usize = 262_144;
 
-/// How often a backup of one moment reads the changes of the groups that it has read. Nodes keep changes for 5
-/// minutes, unless a namespace says otherwise.
+/// How often a backup of one moment reads the changes of the groups that it has read, which the nodes then need not hold.
 pub const FOLLOW_EVERY: Duration = Duration::from_secs(30);
+
+/// How often it renews its holds on the other changes. A hold lasts for at least a minute.
+pub const HOLDS_RENEW_EVERY: Duration = Duration::from_secs(10);
+
+/// Most holds in one request, whose body has at most 64 KiB.
+pub const HOLDS_PER_REQUEST: usize = 1_024;
+
+/// The time for which nodes keep any change without a hold.
+pub const UNHELD_CHANGES_KEPT_MIN: Duration = Duration::from_secs(60);
 
 /// Leases of etcd's API that one request gives their time left.
 pub const RESTORE_RESUMED_LEASES_MAX: usize = 1_024;

@@ -173,7 +173,10 @@ impl Archive {
         };
         let reason = if let Some(known) = known {
             let mut reader = BackupReader::open(repository, source.clone(), env).await?;
-            let added = known.add_point(repository, &mut reader, env).await;
+            let (holds, client) = (reader.holds.clone(), reader.client().clone());
+            holds.want(&known.indexes);
+            let added = Box::pin(known.add_point(repository, &mut reader, env));
+            let added = holds.during(client, added).await;
             reader.drain_uploads().await;
             match added {
                 Err(BackupError::NeedsFullBackup(reason)) => reason,

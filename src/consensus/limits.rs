@@ -423,6 +423,9 @@ pub const LOAD_BYTES_PER_REQUEST: usize = 16 * 1024;
 /// The load of a linearizable read, in the unit of `planner::WRITE_COST_US`.
 pub const READ_COST_US: u64 = 15;
 
+/// How long a near node may take to renew the holds on its histories.
+pub const HISTORY_HOLD_CALL_MAX: Duration = Duration::from_secs(2);
+
 /// How long the writes of all groups wait at most for a cut over all groups, between near nodes.
 pub const WRITE_HOLD_MAX: Duration = Duration::from_millis(500);
 

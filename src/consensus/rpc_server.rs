@@ -23,6 +23,7 @@ use super::raft::groups::Groups;
 use super::raft::types::{AppendRequest, LeaderId};
 use super::raft::{codec, rebuild, receive};
 use super::reads::commit_reports;
+use super::reads::history_holds::HISTORY_HOLDS;
 use super::rpc_channels::{
     ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
     DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, Flushed, LINK_PROBE, MEMBER_LIST,
@@ -239,6 +240,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             MEMBER_LIST(()) => groups()?.catalog().borrow().as_deref().map(MemberList::of),
             PLACEMENT_VIEW(()) => placement_view::answer(groups()?)?,
             WRITE_HOLD(request) => groups()?.hold_own_writes(request),
+            HISTORY_HOLDS(holds) => groups()?.hold_own_history(holds).await,
             PURGED_NAMESPACES(()) => namespace_purge::local_purged(groups()?),
             REMOTE_LEASES((id, leases)) => remote_leases::expired_locally(groups()?, id, &leases).await,
             NAMESPACE_USAGE(wanted) => usage_reports::answer(groups()?, &wanted),

@@ -3,6 +3,7 @@
 //! Promises: the rows are those of one index, which reflects every write that was acknowledged before
 //! the request. Writes continue meanwhile. The changes include those of leases and of the lease clock, each at its
 //! index. They are refused if any is missing: after a gap in the history, a restore, or the start of the lease log.
+//! A backup that takes long holds them, and then gets them also after they have expired.
 //! Relies on: checkpoints (`storage`).
 
 pub(crate) mod limits;
@@ -34,11 +35,13 @@ use tetrarch_service::error::{ErrorKind, ExpiredCursor, ServiceError};
 use tetrarch_service::etcd::deletions::EtcdDeletions;
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::local_groups::LocalGroups;
+use tetrarch_service::overload::Requester;
 use tetrarch_service::replica_read::{read_index, scan_error};
 use tetrarch_service::request::Context;
-use tetrarch_service::{Coordinator, internal};
+use tetrarch_service::routing::forward::ceil_ms;
+use tetrarch_service::{Coordinator, internal, no_catalog};
 use tetrarch_storage::checkpoint::{ChangePage, CheckpointRows, KeyChange, RowStream};
-use tetrarch_storage::state::{Change, HistoryTrimmed};
+use tetrarch_storage::state::{Change, HistoryHold, HistoryTrimmed};
 
 /// The rows of a local replica, which no checkpoint has yet.
 pub struct GroupRows {
@@ -131,11 +134,33 @@ impl Jobs {
         // These read rows that are not in memory.
         let complete = move || {
             check_no_gap(&*groups, group, after)?;
-            check_served(&*groups, &page)?;
+            if !groups.is_held_for_backup(group, after) {
+                check_served(&*groups, &page)?;
+            }
             check_lease_log(&*groups, group, after)?;
             Ok(page)
         };
         self.service.env().tasks.blocking(complete).await
+    }
+
+    /// Lets the replicas keep the changes after these indexes for a backup, for the next minutes. Returns the indexes
+    /// whose changes they have given up for disk space.
+    ///
+    /// # Errors
+    ///
+    /// When this node knows no catalog yet.
+    pub async fn hold_for_backup(
+        &self,
+        indexes: Vec<(GroupId, u64)>,
+        context: &Context,
+    ) -> Result<Vec<(GroupId, u64)>, ServiceError> {
+        let history_ms = ceil_ms(self.service.catalog().ok_or_else(no_catalog)?.longest_history());
+        let user = Requester::from(context).user;
+        let hold =
+            |(group, after)| (group, HistoryHold { partition: None, after, user, history_ms });
+        let holds = indexes.into_iter().map(hold).collect();
+        let given_up = self.coordinator.groups.hold_history(holds).await;
+        Ok(given_up.into_iter().map(|(group, hold)| (group, hold.after)).collect())
     }
 
     /// Returns the rows of the local replica of a group.

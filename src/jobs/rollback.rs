@@ -18,7 +18,7 @@
 //!
 //! * The earlier state of a prefix has no half of a transaction, whatever the clocks say.
 //! * A key is written only if it is as in the snapshot.
-//! * A node keeps nothing between two steps: the cursor has the plan, so any node can make or repeat a step.
+//! * The cursor has the plan, so any node can make or repeat a step. Each step renews the holds that keep both states.
 
 mod cursor;
 mod deletions;
@@ -251,6 +251,7 @@ impl Jobs {
             }
             RollbackStart::Cursor(text) => rollback.resume(text)?,
         };
+        rollback.hold(&cursor.plan);
         let memory = self.service.reserve_for_scan(bytes, context).await?;
         rollback.step(cursor, memory).boxed().await
     }

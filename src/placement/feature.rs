@@ -35,6 +35,8 @@ pub enum Feature {
     WholeScans,
     /// Idempotency records in the state syncs and exports of eventual namespaces, and retries at any of their nodes.
     SyncedRequests,
+    /// Queries for the expired changes that the hold of a long reader keeps.
+    HeldChanges,
     /// Checkpoint files of version 3, which give long keys larger blocks.
     LongBlocks,
 }
@@ -48,6 +50,7 @@ impl Feature {
             | Self::PointCopies
             | Self::WholeScans
             | Self::LongBlocks
+            | Self::HeldChanges
             | Self::SyncedRequests => 7,
         }
     }

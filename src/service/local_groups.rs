@@ -15,6 +15,7 @@ use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::fitness::{Assessment, Lags};
 use tetrarch_consensus::membership::{finalization, gate, placement_view};
 use tetrarch_consensus::raft::write_hold::HoldRequest;
+use tetrarch_consensus::reads::history_holds::GroupHold;
 use tetrarch_consensus::resharding::{self, ReshardProgress};
 use tetrarch_consensus::{
     CommandBytes, FollowerVote, GroupStatus, Groups, LocalReply, PendingUpgrade, PlacementReport,
@@ -171,6 +172,21 @@ pub trait LocalGroups: LocalReader {
     /// Asks a node to hold back the writes of its groups for a moment, or to release them; returns
     /// whether it has confirmed that.
     async fn hold_writes(&self, node: NodeId, request: HoldRequest) -> bool;
+
+    /// Takes or renews holds on the history at all replicas. Returns those that they have given up for disk space.
+    async fn hold_history(&self, _holds: Vec<GroupHold>) -> Vec<GroupHold> {
+        Vec::new()
+    }
+
+    /// Returns whether a backup holds all changes of the local replica after an index.
+    fn is_held_for_backup(&self, _group: GroupId, _after: u64) -> bool {
+        false
+    }
+
+    /// Returns whether the local replica has given up a hold for disk space within the last minutes.
+    fn has_given_up_hold(&self, _group: GroupId) -> bool {
+        false
+    }
 
     /// Returns how long the next cut of a namespace should wait, so that its writers get their time.
     fn pause_before_hold(&self, namespace: NamespaceId) -> Duration;
@@ -345,6 +361,18 @@ impl LocalGroups for Groups {
 
     async fn hold_writes(&self, node: NodeId, request: HoldRequest) -> bool {
         Self::hold_writes(self, node, request).await.is_ok()
+    }
+
+    async fn hold_history(&self, holds: Vec<GroupHold>) -> Vec<GroupHold> {
+        Self::hold_history(self, holds).await
+    }
+
+    fn is_held_for_backup(&self, group: GroupId, after: u64) -> bool {
+        self.state().is_held_for_backup(group.0, after)
+    }
+
+    fn has_given_up_hold(&self, group: GroupId) -> bool {
+        self.state().has_given_up_hold(group.0)
     }
 
     fn pause_before_hold(&self, namespace: NamespaceId) -> Duration {

@@ -12,6 +12,7 @@ use super::error::{ErrorKind, ExpiredCursor, ServiceError};
 use super::local_groups::LocalGroups;
 use super::replica_read::ReplicaReader;
 use super::replica_read::namespace_groups::NamespaceGroups;
+use super::replica_read::view_holds::PendingHolds;
 use super::routing::catalog_refresh::CatalogRefresher;
 use super::watch::{WatchHub, WatchMemory};
 use tetrarch_placement::Catalog;
@@ -27,6 +28,7 @@ pub struct QueryContext {
     pub(super) changes_reader: Arc<EpochReader>,
     pub hub: Arc<WatchHub>,
     catalog_refresher: Arc<CatalogRefresher>,
+    pub(super) pending_holds: PendingHolds,
 }
 
 impl QueryContext {
@@ -42,7 +44,15 @@ impl QueryContext {
         let reader: Arc<dyn ReplicaReader> = changes_reader.clone();
         let hub =
             WatchHub::new(env.clone(), Arc::clone(&groups), Arc::clone(&changes_reader), memory);
-        Arc::new(Self { env, local_groups: groups, reader, changes_reader, hub, catalog_refresher })
+        Arc::new(Self {
+            env,
+            local_groups: groups,
+            reader,
+            changes_reader,
+            hub,
+            catalog_refresher,
+            pending_holds: PendingHolds::default(),
+        })
     }
 
     /// Looks a namespace up, and waits for the catalog first.

@@ -1,4 +1,4 @@
-//! The report of a complete backup, the lineage by which a backup names its history, and a cut that may lack homes.
+//! The report of a complete backup, the lineage by which it names its history, its cut, and its holds on changes.
 //!
 //! Why it exists: clients make backups, so the cluster knows of one only by such a report.
 
@@ -14,6 +14,28 @@ pub const LAST_BACKUP_PATH: &str = "/v1/cluster/last-backup";
 
 /// The path of the lineage.
 pub const LINEAGE_PATH: &str = "/v1/cluster/lineage";
+
+/// The path at which a running backup renews its holds.
+pub const HISTORY_HOLDS_PATH: &str = "/v1/cluster/history-holds";
+
+/// The changes that a running backup has yet to read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct HistoryHolds {
+    /// The groups, each with the index after which its changes are needed.
+    pub groups: Vec<GroupIndex>,
+}
+
+/// The response to the holds of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct HistoryHeld {
+    /// The holds whose changes the replicas have given up for disk space.
+    pub given_up: Vec<GroupIndex>,
+}
 
 /// One index of each group. Those of the shared groups are from one point in time, and those of homes from just before.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -55,7 +55,8 @@ pub use auth::{
     TokenRequest, UserChange,
 };
 pub use backups::{
-    BackupMade, BackupRecorded, CutView, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage, MissingHome,
+    BackupMade, BackupRecorded, CutView, HISTORY_HOLDS_PATH, HistoryHeld, HistoryHolds,
+    LAST_BACKUP_PATH, LINEAGE_PATH, Lineage, MissingHome,
 };
 pub use batch::{BatchEnd, BatchLine, BatchResult};
 pub use ceilings::{CEILINGS_PATH, CeilingChange, CeilingList, CeilingView};

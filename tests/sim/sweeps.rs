@@ -15,7 +15,7 @@ use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
 use crate::simulation::swarm::features::{
     CHUNKS_OF_FAILED_BACKUPS, COPY_ORACLE, HISTORY, HOMES, HOT_KEYS, REFUSED_CONTEXTS,
-    REFUSED_FOR_OVERLOAD, SITES, copy_oracle, homes,
+    REFUSED_FOR_OVERLOAD, SITES, copy_oracle, homes, long_readers,
 };
 use crate::simulation::sweep::{Sweep, Total, processors};
 use crate::{command, seeds};
@@ -153,7 +153,10 @@ fn swarm_runs() {
         check_counted(&total, &copy_oracle::CHECKED);
         check_counted(&total, &[copy_oracle::CHECKED_HOMES, copy_oracle::JOINED]);
         check_counted(&total, &homes::COUNTED);
-        check_counted(&total, &[REFUSED_FOR_OVERLOAD, CHUNKS_OF_FAILED_BACKUPS]);
+        check_counted(
+            &total,
+            &[REFUSED_FOR_OVERLOAD, CHUNKS_OF_FAILED_BACKUPS, long_readers::OUTLASTED],
+        );
         assert!(
             total.counters.contains_key(REFUSED_CONTEXTS),
             "no write was refused for its context"

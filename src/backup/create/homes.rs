@@ -92,6 +92,7 @@ impl BackupReader<'_> {
     /// Goes on without the home of a group, and tells the user why.
     pub(crate) fn give_up(&mut self, group: u64, reason: &str) {
         self.homes.given_up.insert(group);
+        self.holds.release(group);
         if self.homes.explained.insert(group)
             && !planted::active(Bug::BackupOmitsHome)
             && let Some(name) = self.homes.names.get(&group)

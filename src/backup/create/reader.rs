@@ -14,10 +14,12 @@ use tetrarch_runtime::{CollectBTree, Env};
 use tetrarch_wire::NamespaceView;
 
 use super::Source;
+use super::holds::Holds;
 use super::homes::HomeGroups;
 use super::nodes::Nodes;
 use crate::error::BackupError;
 use crate::gaps::Gap;
+use crate::limits::UNHELD_CHANGES_KEPT_MIN;
 use crate::manifest::{Chunk, LateLease, is_recorded};
 use crate::repository::Repository;
 use crate::retry::retry_read;
@@ -69,6 +71,9 @@ pub(crate) struct BackupReader<'a> {
     /// What the backup is known to lack.
     pub(crate) gaps: Vec<Gap>,
     pub(super) homes: HomeGroups,
+    pub(crate) holds: Holds,
+    /// Whether all nodes hold changes for a backup.
+    has_holds: bool,
 }
 
 impl<'a> BackupReader<'a> {
@@ -96,7 +101,17 @@ impl<'a> BackupReader<'a> {
             key_counts: BTreeMap::new(),
             gaps: Vec::new(),
             homes: HomeGroups::new(env),
+            holds: Holds::default(),
+            has_holds: time.format >= Feature::HeldChanges.min_format(),
         })
+    }
+
+    /// Returns whether rows that are read again would lose their changes again: the nodes may hold none, and the limit
+    /// of bytes a second allows no faster pass.
+    pub(crate) fn is_too_slow_for_history(&self) -> bool {
+        let RateLimiter { source, bytes, .. } = &self.limiter;
+        let least_s = source.bytes_per_second.map_or(0, |limit| bytes / limit.max(1));
+        !self.has_holds && Duration::from_secs(least_s) > UNHELD_CHANGES_KEPT_MIN
     }
 
     /// Lists the namespaces.

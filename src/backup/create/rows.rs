@@ -22,6 +22,10 @@ impl BackupReader<'_> {
     /// Stores the rows of a group.
     pub(crate) async fn group(&mut self, group: u64) -> Result<GroupRows, BackupError> {
         let mut budget = RetryBudget::for_read(self.env);
+        // The index of the rows is known only after their checkpoint is written, which may take long.
+        if let Some(view) = self.nodes.view.groups.iter().find(|view| view.id == group) {
+            self.holds.need(group, view.committed);
+        }
         loop {
             let (mut errors, mut has_broken) = (Vec::new(), false);
             for route in self.nodes.replicas(group).await {
@@ -106,7 +110,10 @@ impl BackupReader<'_> {
             reader.push(&bytes);
             while let Some(part) = reader.part().map_err(|error| lost(Some(error)))? {
                 match part {
-                    RowPart::Head { applied, .. } => stored.applied = applied,
+                    RowPart::Head { applied, .. } => {
+                        stored.applied = applied;
+                        self.holds.need(group, applied);
+                    }
                     RowPart::Rows(rows) => {
                         for (key, value) in rows {
                             let lease = lease_rows.add(&key, &value).map_err(damaged)?;

@@ -42,7 +42,7 @@ pub enum EtcdExportError {
     Cluster(ClientError),
     /// The snapshot is no longer kept.
     #[error(
-        "the snapshot has expired: stop the clients, and keep it longer with `tetrarch ns set --history 1h`"
+        "the snapshot is lost, since the nodes have restarted or lack disk space: stop the clients"
     )]
     Expired,
     /// The target is in use.

@@ -239,7 +239,8 @@ impl MaintenanceDriver {
         let (_, times_ms) = self
             .history_times
             .get_or_insert_with(|| (catalog.epoch, history_retention::times_ms(catalog)));
-        if let Some(floor) = state.history_trim_index(catalog, now) {
+        let held = self.groups.state().oldest_hold(group.id().0);
+        if let Some(floor) = state.history_trim_index(catalog, held, now) {
             let kept_ms = u64::try_from(catalog.longest_history().as_millis()).unwrap_or(u64::MAX);
             let older_than_ms = self.groups.env().cluster_time().ms.saturating_sub(kept_ms);
             self.groups.state().trim_history_older(group.id().0, floor, older_than_ms);

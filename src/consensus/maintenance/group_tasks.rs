@@ -428,12 +428,18 @@ impl GroupMaintenance {
     }
 
     /// Returns the newest index whose history is older than any namespace retains, if it has
-    /// changed.
-    pub fn history_trim_index(&mut self, catalog: &Catalog, now: Instant) -> Option<u64> {
+    /// changed. It is at most the index after which a long reader holds the changes.
+    pub fn history_trim_index(
+        &mut self,
+        catalog: &Catalog,
+        held: Option<u64>,
+        now: Instant,
+    ) -> Option<u64> {
         let retention = catalog.longest_history();
         let grace = Duration::from_millis(tetrarch_storage::limits::HISTORY_CURSOR_GRACE_MS);
         self.entry_ages.trim(now, (retention + grace).max(IDEMPOTENCY_KEEP));
         let floor = self.entry_ages.last_index_older_than(now, retention);
+        let floor = floor.map(|floor| floor.min(held.unwrap_or(floor)));
         let floor = floor.filter(|floor| *floor > self.history_trimmed)?;
         self.history_trimmed = floor;
         Some(floor)

@@ -11,7 +11,7 @@ use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::Catalog;
 use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, LEASE_LOG_KEPT_MS_MAX};
 use tetrarch_runtime::CollectBTree;
-use tetrarch_storage::limits::HISTORY_CURSOR_GRACE_MS;
+use tetrarch_storage::limits::{HISTORY_CURSOR_GRACE_MS, HISTORY_HOLD_AFTER_MS};
 use tetrarch_storage::state::{Retention, ServedHistory, State};
 
 /// The times of the histories in the newest catalog.
@@ -78,14 +78,16 @@ fn lease_log_ms(catalog: &Catalog) -> u64 {
     longest_ms.min(LEASE_LOG_KEPT_MS_MAX)
 }
 
-/// Returns all times for which a history is promised, kept or served.
+/// Returns all times for which a history is promised, kept or served, and that from which on it is held.
 pub(super) fn times_ms(catalog: &Catalog) -> BTreeSet<u64> {
     let all = catalog.entries().map(|entry| entry.history_ms).chain([
         0,
         HISTORY_KEPT_MIN_MS,
         lease_log_ms(catalog),
     ]);
-    all.flat_map(|ms| [ms, ms + HISTORY_CURSOR_GRACE_MS]).collect_btree()
+    all.flat_map(|ms| [ms, ms + HISTORY_CURSOR_GRACE_MS])
+        .chain([HISTORY_HOLD_AFTER_MS])
+        .collect_btree()
 }
 
 /// The bytes of replaced and deleted rows in the promised history of a group, by namespace.

@@ -39,6 +39,21 @@ impl Groups {
         self.read_state(group, |state| state.changes_within(group.0, after, range, bytes_max))
     }
 
+    /// Does the same with the expired changes that a hold keeps; see [`State::held_changes`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Groups::changes_within`].
+    pub fn held_changes(
+        &self,
+        group: GroupId,
+        after: u64,
+        range: (&[u8], Option<&[u8]>),
+        bytes_max: usize,
+    ) -> Result<Result<Changes, HistoryTrimmed>, ReadError> {
+        self.read_state(group, |state| state.held_changes(group.0, after, range, bytes_max))
+    }
+
     /// Returns a page of rows of a local replica; see [`State::page`].
     ///
     /// # Errors
@@ -64,6 +79,19 @@ impl Groups {
         query: &KeyChangesQuery,
     ) -> Result<KeyChanges, ReadError> {
         self.read_replica(group, |state| state.key_changes(group.0, query))
+    }
+
+    /// Does the same with the expired changes that a hold keeps; see [`State::held_key_changes`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Groups::key_changes`].
+    pub fn held_key_changes(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+    ) -> Result<KeyChanges, ReadError> {
+        self.read_replica(group, |state| state.held_key_changes(group.0, query))
     }
 
     /// Returns where a time falls in the history; see [`State::index_at`]. Blocks the thread.

@@ -326,7 +326,8 @@ impl Driver {
     }
 
     fn may_drop(&self, catalog: &Catalog, facts: &ClusterFacts, past: &Lineage) -> bool {
-        retired::age(&self.groups, past) >= catalog.longest_history()
+        let is_held = past.parents.keys().any(|parent| retired::is_held(&self.groups, *parent));
+        (retired::age(&self.groups, past) >= catalog.longest_history() && !is_held)
             || retired::is_unwanted(catalog, facts, past)
             || past.parents.keys().any(|parent| catalog.is_parent_lost(*parent, facts))
     }

@@ -2,8 +2,9 @@
 //! the history from before it.
 //!
 //! Namespaces keep their history for different times. The leader of a retired parent *purges* it: it removes the rows
-//! of each namespace whose time has passed. A node that has no space for a parent, or cannot read it, reports it as
-//! *unwanted*. The leader of the system group then decides whether all nodes drop it early.
+//! of each namespace whose time has passed, unless a long scan still has its view there. A node that has no space for a
+//! parent, or cannot read it, reports it as *unwanted*. The leader of the system group then decides whether all nodes
+//! drop it early.
 //!
 //! Promises: rows are removed only after all replicas of the parent know that it was replaced, so that no data
 //! directory has a catalog in which a parent without its rows serves.
@@ -26,6 +27,7 @@ use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, SHORT_HISTORY_MS_MAX};
 use tetrarch_placement::{Catalog, ClusterFacts, Lineage};
 use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::budget::DiskPressure;
+use tetrarch_storage::state::HistoryHold;
 
 /// What a node knows of the retired parents. Every node keeps it, so that it outlasts a change of a leader.
 #[derive(Debug, Default)]
@@ -34,6 +36,26 @@ pub(super) struct Retired {
     first_seen: BTreeMap<u64, Instant>,
     /// Since when its disk has been scarce with the present groups.
     scarce_since: Option<Instant>,
+    /// Until when long scans hold a view in each parent.
+    held_until: BTreeMap<GroupId, Instant>,
+}
+
+/// Keeps a retired parent for as long as the hold of a scan lasts. A backup begins again with the new groups.
+pub(crate) fn note_hold(groups: &Groups, group: GroupId, hold: &HistoryHold) {
+    let is_retired =
+        groups.catalog().borrow().as_ref().is_some_and(|it| it.retired(group).is_some());
+    if is_retired && hold.partition.is_some() {
+        let until = groups.env().clock.now() + hold.duration();
+        let mut known = groups.reshard_tasks.retired.lock();
+        let latest = known.held_until.entry(group).or_insert(until);
+        *latest = until.max(*latest);
+    }
+}
+
+/// Returns whether a long scan holds a view in a parent.
+pub(super) fn is_held(groups: &Groups, parent: GroupId) -> bool {
+    let until = groups.reshard_tasks.retired.lock().held_until.get(&parent).copied();
+    until.is_some_and(|until| until > groups.env().clock.now())
 }
 
 /// Notes the operations of a catalog, and the pressure of the disk.
@@ -51,7 +73,8 @@ pub(super) fn observe(groups: &Groups, catalog: &Catalog) {
         groups.disk_pressure() >= DiskPressure::Scarce || groups.lacks_space_for_copy();
     let is_scarce = has_same_groups && lacks_space;
     let scarce_since = is_scarce.then_some(known.scarce_since.unwrap_or(now));
-    *known = Retired { first_seen, scarce_since };
+    (known.first_seen, known.scarce_since) = (first_seen, scarce_since);
+    known.held_until.retain(|_, until| *until > now);
 }
 
 /// Returns for how long an operation has been committed, at least.
@@ -140,7 +163,7 @@ fn unneeded(
     age: Duration,
 ) -> Vec<NamespaceId> {
     let leads = groups.group(parent).is_some_and(|group| group.is_leader());
-    if !leads || age + PURGE_GAIN_MIN >= catalog.longest_history() {
+    if !leads || is_held(groups, parent) || age + PURGE_GAIN_MIN >= catalog.longest_history() {
         return Vec::new();
     }
     let kept_ms: BTreeMap<_, _> = catalog

@@ -34,8 +34,8 @@ use tetrarch_placement::Right;
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
     AUTH_PATH, CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH,
-    LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, LINEAGE_PATH, MEMBERS_PATH, MOVE_PATH,
-    NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH,
+    HISTORY_HOLDS_PATH, LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, LINEAGE_PATH, MEMBERS_PATH,
+    MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH,
     RESTORES_PATH, ROUTE_PATH, SETTINGS_PATH, TIME_PATH, TIMELINE_PATH, VERIFY_PATH,
 };
 
@@ -305,6 +305,7 @@ table! {
         get group_rows::changes => Need::Backup, [GROUP; RefusedNotFound, ViewGone];
     }
     CUT_PATH => Request { post group_rows::cut => Need::Backup, [GROUP]; }
+    HISTORY_HOLDS_PATH => Request { post group_rows::hold => Need::Backup, [GROUP, BODY]; }
     LAST_BACKUP_PATH => Request {
         put last_backup::record => Need::Backup, [GROUP, BODY, CATALOG];
     }

@@ -1,4 +1,4 @@
-//! What a backup reads: the rows of a group, their later changes, and one index of each group of one moment.
+//! What a backup reads: the rows of a group, their later changes and the holds on these, and one index of each group of one moment.
 //!
 //! Promises: the stream has an end that its reader checks, so that a part is never taken for the whole.
 
@@ -10,6 +10,8 @@ use axum::response::Response;
 use super::admin::answer;
 use super::placement::group_in;
 use crate::ApiState;
+use crate::limits::ADMIN_BODY_BYTES_MAX;
+use crate::request::body::read_json;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::parameters::query::{AFTER, KNOWN_TIME, MISSING_HOMES, NODE};
@@ -18,7 +20,9 @@ use crate::request::parse::Query;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_service::ErrorCode;
 use tetrarch_service::cluster_time::known_time_ms;
-use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, MissingHome, ROWS_TYPE};
+use tetrarch_wire::{
+    CHANGES_TYPE, CutView, GroupIndex, HistoryHeld, HistoryHolds, MissingHome, ROWS_TYPE,
+};
 
 /// Streams the rows of a group: of this node's replica, or relayed from another node.
 ///
@@ -65,6 +69,27 @@ pub(crate) async fn changes(
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(CHANGES_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
+}
+
+/// Keeps the changes of groups for a running backup, although they leave the history.
+///
+/// A hold must be taken within a minute of its index, or above an earlier hold. Unless it is renewed, it ends after the
+/// longest history, counted as one to five minutes.
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/history-holds", operation_id = "hold_history",
+    tag = "cluster", request_body = HistoryHolds,
+    responses((status = 200, description = "The holds are sent to the replicas", body = HistoryHeld))))]
+pub(crate) async fn hold(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let holds: HistoryHolds = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let indexes = holds.groups.iter().map(|at| (GroupId(at.group), at.index)).collect();
+    let given_up = state.jobs.hold_for_backup(indexes, &request_ctx.context()).await?;
+    let mut held = HistoryHeld::default();
+    held.given_up =
+        given_up.into_iter().map(|(group, index)| GroupIndex { group: group.0, index }).collect();
+    Ok(answer(state, request_ctx, held))
 }
 
 /// Returns one index of each group, all from the same point in time.

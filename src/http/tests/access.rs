@@ -112,6 +112,7 @@ const DECISIONS: [(Who, &[&str]); 8] = [
             "get_group_rows",
             "get_group_changes",
             "cut",
+            "hold_history",
             "record_backup",
             "get_lineage",
             "mark_lineage",

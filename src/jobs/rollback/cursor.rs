@@ -26,6 +26,8 @@ use tetrarch_service::cursor::{
     CursorError, CursorScope, SnapshotPosition, check_scope, decode_within, encode, query_hash,
 };
 use tetrarch_service::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
+use tetrarch_service::overload::Requester;
+use tetrarch_service::replica_read::view_holds::HeldView;
 use tetrarch_service::{ErrorKind, ExpiredCursor, ServiceError, VersionAt};
 
 const ROLLBACK: u8 = 0x71;
@@ -47,6 +49,12 @@ pub(super) struct TimedCut {
     pub(super) view: SnapshotPosition,
     /// The entries after the view that finish transactions which are committed in it, ascending.
     pub(super) late: Vec<(GroupId, u64)>,
+}
+
+impl TimedCut {
+    fn has_only_later_entries(&self) -> bool {
+        self.late.iter().all(|(group, index)| self.view.get(group).is_none_or(|at| at <= index))
+    }
 }
 
 impl Target {
@@ -127,6 +135,17 @@ impl Rollback<'_> {
         }
     }
 
+    /// Keeps the states that a plan compares until the next step, although they leave the history.
+    pub(super) fn hold(&self, plan: &Plan) {
+        // One key takes one step.
+        let Target::Cut(cut) = &plan.target else { return };
+        let (namespace, user) = (self.namespace, Requester::from(self.context).user);
+        for view in [&cut.view, &plan.now] {
+            let held = HeldView { namespace, view, user, needs_lease_log: false };
+            self.service.query_context.hold_view(held);
+        }
+    }
+
     /// Parses a cursor, and checks that it belongs to this request and is still valid.
     pub(super) fn resume(&self, text: &str) -> Result<Cursor, ServiceError> {
         let cursor: Cursor = decode_within(ROLLBACK, text, ROLLBACK_CURSOR_BYTES_MAX)
@@ -138,6 +157,10 @@ impl Rollback<'_> {
         };
         if plan.query != self.query() || !cursor.deferred.as_ref().is_none_or(is_within) {
             return Err(invalid("it belongs to other keys"));
+        }
+        // Entries are read with the expired changes that other readers hold.
+        if matches!(&plan.target, Target::Cut(cut) if !cut.has_only_later_entries()) {
+            return Err(invalid("it names entries before its state"));
         }
         if plan.scope != scope || plan.recoveries != self.catalog.recoveries() {
             return Err(gone("the namespace has begun a new history"));

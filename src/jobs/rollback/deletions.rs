@@ -27,8 +27,9 @@ use tetrarch_model::{GroupId, NamespaceId, Slot, split_data_key};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::CollectBTree;
 use tetrarch_service::cursor::SnapshotPosition;
+use tetrarch_service::replica_read::ChangesQuery;
 use tetrarch_service::replica_read::namespace_groups::NamespaceGroups;
-use tetrarch_service::replica_read::{ChangesQuery, read_changes, scan_error};
+use tetrarch_service::replica_read::view_holds::with_children;
 use tetrarch_service::{Context, KeyRange, Service, ServiceError, across_resharding};
 
 /// A search for deletions of the keys that one step creates.
@@ -119,9 +120,9 @@ impl<'a> Deletions<'a> {
                 at_least: end,
                 wait_ms: 0,
             };
-            let reader = self.service.query_context.reader.as_ref();
-            let page = read_changes(reader, group, query, self.context.deadline).await;
-            let page = page.map_err(scan_error)?;
+            let reader = &self.service.query_context;
+            let page = reader.read_held_changes(group, query, self.context.deadline).await;
+            let page = page.map_err(|error| reader.view_error(error))?;
             for change in page.changes.iter().filter(|it| it.after.is_none()) {
                 let key = split_data_key(&change.key).and_then(|(_, key)| self.created.get(key));
                 keys.extend(key.cloned());
@@ -143,12 +144,7 @@ fn starts(
     if view.keys().any(|group| catalog.placed_group(*group).is_none()) {
         return Err(gone("the groups of the namespace have changed"));
     }
-    let mut starts = view.clone();
-    for past in &catalog.resharding.lineage {
-        if past.parents.keys().any(|parent| starts.contains_key(parent)) {
-            starts.extend(past.children.iter().map(|(child, (_, start))| (*child, *start)));
-        }
-    }
+    let mut starts = with_children(catalog, view);
     starts.retain(|group, _| {
         let range = catalog.placed_group(*group).and_then(|entry| entry.range());
         range.is_some_and(|range| slots.range(range.first..=range.last).next().is_some())

@@ -38,7 +38,7 @@ use tetrarch_service::history::limits::DEADLINES_PER_QUERY_MAX;
 use tetrarch_service::limits::{BATCH_PORTION, TXN_BYTES_MAX};
 use tetrarch_service::memory::Reservation;
 use tetrarch_service::replica_read::ttl_states::TtlVersion;
-use tetrarch_service::replica_read::{ChangesQuery, RowFields, read_changes, scan_error};
+use tetrarch_service::replica_read::{ChangesQuery, RowFields};
 use tetrarch_service::scan::item;
 use tetrarch_service::scan::merge::{MergePlan, MergeScan, ScanStart};
 use tetrarch_service::{
@@ -79,7 +79,8 @@ impl<'a> Rows<'a> {
         if self.queue.is_empty() {
             let Rollback { service, namespace, context, .. } = self.rollback;
             let taken = self.merge.take(BATCH_PORTION, ROLLBACK_READ_BYTES, context.deadline);
-            let taken = taken.boxed().await.map_err(scan_error)?;
+            let taken =
+                taken.boxed().await.map_err(|error| service.query_context.view_error(error))?;
             let epoch = self.merge.epoch();
             if !service.query_context.is_current(namespace, epoch, context.deadline).await? {
                 return Err(gone("the namespace was replaced, or its history was turned off"));
@@ -211,9 +212,9 @@ impl Rollback<'_> {
     ) -> Result<Vec<Change>, ServiceError> {
         let ((from, to), after) = (range.row_bounds(self.namespace.id), index.saturating_sub(1));
         let query = ChangesQuery { after, from, to, bytes_max: 1, at_least: index, wait_ms: 0 };
-        let reader = self.service.query_context.reader.as_ref();
-        let found = read_changes(reader, group, query, self.context.deadline).await;
-        let mut found = found.map_err(scan_error)?;
+        let reader = &self.service.query_context;
+        let found = reader.read_held_changes(group, query, self.context.deadline).await;
+        let mut found = found.map_err(|error| reader.view_error(error))?;
         if found.upto < index {
             let reason = format!("the replica of group {group} has not sent entry {index}");
             return Err(ErrorKind::Unavailable { reason }.into());

@@ -153,7 +153,10 @@ impl Deadlines<'_> {
         let needs_key = |version: &&TtlVersion| {
             let lease = granted.get(&version.lease);
             lease.is_none_or(|lease| {
-                matches!(lease.state, TtlState::EndedEarly { .. } | TtlState::Expired(_))
+                matches!(
+                    lease.state,
+                    TtlState::EndedEarly { .. } | TtlState::Expired(_) | TtlState::NotFound(_)
+                )
             })
         };
         let states_by_key =
@@ -167,6 +170,13 @@ impl Deadlines<'_> {
                 (Some(Found { state: TtlState::Expired(_), .. }), of_key) => {
                     of_key.unwrap_or(Found::NOTHING)
                 }
+                // The lease log is shorter than the history of the key, which may have ended with the lease.
+                (Some(Found { state: TtlState::NotFound(_), .. }), Some(of_key))
+                    if matches!(of_key.state, TtlState::Expired(Some(_))) =>
+                {
+                    of_key
+                }
+                (Some(lease @ Found { state: TtlState::NotFound(_), .. }), _) => *lease,
                 // The key has left the lease before that was revoked.
                 (Some(lease), None | Some(Found { state: TtlState::Unrecorded, .. })) => *lease,
                 (_, of_key) => of_key.unwrap_or(Found::NOTHING),

@@ -77,7 +77,7 @@ impl Portion {
         let mut searched = self.at;
         while let Some(next) = late.iter().find(|index| **index > searched) {
             let within = (&self.range.from[..], self.range.to.as_deref());
-            let found = match groups.changes(group, next - 1, within, 1)? {
+            let found = match groups.held_changes(group, next - 1, within, 1)? {
                 Ok(found) => found,
                 Err(trimmed) => return Ok(Err(trimmed)),
             };

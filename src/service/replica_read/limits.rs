@@ -1,4 +1,12 @@
-//! The limits of the first pages of a scan, which are read on an async worker.
+//! The limits of the first pages of a scan, which are read on an async worker, and those of the holds of views.
+
+use std::time::Duration;
+
+/// For how long a node collects the views that readers continue, before it sends their holds to the replicas.
+pub(crate) const VIEW_HOLD_DELAY: Duration = Duration::from_secs(1);
+
+/// The number of holds from which on it sends them at once.
+pub(crate) const VIEW_HOLDS_SENT_MAX: usize = 4_096;
 
 /// The most bytes of the first pages of all groups together.
 pub(crate) const FIRST_PAGES_BYTES_MAX: usize = 512 * 1024;

@@ -40,6 +40,21 @@ pub trait LocalReader: Send + Sync {
         bytes_max: usize,
     ) -> Result<Result<Changes, HistoryTrimmed>, ReadError>;
 
+    /// Does the same with the expired changes that the hold of a long reader keeps.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::changes`].
+    fn held_changes(
+        &self,
+        group: GroupId,
+        after: u64,
+        within: (&[u8], Option<&[u8]>),
+        bytes_max: usize,
+    ) -> Result<Result<Changes, HistoryTrimmed>, ReadError> {
+        self.changes(group, after, within, bytes_max)
+    }
+
     /// Returns changes of one key, the newest first. Blocks.
     ///
     /// # Errors
@@ -47,6 +62,19 @@ pub trait LocalReader: Send + Sync {
     /// When there is no local replica or it cannot be read.
     fn key_changes(&self, group: GroupId, query: &KeyChangesQuery)
     -> Result<KeyChanges, ReadError>;
+
+    /// Does the same with the expired changes that the hold of a long reader keeps.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::key_changes`].
+    fn held_key_changes(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+    ) -> Result<KeyChanges, ReadError> {
+        self.key_changes(group, query)
+    }
 
     /// Returns where a time falls in the history of a partition. Blocks.
     ///
@@ -103,6 +131,24 @@ impl LocalReader for Groups {
         query: &KeyChangesQuery,
     ) -> Result<KeyChanges, ReadError> {
         Self::key_changes(self, group, query)
+    }
+
+    fn held_changes(
+        &self,
+        group: GroupId,
+        after: u64,
+        within: (&[u8], Option<&[u8]>),
+        bytes_max: usize,
+    ) -> Result<Result<Changes, HistoryTrimmed>, ReadError> {
+        Self::held_changes(self, group, after, within, bytes_max)
+    }
+
+    fn held_key_changes(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+    ) -> Result<KeyChanges, ReadError> {
+        Self::held_key_changes(self, group, query)
     }
 
     fn index_at(

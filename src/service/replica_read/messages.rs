@@ -41,6 +41,9 @@ pub enum ReplicaQuery {
     PageWithFinishes(PageQuery, Vec<u64>),
     /// Does the same for `Count`. Needs catalog format 7.
     CountWithFinishes(PageQuery, Vec<u64>),
+    /// Does what `ChangesAfter` does, with the expired changes that the hold of a long reader keeps. Needs catalog
+    /// format 7.
+    HeldChanges(ChangesQuery, usize),
 }
 
 impl ReplicaQuery {

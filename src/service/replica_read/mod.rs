@@ -23,6 +23,7 @@ mod prefix_grouping;
 pub(super) mod remote;
 pub(super) mod serve;
 pub mod ttl_states;
+pub mod view_holds;
 
 use bytes::Bytes;
 

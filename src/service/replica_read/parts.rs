@@ -48,11 +48,15 @@ pub(super) async fn joined<F: Future<Output = ReplicaResponse>>(
     call: impl Fn(ReplicaQuery) -> F,
 ) -> ReplicaResponse {
     let mut response = call(query.clone()).await;
-    let ReplicaQuery::Changes(query) = query else { return response };
+    let (query, rest_of): (_, fn(_, _) -> _) = match query {
+        ReplicaQuery::Changes(query) => (query, ReplicaQuery::ChangesAfter),
+        ReplicaQuery::HeldChanges(query, _) => (query, ReplicaQuery::HeldChanges),
+        _ => return response,
+    };
     let mut received = Vec::new();
     while let ReplicaResponse::ChangesPart(part) = response {
         received.extend(part);
-        response = call(ReplicaQuery::ChangesAfter(query.clone(), received.len())).await;
+        response = call(rest_of(query.clone(), received.len())).await;
     }
     if let ReplicaResponse::Changes(last) = &mut response {
         last.changes.splice(..0, received);

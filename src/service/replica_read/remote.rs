@@ -103,7 +103,9 @@ impl RoutedReplicaReader {
     /// Returns whether a query demands changes that follow entries which the local replica still lacks. That
     /// replica would delay each page by the time for which it waits.
     fn is_far_behind(&self, group: GroupId, query: &ReplicaQuery) -> bool {
-        let ReplicaQuery::Changes(changes) = query else { return false };
+        let (ReplicaQuery::Changes(changes) | ReplicaQuery::HeldChanges(changes, _)) = query else {
+            return false;
+        };
         let applied = *self.local_groups.applied_watch(group).borrow();
         applied < changes.after.min(changes.at_least)
     }

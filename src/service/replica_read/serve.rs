@@ -37,6 +37,7 @@ pub(crate) async fn serve_query(
     query: ReplicaQuery,
     deadline: Instant,
 ) -> ReplicaResponse {
+    let is_held = matches!(query, ReplicaQuery::HeldChanges(..));
     let response = match query {
         ReplicaQuery::ReadIndex => {
             groups.barrier(group, deadline).await.map_err(rejection).and_then(|index| {
@@ -53,11 +54,11 @@ pub(crate) async fn serve_query(
         ReplicaQuery::CountWithFinishes(query, late) => {
             count(groups, env, group, query, late, deadline).await
         }
-        ReplicaQuery::Changes(query) => {
-            changes(groups, env, group, &query, deadline).await.map(ReplicaResponse::Changes)
-        }
-        ReplicaQuery::ChangesAfter(query, skip) => {
-            let all = changes(groups, env, group, &query, deadline).await;
+        ReplicaQuery::Changes(query) => changes(groups, env, group, &query, is_held, deadline)
+            .await
+            .map(ReplicaResponse::Changes),
+        ReplicaQuery::ChangesAfter(query, skip) | ReplicaQuery::HeldChanges(query, skip) => {
+            let all = changes(groups, env, group, &query, is_held, deadline).await;
             all.and_then(|all| without_first(all, skip)).map(ReplicaResponse::Changes)
         }
         ReplicaQuery::KeyChanges { query, at_least, complete_from_ms } => {
@@ -246,6 +247,7 @@ async fn changes(
     env: &Env,
     group: GroupId,
     query: &ChangesQuery,
+    is_held: bool,
     deadline: Instant,
 ) -> Result<ChangesResponse, ReplicaRejection> {
     let remaining = deadline.since(env.clock.now());
@@ -260,7 +262,11 @@ async fn changes(
         Err(rejection) => return Err(rejection),
     }
     let bytes_max = query.bytes_max.min(CHANGE_BUFFER_RESPONSE_BYTES);
-    let found = groups.changes(group, query.after, (&query.from, Some(&query.to)), bytes_max);
+    let within = (&query.from[..], Some(&query.to[..]));
+    let found = match is_held {
+        true => groups.held_changes(group, query.after, within, bytes_max),
+        false => groups.changes(group, query.after, within, bytes_max),
+    };
     let found =
         found.map_err(rejection)?.map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
     if found.applied < query.at_least {

@@ -261,7 +261,7 @@ impl<'a> TtlReader<'a> {
         let mut query =
             KeyChangesQuery { key: key.clone(), below, limit: 1, bytes_max: 1, until_ms: None };
         loop {
-            let found = self.groups.key_changes(self.group, &query)?;
+            let found = self.groups.held_key_changes(self.group, &query)?;
             match found.next {
                 Some(next) if found.versions.is_empty() => query.below = next,
                 _ => return Ok(found),
@@ -306,7 +306,8 @@ impl<'a> TtlReader<'a> {
                 // wider: it has their key, which is the empty one, and the next possible key, `[0]`.
                 let from = control_key(namespace);
                 let to = data_key(namespace, &[0, 0]);
-                let found = self.groups.changes(self.group, index - 1, (&from, Some(&to)), 1)?;
+                let found =
+                    self.groups.held_changes(self.group, index - 1, (&from, Some(&to)), 1)?;
                 unread.insert(found.map(|entry| recorded_ttls(&entry.changes)).unwrap_or_default())
             }
         };

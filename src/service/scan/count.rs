@@ -139,7 +139,7 @@ impl Service {
                 StepScope { kind: COUNT_STEP, namespace: namespace.scope(), query: scan.query() };
             let paused: Option<PausedCount> = scope.decode(stepping)?;
             let (merge, view_ms) = if let Some(paused) = &paused {
-                scan.resume(&paused.view, 0, deadline).boxed().await?
+                scan.resume(&paused.view, 0, context).boxed().await?
             } else {
                 let opener = ScanOpener { service: self, scan: &scan, hint: 0, context };
                 let OpenScan { merge, view_ms, .. } = opener.open(None).await?;

@@ -1,4 +1,4 @@
-//! Keeps the view of a long scan alive in a namespace without a history.
+//! Moves the view of a long scan forward in a namespace without a history, which then needs to keep few changes.
 //!
 //! A view (one log index for each group) is read from the recorded changes, and such a namespace keeps those for only a
 //! minute. It promises no common index for all pages, only whole transactions. So a scan moves the index of each group
@@ -15,7 +15,7 @@
 //! In a layout with one group, only transactions are recorded. Other writes show at once, and never hold the view back.
 //!
 //! Invariant: no page shows a write of a transaction that the first view lacks, unless that is its only one in the
-//! range. A view that stays for a minute is lost, and the scan fails.
+//! range. A view that stays is held like any other (`replica_read::view_holds`).
 
 use std::collections::BTreeSet;
 
@@ -23,11 +23,13 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Scan;
+use super::merge::MergeScan;
 use crate::causal_cut::{CausalCut, is_txn_control_record};
 use crate::cursor::SnapshotPosition;
-use crate::error::{ErrorKind, ServiceError};
+use crate::error::ServiceError;
 use crate::limits::{SCAN_PARALLEL_MAX, VIEW_RENEW_AFTER_MS, VIEW_RENEW_READ_BYTES};
-use crate::replica_read::{ChangesQuery, ReplicaReadError, read_changes, scan_error};
+use crate::replica_read::view_holds::HeldView;
+use crate::replica_read::{ChangesQuery, ReplicaReadError};
 use tetrarch_model::GroupId;
 use tetrarch_model::control_record::control_rows;
 use tetrarch_placement::Catalog;
@@ -83,7 +85,7 @@ impl Scan<'_> {
                 at_least,
                 wait_ms: 0,
             };
-            read_changes(&*self.query_context.reader, group, query, deadline)
+            self.query_context.read_held_changes(group, query, deadline)
         };
         let mut end = None;
         loop {
@@ -142,15 +144,19 @@ impl Scan<'_> {
 
     /// Returns the error of the scan for that of a group.
     pub(super) fn read_error(&self, error: ReplicaReadError) -> ServiceError {
-        let mut error = scan_error(error);
-        if let ErrorKind::CursorGone { reason, .. } = &mut error.kind
-            && !self.namespace.recorded
-        {
-            reason.push_str(
-                ". A namespace without a history keeps a view for only a minute after a pause of the scan, or after a \
-                 write of several keys: give it a history, or scan with read=session, which may show half a transaction",
-            );
+        self.query_context.view_error(error)
+    }
+
+    /// Keeps the view of a merge that a user continues, if it has one.
+    pub(super) fn hold_view(&self, merge: &MergeScan, user: u64) {
+        if merge.has_view() {
+            let (namespace, needs_lease_log) = (self.namespace, self.request.deadlines);
+            self.query_context.hold_view(HeldView {
+                namespace,
+                view: &merge.view(),
+                user,
+                needs_lease_log,
+            });
         }
-        error
     }
 }

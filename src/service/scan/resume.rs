@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::Scan;
 use super::merge::MergeScan;
+use crate::Context;
 use crate::causal_cut::CausalCut;
 use crate::cursor::{CutCursor, ScanCursor};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
+use crate::overload::Requester;
 use tetrarch_placement::Feature;
-use tetrarch_runtime::Instant;
 
 impl Scan<'_> {
     /// Returns the cursor that continues a merge at a row key. `view_ms` is when its view was chosen or renewed.
@@ -30,13 +31,14 @@ impl Scan<'_> {
         catalog.borrow().as_ref().is_some_and(|catalog| catalog.allows(feature))
     }
 
-    /// Returns the merge that continues at a cursor, and when its view was chosen or renewed.
+    /// Returns the merge that continues at a cursor, and when its view was chosen or renewed. Holds that view.
     pub(super) async fn resume(
         &self,
         text: &str,
         hint: usize,
-        deadline: Instant,
+        context: &Context,
     ) -> Result<(MergeScan, u64), ServiceError> {
+        let deadline = context.deadline;
         let CutCursor { scan: cursor, late, renewed_ms } =
             CutCursor::decode(text, self.namespace.scope(), self.query())
                 .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
@@ -69,7 +71,9 @@ impl Scan<'_> {
             }
             _ => (cut, renewed_ms.unwrap_or(now_ms)),
         };
-        Ok((self.continue_in(&cut, cursor.edge, hint), view_ms))
+        let merge = self.continue_in(&cut, cursor.edge, hint);
+        self.hold_view(&merge, Requester::from(context).user);
+        Ok((merge, view_ms))
     }
 }
 

@@ -66,7 +66,7 @@ impl ScanOpener<'_> {
         let Self { service, scan, hint, context } = self;
         let now_ms = service.env().clock.wall_ms();
         let (merge, view_ms) = if let Some(text) = cursor {
-            scan.resume(text, hint, context.deadline).boxed().await?
+            scan.resume(text, hint, context).boxed().await?
         } else if scan.request.snapshot {
             let range = scan.request.range.row_bounds(scan.namespace.id);
             let view = service.snapshot(scan.namespace, &range, context).boxed().await?;

@@ -130,6 +130,9 @@ impl ScanStream {
         if is_renewed && self.scan().needs_renewal(&self.merge.view(), self.view_ms) {
             self.continue_in_present_groups(deadline).await?;
         }
+        if !self.merge.is_finished() {
+            self.scan().hold_view(&self.merge, self.requester.user);
+        }
         let portion = loop {
             match self.take_items(deadline).await {
                 // Only a scan without a history reads the present state of its groups.

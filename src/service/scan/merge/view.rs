@@ -36,6 +36,11 @@ impl MergeScan {
         CausalCut { at: self.view(), late }
     }
 
+    /// Returns whether all items have been taken.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.heads.is_empty() && self.has_all_pages()
+    }
+
     /// Returns whether all pages of a group are of one index.
     pub(crate) const fn has_view(&self) -> bool {
         self.plan.views

@@ -19,6 +19,7 @@ mod hot_keys;
 mod large_keys;
 pub mod late_batches;
 mod locks;
+pub mod long_readers;
 mod overload;
 mod quotas;
 mod resharding;
@@ -121,6 +122,7 @@ pub const ALL: &[(&str, SetUp)] = features![
     quotas,
     homes,
     late_batches,
+    long_readers,
     successors
 ];
 

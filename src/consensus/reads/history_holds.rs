@@ -1,0 +1,116 @@
+//! Sends the holds of a long reader to all replicas of their groups, so that it can go on at any of them.
+//!
+//! A *hold* keeps the history of a group after an index, although that has expired (`storage::state`). It is in the
+//! memory of each replica, and no entry of a log: a leader that changes loses none, and a reader needs no quorum.
+//!
+//! Promises: a replica that does not respond, or runs release 0.6.0, only lacks the hold. A hold counts as given up
+//! only if no replica that may be running can have it. Relies on: the reader to send its holds again and again.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+
+use crate::limits::HISTORY_HOLD_CALL_MAX;
+use crate::raft::groups::Groups;
+use crate::resharding;
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::Transport;
+use tetrarch_placement::Catalog;
+use tetrarch_runtime::boxed;
+use tetrarch_storage::state::{HistoryHold, HoldOutcome};
+
+pub(crate) const HISTORY_HOLDS: tetrarch_peer::CallChannel<Vec<GroupHold>, Vec<HoldOutcome>> =
+    tetrarch_peer::CallChannel::postcard(70, tetrarch_peer::Priority::Data);
+
+/// A hold on the history of a group.
+pub type GroupHold = (GroupId, HistoryHold);
+
+impl Groups {
+    /// Takes or renews holds. Returns those that the replicas have given up for disk space.
+    #[boxed]
+    pub async fn hold_history(&self, holds: Vec<GroupHold>) -> Vec<GroupHold> {
+        let Some(catalog) = self.catalog().borrow().clone() else { return Vec::new() };
+        let mut by_node = BTreeMap::<NodeId, Vec<GroupHold>>::new();
+        for hold in holds {
+            for node in receivers(&catalog, hold.0) {
+                by_node.entry(node).or_default().push(hold.clone());
+            }
+        }
+        let mut calls = Vec::with_capacity(by_node.len());
+        for (node, holds) in &by_node {
+            calls.push(self.hold_at(*node, holds));
+        }
+        let replies = join_all(calls).await;
+        let mut outcomes = BTreeMap::<&GroupHold, Vec<Option<HoldOutcome>>>::new();
+        for (holds, reply) in by_node.values().zip(replies) {
+            for (position, hold) in holds.iter().enumerate() {
+                outcomes.entry(hold).or_default().push(reply.get(position).copied());
+            }
+        }
+        outcomes.retain(|_, of_replicas| is_given_up(of_replicas));
+        outcomes.into_keys().cloned().collect()
+    }
+
+    /// Returns the outcome of each hold at a node; none if these are unknown.
+    async fn hold_at(&self, node: NodeId, holds: &[GroupHold]) -> Vec<HoldOutcome> {
+        if node == self.node() {
+            return self.hold_own_history(holds.to_vec()).await;
+        }
+        let (transport, request) = (self.detours(), holds.to_vec());
+        let call =
+            HISTORY_HOLDS.call_at_any_distance(transport, node, &request, HISTORY_HOLD_CALL_MAX);
+        call.await.unwrap_or_else(|error| {
+            tracing::debug!(%node, %error, "cannot renew holds on the history, retrying");
+            // A node that is down has none.
+            let count = if transport.is_connected(node) { 0 } else { holds.len() };
+            vec![HoldOutcome::Refused; count]
+        })
+    }
+
+    /// Takes or renews holds at the replicas of this node, and returns the outcome of each.
+    pub(crate) async fn hold_own_history(&self, holds: Vec<GroupHold>) -> Vec<HoldOutcome> {
+        for (group, hold) in &holds {
+            resharding::note_hold(self, *group, hold);
+        }
+        let state = self.state().clone();
+        let take = move |(group, hold): GroupHold| {
+            state.hold_history(group.0, &hold).unwrap_or_else(|error| {
+                tracing::warn!(%group, %error, "cannot hold the history for a long reader");
+                HoldOutcome::Refused
+            })
+        };
+        self.env().tasks.blocking(move || holds.into_iter().map(take).collect()).await
+    }
+}
+
+/// Returns the nodes that get the holds of a group. The leader of the system group decides when a retired one is dropped.
+fn receivers(catalog: &Catalog, group: GroupId) -> Vec<NodeId> {
+    let system = catalog.retired(group).map(|_| GroupId::SYSTEM);
+    let mut nodes = Vec::new();
+    for entry in [group].into_iter().chain(system).filter_map(|id| catalog.hosted_group(id)) {
+        nodes.extend(&entry.replicas);
+    }
+    nodes.sort_unstable();
+    nodes.dedup();
+    nodes
+}
+
+/// Returns whether a replica lacks the space for a hold, and no other can have it. `None` is an unknown outcome.
+fn is_given_up(outcomes: &[Option<HoldOutcome>]) -> bool {
+    outcomes.contains(&Some(HoldOutcome::NoSpace))
+        && outcomes.iter().all(|outcome| outcome.is_some_and(|known| known != HoldOutcome::Held))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::HoldOutcome::{Held, NoSpace, Refused};
+    use super::is_given_up;
+
+    #[test]
+    fn hold_is_given_up_only_if_no_replica_can_have_it() {
+        assert!(is_given_up(&[Some(NoSpace), Some(Refused)]));
+        assert!(!is_given_up(&[Some(NoSpace), Some(Held)]));
+        assert!(!is_given_up(&[Some(NoSpace), None]));
+        assert!(!is_given_up(&[Some(Refused), Some(Refused)]));
+    }
+}
