@@ -3,7 +3,7 @@
 //! A loss is tolerated if every group, the system group too, keeps a majority of its voters. During a
 //! joint membership change a group needs a majority of both sets of voters.
 //!
-//! Promises: the result depends on the arguments alone. Relies on the caller to know which voters answer, and which lag.
+//! Promises: the result depends on the arguments alone. Relies on the caller to know which voters answer or lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 

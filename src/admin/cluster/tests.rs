@@ -162,7 +162,7 @@ async fn no_display_counts_a_replica_that_lags() {
 }
 
 #[test]
-fn node_that_reports_no_lags_needs_a_copy_once_the_leader_has_purged_its_entries() {
+fn older_node_needs_a_copy_once_the_leader_has_purged_its_entries() {
     let cause = |purged| {
         let leader = status(1, Some(NodeId(1)), Role::Leader);
         let leader = GroupStatus { last: Some(9), purged: Some(purged), ..leader };
