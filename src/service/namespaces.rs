@@ -110,7 +110,27 @@ impl Namespaces<'_> {
             // The new group confirms that as soon as it serves.
             self.0.coordinator.raise_epoch(catalog.groups_of(entry), entry.epoch, &context).await?;
         }
+        if let Some(view) = self.view_of_new(&routes, &name, &change) {
+            return Ok(NamespaceChangeResult { view, created: true, replayed: false });
+        }
         self.change_result(&routes, &name, change, &context).await
+    }
+
+    /// Returns a namespace that a change has just created, and that is therefore empty. That saves a sum of the usage,
+    /// which reads all namespaces. Returns `None` for one whose limits, home or shard need that sum before it is used.
+    fn view_of_new(
+        &self,
+        routes: &RoutingTable,
+        name: &str,
+        change: &CatalogChange,
+    ) -> Option<NamespaceView> {
+        let entry = change.entry.as_ref().filter(|_| change.made && !change.replayed)?;
+        let exists = routes.catalog.namespace(name).is_some_and(|now| now.id == entry.id);
+        let needs_sum = entry.mode == Mode::Eventual
+            || entry.layout.is_home()
+            || routes.catalog.is_limited(name, entry);
+        let view = (exists && !needs_sum).then(|| self.view(routes, name, entry))?;
+        Some(NamespaceView { keys: Some(0), bytes: Some(0), ..view })
     }
 
     fn with_home(
