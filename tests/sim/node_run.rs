@@ -195,6 +195,8 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
         timeline: world.timeline(node_run.id),
         state: StateOptions {
             memtable_bytes: world.plan.memtable_bytes,
+            // With small memtables, block indexes have several pages, of which few stay in memory.
+            block_index_bytes: world.plan.memtable_bytes / 4,
             history_flush_bytes: world.plan.memtable_bytes / 2,
             ..Default::default()
         },

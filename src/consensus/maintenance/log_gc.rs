@@ -38,7 +38,7 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::stopped::log_stopped;
 use tetrarch_model::GroupId;
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::Instant;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
@@ -64,6 +64,9 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
             // The stored catalog is what keeps an older release from this directory.
             if catalog.is_some_and(Catalog::has_serving_format) {
                 state.allow_current_formats();
+            }
+            if catalog.is_some_and(|catalog| catalog.allows(Feature::LongBlocks)) {
+                state.allow_long_blocks();
             }
             if purge_covered(&groups, GroupId::SYSTEM, budget).await {
                 stored_epoch = epoch;

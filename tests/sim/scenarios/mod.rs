@@ -45,6 +45,7 @@ mod large_ranges;
 mod lasting_faults;
 mod leases;
 mod locks;
+mod long_keys;
 mod long_readers;
 mod memory;
 mod namespaces;

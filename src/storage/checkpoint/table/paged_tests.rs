@@ -15,7 +15,7 @@ fn store(disk: &SimDisk, index_bytes_max: usize) -> CheckpointStore {
     CheckpointStore::with_limits(Arc::new(disk.clone()), 16, index_bytes_max)
 }
 
-/// Writes a base in which each key has the value that `value_of` gives it.
+/// Writes a base with the values of [`value_of`].
 fn write(store: &CheckpointStore, keys: &[Bytes]) -> RowsFile {
     let applied = Applied { index: 1, metadata: Bytes::new() };
     let mut rows = keys.iter().map(|key| (key.clone(), Some(value_of(key))));
