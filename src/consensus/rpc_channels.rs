@@ -29,7 +29,7 @@ use crate::raft::write_hold::HoldRequest;
 use crate::reads::commit_reports::{ReportsReply, ReportsRequest};
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
-use tetrarch_model::codec::{CodecError, decode};
+use tetrarch_model::codec::{CodecError, decode, encode};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId, Slot};
 use tetrarch_peer::Priority::{Control, Data};
 use tetrarch_peer::limits::{PEER_OLDER_RAFT_STREAMS, PEER_STREAMS_MAX};
@@ -112,9 +112,20 @@ pub(crate) const WRITE_HOLD: CallChannel<HoldRequest, ()> = CallChannel::postcar
 /// A poll of the voters of groups whose leader may be lost, or a prompt to campaign.
 pub(crate) const TAKEOVER: CallChannel<takeover::Request, Vec<Option<takeover::ReplicaState>>> =
     CallChannel::postcard(25, Control);
-/// A replica's request for a checkpoint that reaches at least this index, in place of a damaged one.
-pub(crate) const REBUILD_REQUEST: CallChannel<(GroupId, u64), ()> =
-    CallChannel::new(26, Control, Encoding::POSTCARD, Encoding::EMPTY);
+/// A replica's request for a checkpoint that reaches at least this index, in place of one that it lacks. The encoded log id
+/// of that entry may follow, which release 0.6.0 neither sends nor reads.
+pub(crate) const REBUILD_REQUEST: CallChannel<(GroupId, u64, Bytes), ()> = CallChannel::new(
+    26,
+    Control,
+    Encoding::new(
+        |(group, least, log_id)| encode(&(group, least), &[log_id]),
+        |bytes| {
+            let ((group, least), log_id) = decode("rebuild request", bytes)?;
+            Ok((group, least, log_id))
+        },
+    ),
+    Encoding::EMPTY,
+);
 /// That checkpoint.
 pub(crate) const REBUILD_CHECKPOINT: BulkChannel<SnapshotHeader, ()> =
     BulkChannel::new(27, Encoding::POSTCARD, Encoding::EMPTY);

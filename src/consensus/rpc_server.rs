@@ -244,7 +244,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             PURGED_NAMESPACES(()) => namespace_purge::local_purged(groups()?),
             REMOTE_LEASES((id, leases)) => remote_leases::expired_locally(groups()?, id, &leases).await,
             NAMESPACE_USAGE(wanted) => usage_reports::answer(groups()?, &wanted),
-            REBUILD_REQUEST((id, least)) => rebuild::answer(groups()?, from, (id, least, Bytes::new())).await?,
+            REBUILD_REQUEST(request) => rebuild::answer(groups()?, from, request).await?,
             RESHARD_PROPOSE((id, command)) =>
                 Box::pin(resharding::propose_here(groups()?, id, command)).await,
             RESHARD_COPY(order) => Box::pin(resharding::order(groups()?, order)).await,

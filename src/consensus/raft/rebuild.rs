@@ -160,8 +160,8 @@ pub(super) async fn request_from(
     id: GroupId,
 ) -> Result<(), PeerError> {
     let purged = groups.log().state(id.0).purged;
-    let (least, _log_id) = purged.map(|purged| (purged.index, purged.bytes)).unwrap_or_default();
-    let request = (id, least);
+    let (least, log_id) = purged.map(|purged| (purged.index, purged.bytes)).unwrap_or_default();
+    let request = (id, least, log_id);
     REBUILD_REQUEST.call(groups.transport().as_ref(), node, &request, REBUILD_WAIT_MAX).await
 }
 
