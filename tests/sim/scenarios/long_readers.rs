@@ -145,13 +145,13 @@ async fn fill_for_backup(cluster: &Cluster) {
 
 /// Makes the first backup of an archive at a low rate, and returns the bytes that it has read.
 async fn back_up_slowly(user: &User, repository: &Repository) -> Result<u64, BackupError> {
-    let read = AtomicU64::new(0);
+    let (read, trace) = (AtomicU64::new(0), &user.world.trace);
     let source = Source {
         client: user.client_of(&[1, 2, 3], false),
         bytes_per_second: Some(BACKUP_BYTES / BACKUP_S),
         cut_policy: CutPolicy::Required,
         progress: &|bytes, _| read.store(bytes, Ordering::Relaxed),
-        warn: &|warning| user.world.trace.log(&format!("the backup warns: {warning}")),
+        warn: &|warning| trace.log(&format!("the backup warns: {warning}")),
     };
     Box::pin(Archive::begin(repository, source, &user.env())).await?;
     Ok(read.into_inner())
