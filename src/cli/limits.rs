@@ -134,5 +134,6 @@ pub(crate) const IMPORT_JOURNAL_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 /// Longest file with a transaction, in bytes: far more than a node accepts, since the file may be indented.
 pub(crate) const TXN_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Longest error that is printed, and longest line of the log, in bytes. A longer one loses its middle.
+/// Longest error that is printed, and longest line of the log, in bytes. A longer one loses its middle. An
+/// error may have a cursor for the next command, which must stay whole.
 pub(crate) const PRINTED_BYTES_MAX: usize = 64 * 1024;

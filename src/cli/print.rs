@@ -6,7 +6,7 @@
 //! where the stream is a terminal that supports them (`anstream` decides). The first failed write
 //! to standard output is recorded, and later output is dropped: [`written`] and [`lost`] report it.
 //! A closed pipe is not an error, since its reader needs no more. Secrets are redacted in all that goes to standard
-//! error, and its long lines are shortened.
+//! error, and long messages are shortened.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -175,12 +175,9 @@ pub(super) fn json(value: &serde_json::Value) {
     line(value);
 }
 
-/// Returns a message for standard error, which may quote an input: without secrets, and within the limits.
+/// Returns a message for standard error, which may quote an input: without secrets, and within the limit.
 fn message(text: &str) -> String {
-    let text = redacted(text);
-    let lines: String =
-        text.split_inclusive('\n').map(|line| shortened(line, MESSAGE_BYTES_MAX)).collect();
-    shortened(&lines, PRINTED_BYTES_MAX).into_owned()
+    shortened(&redacted(text), PRINTED_BYTES_MAX).into_owned()
 }
 
 /// Shortens a line of the log. A line of JSON stays valid: its fields are shortened.
@@ -250,8 +247,7 @@ mod tests {
     fn messages_and_log_lines_do_not_repeat_a_long_input() {
         let input = "x".repeat(4 * PRINTED_BYTES_MAX);
         let error = message(&format!("unknown field {input}\nnothing was changed"));
-        assert!(error.len() < 2 * MESSAGE_BYTES_MAX && error.ends_with("x\nnothing was changed"));
-        assert!(message(&input.replace('x', "\n")).len() <= PRINTED_BYTES_MAX);
+        assert!(error.len() <= PRINTED_BYTES_MAX && error.ends_with("x\nnothing was changed"));
         assert!(log_line(&input).len() <= PRINTED_BYTES_MAX);
         let line = format!("{}\n", serde_json::json!({"level": "WARN", "error": input}));
         let fields: serde_json::Value = serde_json::from_str(&log_line(&line)).unwrap();

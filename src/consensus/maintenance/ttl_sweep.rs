@@ -69,19 +69,19 @@ impl TtlSweep {
         if let Some((_, to)) = self.retry.take_if(|(due_ms, _)| *due_ms <= now_ms) {
             self.go_back(to);
         }
-        let pass = self.reading.as_ref().map_or(self.position, |reading| reading.start);
-        if self.lag_ms >= TTL_BACKLOG_LAG_MS
-            && let Some(range) = self.overtaking.next_read(pass, now_ms)
-        {
-            return Some(range);
-        }
         let is_needed = self.reading.is_none()
             && self.position.deadline_ms <= now_ms
             && self.read.range(..self.position).nth(TTL_EXPIRE_MAX - 1).is_none();
-        is_needed.then(|| {
+        if is_needed {
             let end = TtlEntry::first_at(now_ms + TTL_READ_AHEAD_MS);
-            self.reading.insert(std::mem::replace(&mut self.position, end)..end).clone()
-        })
+            self.reading = Some(std::mem::replace(&mut self.position, end)..end);
+            return self.reading.clone();
+        }
+        if self.lag_ms < TTL_BACKLOG_LAG_MS {
+            return None;
+        }
+        let pass = self.reading.as_ref().map_or(self.position, |reading| reading.start);
+        self.overtaking.next_read(pass, now_ms)
     }
 
     /// Takes the result of a read; `None` if it has failed.

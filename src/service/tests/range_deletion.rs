@@ -287,6 +287,6 @@ async fn read_without_time_says_so_and_blames_no_replica() {
     let world = World::new();
     let service = world.service(1, true);
     let (reader, deadline) = (&*service.query_context.reader, service.env().clock.now());
-    let error = crate::replica_read::read_index(reader, GroupId(1), deadline).await.unwrap_err();
-    assert!(error.to_string().ends_with(crate::replica_read::READ_TIMED_OUT), "{error}");
+    let error = replica_read::read_index(reader, GroupId(1), deadline).await.unwrap_err();
+    assert!(error.to_string().ends_with(replica_read::READ_TIMED_OUT), "{error}");
 }

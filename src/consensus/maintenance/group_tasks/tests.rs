@@ -264,6 +264,20 @@ fn renewals_during_pause_precede_expiry() {
 }
 
 #[test]
+fn later_lease_does_not_wait_for_a_burst() {
+    let mut group = Group::new();
+    group.pass(2).unwrap();
+    let burst = 3 * u64::try_from(MAINTENANCE_EXPIRE_MAX).unwrap();
+    for number in 0..burst {
+        group.renew(number, 500);
+    }
+    group.renew(burst, 501);
+    group.pass(12).unwrap();
+    let place = group.ended.iter().position(|id| *id == LeaseId(burst)).unwrap();
+    assert!(place < 2 * MAINTENANCE_EXPIRE_MAX, "{place} leases have ended before it");
+}
+
+#[test]
 fn leases_beyond_one_proposal_all_end() {
     let mut group = Group::new();
     group.pass(2).unwrap();
