@@ -120,7 +120,7 @@ async fn read_all(
     let cluster = reader.nodes.view.cluster.clone();
     let Listing { namespaces: first, homes } = reader.listing().await?;
     reader.follow_recorded(&first, &[]);
-    // Homes come first: while the backup waits for one, the nodes would have to hold the changes of the groups before it.
+    // Homes come first: while the backup waits for one, the nodes would hold the changes of the groups before it.
     let mut ids: Vec<u64> = homes.iter().map(|home| home.group).collect();
     let shared = reader.nodes.view.groups.iter().filter(|group| is_shared(group));
     ids.extend(shared.map(|group| group.id));

@@ -185,7 +185,7 @@ pub enum BackupError {
     /// The cluster no longer has the changes of some groups.
     #[error(
         "there is no common point in time: the nodes no longer have all changes of the groups {0:?} since these were \
-         read. A node loses those that it holds for a backup when it restarts, and release 0.6.0 holds none. Read faster \
+         read. A restart ends the hold of a backup on them, and release 0.6.0 takes no holds. Read faster \
          (--limit), or keep changes longer (`tetrarch ns set NAME --history 1h`)"
     )]
     Gone(Vec<u64>),

@@ -76,7 +76,7 @@ pub const RESTORE_RECORD_STEPS: u64 = 64;
 /// Leases of a backup that a restore keeps in memory; the others are in a temporary file.
 pub const RESTORE_LEASES_IN_MEMORY_MAX: usize = 262_144;
 
-/// How often a backup of one moment reads the changes of the groups that it has read, which the nodes then need not hold.
+/// How often a backup of one moment reads the changes of the groups that it has read, so that few must be held.
 pub const FOLLOW_EVERY: Duration = Duration::from_secs(30);
 
 /// How often it renews its holds on the other changes. A hold lasts for at least a minute.

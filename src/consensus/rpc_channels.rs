@@ -27,6 +27,7 @@ use crate::raft::types::{
 use crate::raft::wire::{self, AppendReply, Candidacy, Wire};
 use crate::raft::write_hold::HoldRequest;
 use crate::reads::commit_reports::{ReportsReply, ReportsRequest};
+use crate::reads::history_holds::GroupHold;
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
 use tetrarch_model::codec::{CodecError, decode, encode};
@@ -37,6 +38,7 @@ use tetrarch_peer::{BulkChannel, CallChannel, Channel, Encoding, Share, StreamCh
 use tetrarch_placement::ReplicaChange;
 use tetrarch_placement::limits::GROUPS_SET_MAX;
 use tetrarch_runtime::limits::GROUPS_MAX;
+use tetrarch_storage::state::HoldOutcome;
 
 const _: () = {
     let shares =
@@ -150,6 +152,9 @@ pub(crate) const ACCEPTED_CLAIM: CallChannel<NodeId, Option<(PeerLogClaim, bool)
 pub(crate) const LINK_PROBE: Channel = Channel(66);
 /// Lets a node write a batch, which no copy of its directory has; the reply is its LSN.
 pub(crate) const OUTDATE_COPIES: CallChannel<(), u64> = CallChannel::postcard(65, Control);
+/// The holds of long readers on the histories of groups, and the outcome of each.
+pub(crate) const HISTORY_HOLDS: CallChannel<Vec<GroupHold>, Vec<HoldOutcome>> =
+    CallChannel::postcard(70, Data);
 /// The first request for a digest of a range of rows.
 pub(crate) const DIGEST_BEGIN: CallChannel<Begin, Result<Begun, NoDigest>> =
     CallChannel::new(31, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);

@@ -13,14 +13,12 @@ use futures_util::future::join_all;
 use crate::limits::HISTORY_HOLD_CALL_MAX;
 use crate::raft::groups::Groups;
 use crate::resharding;
+use crate::rpc_channels::HISTORY_HOLDS;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::boxed;
 use tetrarch_storage::state::{HistoryHold, HoldOutcome};
-
-pub(crate) const HISTORY_HOLDS: tetrarch_peer::CallChannel<Vec<GroupHold>, Vec<HoldOutcome>> =
-    tetrarch_peer::CallChannel::postcard(70, tetrarch_peer::Priority::Data);
 
 /// A hold on the history of a group.
 pub type GroupHold = (GroupId, HistoryHold);
@@ -83,7 +81,7 @@ impl Groups {
     }
 }
 
-/// Returns the nodes that get the holds of a group. The leader of the system group decides when a retired one is dropped.
+/// Returns the nodes that get the holds of a group. The leader of the system group drops retired groups.
 fn receivers(catalog: &Catalog, group: GroupId) -> Vec<NodeId> {
     let system = catalog.retired(group).map(|_| GroupId::SYSTEM);
     let mut nodes = Vec::new();

@@ -1,4 +1,5 @@
-//! What a backup reads: the rows of a group, their later changes and the holds on these, and one index of each group of one moment.
+//! What a backup reads: the rows of a group, their later changes, which it holds meanwhile, and one index of each group
+//! of one moment.
 //!
 //! Promises: the stream has an end that its reader checks, so that a part is never taken for the whole.
 

@@ -1,6 +1,6 @@
 //! Keeps the views of long scans and rollbacks, however long these take.
 //!
-//! A *view* is the rows of each group at one index, which a replica reads from the changes since then. Each request that
+//! A *view* is the rows of each group at one index. A replica reads it from the changes since then. Each request that
 //! continues a view notes it here. A moment later the node sends all noted views to their replicas as *holds*, which
 //! keep these changes beyond the namespace's history (`storage::state`). So the reader needs no request of its own, and
 //! may use any node.

@@ -4,7 +4,7 @@
 //! to which index changes are that old. After a start the caller cannot tell that for a while; then the
 //! cluster time, once it is known, and the times in the files do.
 //!
-//! Promises: a history file is removed only when all its changes have expired and no hold keeps them, the disk is nearly
+//! Promises: a history file is removed only when all its changes have expired and are not held, the disk is nearly
 //! full or the node has too many files, and only the partitions that it had get a higher floor.
 
 use std::collections::BTreeMap;

@@ -195,12 +195,12 @@ fn scan_without_a_history_across_a_split(layout: &str) {
 }
 
 #[test]
-fn a_long_scan_without_a_history_moves_its_view_and_ends_after_a_pause() {
+fn a_long_scan_without_a_history_ends_only_after_a_pause() {
     scan_slowly_without_a_history("spread");
 }
 
 #[test]
-fn a_long_ordered_scan_without_a_history_moves_its_view_and_ends_after_a_pause() {
+fn a_long_ordered_scan_without_a_history_ends_only_after_a_pause() {
     scan_slowly_without_a_history("ordered");
 }
 
