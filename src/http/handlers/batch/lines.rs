@@ -257,6 +257,8 @@ impl LineReader {
             match received {
                 Err(_) if pending => return NextChunk::Chunk(self.take_chunk()),
                 Err(Stall::Client) => {
+                    // The client has had its pause, so `discard` must not wait for another.
+                    self.body = Body::empty();
                     self.end(
                         ErrorCode::RequestTimeout,
                         "the client sent no data for too long".to_owned(),

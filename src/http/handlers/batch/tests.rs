@@ -108,6 +108,8 @@ async fn stalled_batch_executes_received_lines() {
     assert_eq!(chunk.lines.len(), 1);
     let NextChunk::End(ended) = lines.next().await else { panic!("nothing else comes") };
     assert_eq!(ended.code, Some(ErrorCode::RequestTimeout));
+    let discarded = futures_util::FutureExt::now_or_never(lines.discard());
+    assert!(discarded.is_some(), "the summary waits for a second pause");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,165 @@
+#!/usr/bin/env python3
+"""Runs at each limit that a node reports at /v1/limits, and sees that one more is refused.
+
+State that stays is checked again after `kill -9` of all nodes, and after a drain. Each node has a cap on memory. The
+test fails for a limit that has neither an entry in maxima_checks/ nor a reason below. It needs Linux, and usually root.
+"""
+
+import argparse
+import asyncio
+import json
+import resource
+import sys
+import time
+import traceback
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+from maxima_checks import catalog, concurrency, sizes, timeouts  # noqa: E402
+from maxima_checks.rig import Entry, Rig, Stage, StateCheck  # noqa: E402
+from servers import Failure, Servers, argument_parser, run_test  # noqa: E402
+
+ENTRY_SECONDS_MAX = 300
+STAGES = [sizes.STAGE, concurrency.STAGE, catalog.HOMES, catalog.RESHARDED, catalog.FOUNDED, catalog.CATALOG]
+# These mostly wait, so they run beside the others.
+WAITING_STAGES = [timeouts.STAGE, timeouts.TLS]
+NOT_RUN = {
+    "leases": "granting them takes each replica over seven minutes of CPU",
+    "once_records": "writing them takes each replica about seven minutes of CPU",
+    "once_records_per_slot": "a group with a third of the slots would need 90 million records",
+    "once_keep": "it is longer than this test, so the simulation checks it with its own clock",
+    "rollback_clock_margin": "the nodes of one machine share a clock, so the simulation checks it",
+    "nodes": "the pings between so many nodes alone would keep two cores busy; the simulation runs thirty",
+}
+
+
+@dataclass
+class Report:
+    limits: dict[str, int] = field(default_factory=dict)
+    passed: dict[str, list[str]] = field(default_factory=dict)
+    failed: dict[str, str] = field(default_factory=dict)
+    not_run: dict[str, str] = field(default_factory=dict)
+    peak_mib: dict[str, int] = field(default_factory=dict)
+
+
+class Maxima:
+    def __init__(self, servers: Servers, arguments: argparse.Namespace) -> None:
+        self.servers = servers
+        self.arguments = arguments
+        self.report = Report()
+        self.began = time.monotonic()
+
+    def say(self, text: str) -> None:
+        print(f"{time.monotonic() - self.began:4.0f} s  {text}", flush=True)
+
+    def rig(self, stage: Stage) -> Rig:
+        return Rig(self.servers, self.arguments.binary, self.arguments.memory_mib, stage, self.report.limits)
+
+    async def read_limits(self) -> None:
+        rig = self.rig(Stage("limits", nodes=1))
+        await rig.start()
+        reported = (await rig.get("/v1/limits")).ok().json()["limits"]
+        self.report.limits.update({name: limit["value"] for name, limit in reported.items()})
+        rig.stop()
+        rig.delete()
+
+    def check_names(self) -> None:
+        entries = [names for stage in WAITING_STAGES + STAGES for names, _ in stage.entries]
+        known, reported = set(NOT_RUN).union(*entries), set(self.report.limits)
+        if reported - known:
+            raise Failure(f"no entry for {sorted(reported - known)}: add one to tests/measure/maxima_checks/")
+        if unreported := known.union(self.arguments.only) - reported:
+            raise Failure(f"the node reports no limits {sorted(unreported)}")
+
+    def is_wanted(self, *names: str) -> bool:
+        return not self.arguments.only or any(name in self.arguments.only for name in names)
+
+    async def step(self, rig: Rig, names: tuple[str, ...], step: str, entry: Entry) -> StateCheck | None:
+        """Runs one step of an entry, and records its result."""
+        title = ", ".join(f"{name} = {self.report.limits[name]:,}" for name in names)
+        try:
+            check = await asyncio.wait_for(entry(rig), ENTRY_SECONDS_MAX)
+            rig.check_nodes()
+        except Exception as error:
+            frames = traceback.extract_tb(error.__traceback__)
+            places = [f"{Path(at.filename).name}:{at.lineno}" for at in frames if "maxima_checks" in at.filename]
+            self.report.failed.update(dict.fromkeys(names, f"{step}: {error!r}"))
+            self.say(f"FAILED {title} {step}: {error!r} at {' '.join(places)}")
+            rig.check_nodes()
+            return None
+        finally:
+            if not rig.stage.is_concurrent:
+                rig.release()
+        for name in names:
+            self.report.passed.setdefault(name, []).append(step)
+        self.say(f"{title}: ok {step}")
+        return check
+
+    async def check_state(self, rig: Rig, checks: dict[tuple[str, ...], StateCheck], step: str) -> None:
+        for names, check in checks.items():
+            await self.step(rig, names, step, lambda _: check())
+        await rig.check_raft()
+
+    async def run_entries(self, rig: Rig) -> None:
+        steps = (self.step(rig, names, "at the limit", entry) for names, entry in rig.stage.entries)
+        results = await asyncio.gather(*steps) if rig.stage.is_concurrent else [await step for step in steps]
+        checks = {names: check for (names, _), check in zip(rig.stage.entries, results, strict=True) if check}
+        if checks:
+            await self.check_state(rig, checks, "in use")
+            await rig.restart()
+            await self.check_state(rig, checks, "after a restart")
+            await rig.drain()
+            await self.check_state(rig, checks, "after a drain")
+
+    async def run_stage(self, stage: Stage) -> None:
+        entries = [(names, entry) for names, entry in stage.entries if self.is_wanted(*names)]
+        if not entries:
+            return
+        rig = self.rig(replace(stage, entries=entries))
+        try:
+            await rig.start()
+            await self.run_entries(rig)
+        except Failure as failure:
+            self.report.failed[f"the cluster {stage.name}"] = str(failure)
+            self.say(f"FAILED the cluster {stage.name}: {failure}")
+        finally:
+            rig.stop()
+            rig.delete()
+        self.report.peak_mib[stage.name] = round(rig.peak_mib)
+        self.say(f"the largest node of the cluster {stage.name} had at most {rig.peak_mib:.0f} MiB")
+
+    async def run(self) -> None:
+        await self.read_limits()
+        self.check_names()
+        self.report.not_run = {name: reason for name, reason in NOT_RUN.items() if self.is_wanted(name)}
+        for name, reason in self.report.not_run.items():
+            self.say(f"{name} = {self.report.limits[name]:,}: not run: {reason}")
+        waiting = asyncio.gather(*map(self.run_stage, WAITING_STAGES))
+        for stage in STAGES:
+            await self.run_stage(stage)
+        await waiting
+
+
+def test(servers: Servers, arguments: argparse.Namespace) -> None:
+    # This process holds as many connections as a node accepts.
+    _, highest = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (highest, highest))
+    maxima = Maxima(servers, arguments)
+    asyncio.run(maxima.run())
+    if arguments.json:
+        arguments.json.write_text(json.dumps(asdict(maxima.report), indent=2) + "\n")
+    if maxima.report.failed:
+        raise Failure(", ".join(maxima.report.failed))
+
+
+def main() -> None:
+    parser = argument_parser(__doc__)
+    parser.add_argument("--only", action="append", default=[], metavar="NAME", help="a limit; may be repeated")
+    parser.add_argument("--memory-mib", type=int, default=2048, help="the cap of each node (default: %(default)s)")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="where to write the results")
+    run_test(test, parser.parse_args())
+
+
+if __name__ == "__main__":
+    main()

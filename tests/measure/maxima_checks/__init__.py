@@ -1,0 +1,1 @@
+"""The entries of maxima.py, one for each limit, and the clusters that they run on."""
