@@ -5,6 +5,7 @@
 //! seeds as it has cases; the ignored test of each file runs all seeds.
 
 mod bounds;
+mod budgets;
 mod copies;
 mod faults;
 mod joining;

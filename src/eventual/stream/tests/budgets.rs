@@ -1,0 +1,52 @@
+//! Tests a namespace whose streams wait, because other namespaces hold the budget of their peer.
+
+use std::time::Duration;
+
+use super::for_seeds;
+use super::world::{World, cut};
+use crate::stream::limits::{PEER_STATE_SYNCS_MAX, PEER_UNCREDITED_BYTES_MAX, STREAM_ASK_EVERY};
+use tetrarch_model::NodeId;
+use tetrarch_model::eventual::DataType;
+use tetrarch_placement::Topology;
+
+#[test]
+fn operations_wait_for_the_budget_of_their_peer() {
+    for_seeds(0..1, |seed| async move {
+        let world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
+        world.pass(Duration::from_secs(2)).await;
+        let all = u32::try_from(PEER_UNCREDITED_BYTES_MAX).unwrap();
+        let mut others = world.run(1).streams.budget_of(NodeId(2)).reservation();
+        assert!(others.try_add(all), "an idle stream holds nothing");
+        world.put(1, "k", "v").await;
+        world.pass(2 * STREAM_ASK_EVERY).await;
+        assert_eq!(world.value(2, "k"), None);
+        others.shrink_to(0);
+        world.converge().await;
+        assert_eq!(world.value(2, "k").as_deref(), Some("v"));
+        world.pass(Duration::from_secs(2)).await;
+        assert!(others.try_add(all), "the credit has freed the budget");
+    });
+}
+
+#[test]
+fn state_sync_waits_for_those_of_other_namespaces() {
+    for_seeds(0..1, |seed| async move {
+        let world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
+        world.pass(Duration::from_secs(2)).await;
+        let budget = world.run(2).streams.budget_of(NodeId(1));
+        let mut others = Vec::new();
+        for _ in 0..PEER_STATE_SYNCS_MAX {
+            others.push(budget.state_sync().await);
+        }
+        cut(&world, 1, 2);
+        world.put(1, "k", "v").await;
+        world.pass(Duration::from_secs(5)).await;
+        world.trim(1);
+        world.network.heal_all();
+        world.pass(2 * STREAM_ASK_EVERY).await;
+        assert_eq!(world.value(2, "k"), None);
+        others.pop();
+        world.converge().await;
+        assert!(world.run(2).streams.metrics().state_syncs.get() > 0);
+    });
+}
