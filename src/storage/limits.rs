@@ -172,6 +172,9 @@ pub const WORKER_PAGE_STEPS_MAX: usize = 8;
 /// Most chunks of a history that an async worker searches for a page, and may have to sort: about a millisecond.
 pub const WORKER_PAGE_CHUNKS_MAX: usize = 4;
 
+/// Most keys of a memtable that an async worker sorts before it hands over its tasks: about a millisecond.
+pub const WORKER_SORT_ROWS_MAX: usize = 16 * 1024;
+
 /// Fewest rows of a batch that are prefetched. Smaller batches, such as a single PUT, make no probe.
 pub const PREFETCH_KEYS_MIN: usize = 4;
 
@@ -300,7 +303,12 @@ pub const LINK_SEARCH_BYTES: usize = 32;
 pub const LINK_SEARCH_TRIES: usize = 8;
 
 /// A history file links to a segment only if its values fill this part of it.
-pub const LINK_SEGMENT_PART: u64 = 32;
+pub const LINK_SEGMENT_PART: u64 = 128;
+
+// A group's share of a flush must be worth a link, or busy nodes would copy all long values.
+const _: () = assert!(
+    LOG_SEGMENT_BYTES / LINK_SEGMENT_PART <= (HISTORY_FLUSH_BYTES / HISTORY_FLUSH_GROUPS) as u64
+);
 
 /// Bytes of linked segments that a class of histories may leave unused. The first group that writes its
 /// history links to most of the log, and uses only its own part.

@@ -25,6 +25,11 @@ impl Window {
         self.to.as_ref().is_some_and(|to| *to <= self.from)
     }
 
+    /// Returns whether `from` is the only key of the window.
+    pub(crate) fn has_one_key(&self) -> bool {
+        self.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(&self.from[..])
+    }
+
     /// Removes the part that a pass has covered when it has reached `key`, including `key`.
     pub(crate) fn pass(&mut self, key: &[u8]) {
         if self.reverse {

@@ -164,22 +164,53 @@ impl Chunk {
         })
     }
 
-    /// Returns the changes of the window but the control records, by key in its direction; those of one key in any order.
-    pub(super) fn within<'a>(
-        &'a self,
-        window: &Window,
-    ) -> impl Iterator<Item = ChangeRef<'a>> + use<'a> {
+    /// Returns the part of [`Self::by_key`] that is in a window.
+    fn numbers_within(&self, window: &Window) -> &[u32] {
         let numbers = self.by_key();
         let below = |bound: &[u8]| {
             let is_below = |number: &u32| self.change(*number).is_some_and(|it| it.key() < bound);
             numbers.partition_point(is_below)
         };
         let end = window.to.as_ref().map_or(numbers.len(), |to| below(to));
-        let found = numbers.get(below(&window.from)..end).unwrap_or_default();
-        let reverse = window.reverse;
-        let at =
-            move |i: usize| if reverse { found.get(found.len() - 1 - i) } else { found.get(i) };
-        (0..found.len()).filter_map(at).filter_map(|number| self.change(*number))
+        numbers.get(below(&window.from)..end).unwrap_or_default()
+    }
+
+    /// Returns the changes of a window but the control records, by ascending key and then from the oldest on.
+    pub(super) fn within<'a>(
+        &'a self,
+        window: &Window,
+    ) -> impl Iterator<Item = ChangeRef<'a>> + use<'a> {
+        self.numbers_within(window).iter().filter_map(|number| self.change(*number))
+    }
+
+    /// Returns for each key of a window, in its direction, the first change after an index. Binary searches skip the
+    /// other changes of a key.
+    pub(super) fn first_of_each_key<'a>(
+        &'a self,
+        after: u64,
+        window: &Window,
+    ) -> impl Iterator<Item = ChangeRef<'a>> + use<'a> {
+        let (mut rest, reverse) = (self.numbers_within(window), window.reverse);
+        let earlier_changes = self.len() - self.since(after).len();
+        let keys = std::iter::from_fn(move || self.take_next_key(&mut rest, reverse));
+        keys.filter_map(move |of_key| {
+            let first = of_key.partition_point(|number| (*number as usize) < earlier_changes);
+            self.change(*of_key.get(first)?)
+        })
+    }
+
+    /// Removes the changes of the first key, or of the last one, from numbers that are sorted by key, and returns them.
+    fn take_next_key<'a>(&self, numbers: &mut &'a [u32], reverse: bool) -> Option<&'a [u32]> {
+        let key_of = |number: &u32| self.change(*number).map(ChangeRef::key);
+        if reverse {
+            let key = key_of(numbers.last()?);
+            let start = numbers.partition_point(|number| key_of(number) != key);
+            numbers.split_off(start..)
+        } else {
+            let key = key_of(numbers.first()?);
+            let end = numbers.partition_point(|number| key_of(number) == key);
+            numbers.split_off(..end)
+        }
     }
 }
 
@@ -260,5 +291,27 @@ impl<'a> ChangeRef<'a> {
         let Record { index, seq, change_kind, key, .. } = *self.record;
         let (key, after) = (self.chunk.owned(key), self.owned_after());
         Change { index, seq, key, before: self.owned_before(), after, change_kind }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_has_one_first_change() {
+        let mut chunk = Chunk::default();
+        for (index, key) in (1..).zip(*b"abcbbdaadb") {
+            let key = Bytes::from(vec![key]);
+            let change = Change { index, seq: 0, key, before: None, after: None, change_kind: 0 };
+            chunk.push(&change, &|| None);
+        }
+        let first = |after: u64, from: &'static str, reverse: bool| -> Vec<u64> {
+            let window = Window { from: from.into(), to: None, reverse };
+            chunk.first_of_each_key(after, &window).map(ChangeRef::index).collect()
+        };
+        assert_eq!(first(0, "", false), [1, 2, 3, 6]);
+        assert_eq!(first(4, "", false), [7, 5, 6]);
+        assert_eq!(first(4, "b", true), [6, 5]);
     }
 }

@@ -164,14 +164,22 @@ impl Inner {
         let sizes = self.all_groups().into_iter().map(|group| (size(&group), group));
         let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes > 0).collect();
         sizes.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-        let mut is_refused = false;
-        for (rank, (_, group)) in sizes.into_iter().enumerate() {
+        let (mut is_refused, mut moving_bytes) = (false, 0);
+        for (rank, (bytes, group)) in sizes.into_iter().enumerate() {
+            // While another thread writes a long history, each change of the other groups would get a file of its own.
+            if is_for_history && !self.has_history_above(self.history_flush_bytes() + moving_bytes)
+            {
+                break;
+            }
             self.limit_increments(&group)?;
             // Writes may have used up the free disk space since the last tick, and the working index needs much more.
             if !is_refused && self.check_space(self.checkpoint_bytes(&group)).is_err() {
                 self.give_up_for_space(&self.all_groups())?;
             }
-            let Some(_moving) = group.moving.try_lock() else { continue };
+            let Some(_moving) = group.moving.try_lock() else {
+                moving_bytes += bytes;
+                continue;
+            };
             if self.flush(&group, is_for_history)? {
                 // The disk may have space for small groups while it has none for large ones.
                 if rank == 0 {

@@ -288,28 +288,22 @@ impl Overlay {
         self.before.contains_key(key)
     }
 
+    /// Returns whether later changes can add nothing: the window has one key, whose value is known.
+    pub(super) fn is_complete(&self) -> bool {
+        self.window.has_one_key() && self.has(&self.window.from)
+    }
+
     /// Adds a sealed chunk. Chunks must be added oldest first.
     pub(super) fn add_chunk(&mut self, chunk: &Chunk) {
-        // Changes of one key may come newest first here, and those up to `at` do not count. So this
-        // finds the oldest change after `at` for each key.
-        let mut oldest: Option<ChangeRef<'_>> = None;
-        for change in chunk.within(&self.window.clone()) {
-            if oldest.is_some_and(|oldest| oldest.key() != change.key())
-                && let Some(done) = oldest.take()
-            {
-                self.add(done.key(), || done.owned_before());
-            }
+        if self.is_complete() {
+            return;
+        }
+        for change in chunk.first_of_each_key(self.at, &self.window) {
             if !self.window.contains(change.key()) {
                 // The window was shortened, and all further keys are beyond it.
                 break;
             }
-            let older = |found: ChangeRef<'_>| change.position() < found.position();
-            if change.index() > self.at && oldest.is_none_or(older) {
-                oldest = Some(change);
-            }
-        }
-        if let Some(done) = oldest {
-            self.add(done.key(), || done.owned_before());
+            self.add(change.key(), || change.owned_before());
         }
     }
 

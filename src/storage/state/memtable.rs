@@ -18,8 +18,11 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::packed_rows::{PackedRows, Put, RowNumber};
+use crate::blocking::off_worker;
 use crate::changed_row::Layered;
-use crate::limits::{LONG_KEY_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_TREE_OVERHEAD};
+use crate::limits::{
+    LONG_KEY_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_TREE_OVERHEAD, WORKER_SORT_ROWS_MAX,
+};
 use crate::window::{Window, long_key_head};
 
 /// A key with its first bytes as numbers, so that most comparisons read no other memory.
@@ -47,15 +50,20 @@ struct Section {
 }
 
 impl Section {
-    fn sort(&self, rows: &PackedRows) -> &[RowNumber] {
-        self.sorted.get_or_init(|| {
-            let with_head = |number: &RowNumber| (long_key_head(rows.key(*number)), *number);
-            let mut heads: Vec<_> = self.unsorted.iter().map(with_head).collect();
-            heads.sort_unstable_by(|(head, number), (other_head, other)| {
-                head.cmp(other_head).then_with(|| rows.key(*number).cmp(rows.key(*other)))
-            });
-            heads.iter().map(|(_, number)| *number).collect()
-        })
+    /// Returns `sorted`. The first call sorts, and calls of other threads wait for it.
+    fn sorted(&self, rows: &PackedRows) -> &[RowNumber] {
+        let get_or_sort = || self.sorted.get_or_init(|| self.sort(rows));
+        let is_slow = self.sorted.get().is_none() && self.unsorted.len() > WORKER_SORT_ROWS_MAX;
+        if is_slow { off_worker(get_or_sort) } else { get_or_sort() }
+    }
+
+    fn sort(&self, rows: &PackedRows) -> Vec<RowNumber> {
+        let with_head = |number: &RowNumber| (long_key_head(rows.key(*number)), *number);
+        let mut heads: Vec<_> = self.unsorted.iter().map(with_head).collect();
+        heads.sort_unstable_by(|(head, number), (other_head, other)| {
+            head.cmp(other_head).then_with(|| rows.key(*number).cmp(rows.key(*other)))
+        });
+        heads.iter().map(|(_, number)| *number).collect()
     }
 }
 
@@ -182,7 +190,7 @@ pub(super) struct MemtableRange<'a> {
 impl<'a> MemtableRange<'a> {
     fn enter(&mut self, section: &'a Section) {
         let (Window { from, to, .. }, rows) = (&self.window, self.rows);
-        let sorted = section.sort(rows);
+        let sorted = section.sorted(rows);
         let below = |bound: &Bytes| sorted.partition_point(|number| rows.key(*number) < &bound[..]);
         let within = below(from)..to.as_ref().map_or(sorted.len(), below);
         self.sorted = sorted.get(within).unwrap_or_default().iter();
@@ -222,6 +230,9 @@ fn step<I: DoubleEndedIterator>(items: &mut I, reverse: bool) -> Option<I::Item>
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, mpsc};
+    use std::time::Duration;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -240,6 +251,32 @@ mod tests {
         assert_eq!(table.range(&window).count(), 1);
         let is_sorted = |byte: u8| table.sections[&Some(byte)].sorted.get().is_some();
         assert_eq!([0, 1, 2].map(is_sorted), [false, true, false]);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[allow(clippy::disallowed_methods, reason = "the test needs tasks on the only worker")]
+    async fn only_worker_runs_other_tasks_during_a_long_sort() {
+        let mut table = Memtable::default();
+        for number in 0..=WORKER_SORT_ROWS_MAX {
+            table.put(&number.to_be_bytes().to_vec().into(), None);
+        }
+        let table = Arc::new(table);
+        // The sort of another thread lasts until a task of the worker gives it a result.
+        let ((began, has_begun), (result, has_result)) = (mpsc::channel(), mpsc::channel());
+        let shared = Arc::clone(&table);
+        let sorter = std::thread::spawn(move || {
+            shared.sections[&Some(0)].sorted.get_or_init(|| {
+                began.send(()).unwrap();
+                has_result.recv_timeout(Duration::from_secs(60)).unwrap()
+            });
+        });
+        has_begun.recv().unwrap();
+        let scan = tokio::spawn(async move {
+            tokio::spawn(async move { result.send(vec![0]).unwrap() });
+            table.range(&Window::all()).count()
+        });
+        assert_eq!(scan.await.unwrap(), 1);
+        sorter.join().unwrap();
     }
 
     proptest! {

@@ -363,7 +363,6 @@ impl Inner {
         let mut stats = StateStats {
             memtable_bytes: self.memtable_bytes.load(Ordering::Relaxed) as u64,
             index_disk_bytes: self.engine.disk_bytes(),
-            checkpoint_bytes: self.checkpoints.bytes(),
             history_bytes: self.history_bytes.load(Ordering::Relaxed) as u64,
             history_unindexed_files: self.history_index.unindexed_files(),
             history_index_bytes: self.history_index.disk_bytes(),
@@ -376,6 +375,7 @@ impl Inner {
             stats.rows += layers.delta.rows + in_memory as u64;
             if let Some(base) = &layers.base {
                 stats.rows += base.rows();
+                stats.checkpoint_bytes += base.bytes();
                 stats.rows_files += base.parts().rows.len() as u64;
                 stats.history_disk_bytes += base.history_files_bytes();
                 stats.history_files += base.parts().history.len() as u64;

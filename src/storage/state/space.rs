@@ -104,8 +104,10 @@ impl State {
 
     /// Returns the bytes of a group's files: those of its rows, and those of its history.
     pub fn disk_bytes(&self, group: GroupId) -> (u64, u64) {
-        let current = self.current_checkpoint(group);
-        current.map_or((0, 0), |found| (found.rows_files_bytes(), found.history_files_bytes()))
+        let Some(group) = self.0.inner.find(group) else { return (0, 0) };
+        let layers = group.layers.read();
+        let files = layers.base.as_ref();
+        files.map_or((0, 0), |files| (files.rows_files_bytes(), files.history_files_bytes()))
     }
 
     /// Returns the bytes of a log or a history that are not worth giving up for space.

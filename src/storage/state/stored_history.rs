@@ -171,8 +171,7 @@ fn files_after<'a>(
 ) -> impl Iterator<Item = &'a Arc<HistoryFile>> {
     let files = &checkpoint.parts().history;
     let newer = files.iter().skip(files.partition_point(|file| file.index <= after));
-    let is_control_key = window.from.len() == HISTORY_PARTITION_BYTES
-        && window.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(&window.from[..]);
+    let is_control_key = window.from.len() == HISTORY_PARTITION_BYTES && window.has_one_key();
     newer.filter(move |file| {
         within(&file.partitions, window).any(|partition| partition.last > after)
             && (!is_control_key || file.times(&window.from).is_none_or(|times| times.has_marks))
@@ -198,6 +197,9 @@ pub(super) fn add_to_overlay(
 ) -> Result<(), StorageError> {
     let (at, window) = (overlay.at(), overlay.window().clone());
     for file in files_after(checkpoint, at, &window) {
+        if overlay.is_complete() {
+            break;
+        }
         let table = file.table()?;
         let mut keys = TableCursor::new(Arc::clone(&table), overlay.window().clone());
         while let Some((key, mut positions)) =

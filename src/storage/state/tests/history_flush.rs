@@ -99,6 +99,54 @@ fn history_leaves_the_memory_and_hot_rows_stay() {
     assert_eq!(changes(&open(&disk, options()), 0), Ok(expected(200)));
 }
 
+#[test]
+fn short_history_stays_in_memory_while_a_long_one_is_written() {
+    let history_flush_bytes = 10_000;
+    let state = open(&SimDisk::new(), StateOptions { history_flush_bytes, ..options() });
+    let write_other_group = |index: u64, bytes: usize| {
+        let done = state.apply(2, |applying| {
+            let history = Some(Recorded { before: None, change_kind: 0 });
+            let value = Some(vec![0; bytes].into());
+            applying.put_effects(index, [Effect { key: key(LONG, index), value, history }]);
+            applying.set_applied(applied(index));
+            Ok(())
+        });
+        done.unwrap();
+    };
+    write(&state, 1..=1, VALUE_BYTES).unwrap();
+    let group = state.0.inner.find(1).unwrap();
+    let _moving = group.moving.lock();
+    write(&state, 2..=100, VALUE_BYTES).unwrap();
+    assert!(state.stats().history_bytes > 3 * history_flush_bytes as u64);
+    write_other_group(1, VALUE_BYTES);
+    assert_eq!(state.stats().history_files, 0);
+    write_other_group(2, history_flush_bytes);
+    assert_eq!(state.stats().history_files, 1);
+}
+
+#[test]
+fn flushed_history_counts_for_the_disk_usage() {
+    let state = open(&SimDisk::new(), options());
+    checkpoint_and_flush(&state, VALUE_BYTES);
+    let (stats, (rows, history)) = (state.stats(), state.disk_bytes(1));
+    assert!(history > state.current_checkpoint(1).unwrap().history_files_bytes());
+    assert_eq!((stats.history_disk_bytes, stats.checkpoint_bytes), (history, rows + history));
+}
+
+#[test]
+fn read_of_one_key_ends_at_the_file_with_its_next_change() {
+    let (disk, flushes) = (SimDisk::new(), 40);
+    let state = open(&disk, options());
+    for flush in 0..flushes {
+        write(&state, 4 * flush + 1..=4 * flush + 4, VALUE_BYTES).unwrap();
+        flush_history(&state, 1).unwrap();
+    }
+    disk.empty_page_cache();
+    let value = value_at(&state, 1, &key(LONG, 0), 4).unwrap().unwrap();
+    assert!(value.starts_with(&4_u64.to_be_bytes()));
+    assert!((1..flushes).contains(&disk.uncached_reads()), "{}", disk.uncached_reads());
+}
+
 /// Flushes twice, merges history files, which replaces the manifest, and writes a checkpoint at index 50.
 fn flush_merge_and_checkpoint(state: &State) -> Result<(), StorageError> {
     for indexes in [21..=30, 31..=40] {
