@@ -3,6 +3,7 @@
 //! Promises: an input with a byte-order mark is converted to UTF-8. The bytes of any other stay as they are, since
 //! keys and values may be binary; the reader of each format checks them. A pipe reads like a file with the same
 //! bytes. A [`RereadableInput`] can be read more than once; [`open`] and [`open_raw`] return data as it arrives.
+//! A pipe is copied only while its records end, see [`RecordEnd`].
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -10,6 +11,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use super::CommandError;
+use super::record_end::RecordEnd;
 use tetrarch_runtime::text::{TextReader, has_byte_order_mark};
 
 /// Bytes read from a file at a time.
@@ -32,19 +34,23 @@ pub(super) struct RereadableInput {
 impl RereadableInput {
     /// Opens a file; `-` is standard input. An input that cannot be read twice, such as a pipe, is
     /// copied to an unnamed temporary file first.
-    pub(super) fn open(path: &Path) -> Result<Self, CommandError> {
+    pub(super) fn open(path: &Path, end: RecordEnd) -> Result<Self, CommandError> {
         let failed = |error| CommandError::file("read", path, &error);
         let mut file = source(path).map_err(failed)?;
         if file.metadata().map_err(failed)?.is_file() {
             let start = file.stream_position().map_err(failed)?;
             return Ok(Self { file, start });
         }
-        Self::of_pipe(file, path)
+        Self::of_pipe(file, path, end)
     }
 
     /// Copies the rest of the pipe at `path` to an unnamed temporary file.
-    pub(super) fn of_pipe(pipe: impl Read, path: &Path) -> Result<Self, CommandError> {
-        Self::copy(pipe, &temporary_folder()).map_err(|error| match error {
+    pub(super) fn of_pipe(
+        pipe: impl Read,
+        path: &Path,
+        end: RecordEnd,
+    ) -> Result<Self, CommandError> {
+        Self::copy(end.required_in(pipe), &temporary_folder()).map_err(|error| match error {
             CopyError::Unread(error) => CommandError::file("read", path, &error),
             CopyError::Unwritten(folder, error) => CommandError::failed(format!(
                 "{} cannot be copied to {}: {error}\nnothing was written; name a \

@@ -13,10 +13,10 @@ use super::key::{KeyArgs, KeyOrPrefixArgs};
 use super::scan::count_keys;
 use super::step_progress::StepProgress;
 use super::{CommandError, confirm, print, quote};
+use crate::limits::REQUEST_FILE_BYTES_MAX;
 use tetrarch_client::{
     At, Expiry, Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
 };
-use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::{Env, whole_file};
 use tetrarch_wire::{JSON_PATCH, MERGE_PATCH};
 
@@ -243,10 +243,10 @@ pub(super) async fn put(args: PutArgs, env: &Env) -> Result<(), CommandError> {
     let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
     args.value.as_deref().map_or(Ok(()), check_value)?;
     let value = match (args.value, args.file) {
-        (_, Some(path)) => whole_file::read(&path, VALUE_BYTES_MAX as u64)
+        (_, Some(path)) => whole_file::read(&path, REQUEST_FILE_BYTES_MAX)
             .map_err(|error| CommandError::file("read", &path, &error))?,
         (Some(text), None) if text == "-" => {
-            whole_file::read_stream(std::io::stdin().lock(), VALUE_BYTES_MAX as u64).map_err(
+            whole_file::read_stream(std::io::stdin().lock(), REQUEST_FILE_BYTES_MAX).map_err(
                 |error| CommandError::failed(format!("standard input cannot be read: {error}")),
             )?
         }

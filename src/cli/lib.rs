@@ -58,6 +58,7 @@ mod output;
 mod print;
 mod quote;
 mod readmit;
+mod record_end;
 mod record_ops;
 mod records;
 mod recover;

@@ -13,6 +13,9 @@ pub const COMMAND_REFUSED_MAX: Duration = Duration::from_secs(1);
 /// margin.
 pub const IMPORT_RECORD_BYTES_MAX: usize = 24 * 1024 * 1024;
 
+/// Bytes of a pipe without the end of a record after which reading stops: the longest record in UTF-16.
+pub(crate) const IMPORT_UNENDED_BYTES_MAX: usize = 2 * IMPORT_RECORD_BYTES_MAX;
+
 /// Maximum concurrent requests of an import, export or verification.
 pub const IMPORT_CONCURRENCY_MAX: usize = 1_024;
 
@@ -131,8 +134,8 @@ pub(crate) const EXPORT_TXN_KEYS_MAX: usize = 128;
 /// Longest journal of an import that is read, in bytes: it has about a billion keys, which are then held in memory.
 pub(crate) const IMPORT_JOURNAL_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 
-/// Longest file with a transaction, in bytes: far more than a node accepts, since the file may be indented.
-pub(crate) const TXN_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Longest file with a value or a transaction, in bytes: far more than a node accepts, so that the node's limits decide.
+pub(crate) const REQUEST_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Longest error that is printed, and longest line of the log, in bytes. A longer one loses its middle. An
 /// error may have a cursor for the next command, which must stay whole.

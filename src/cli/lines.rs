@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead, Cursor, Read};
 
+use super::record_end::RecordEnd;
 use crate::limits;
 
 /// A line with its line end.
@@ -90,7 +91,8 @@ pub(super) fn text_lines(
     let mut first = Vec::new();
     text.by_ref().take(bytes_max as u64).read_until(b'\n', &mut first)?;
     let end = if !first.ends_with(b"\n") && first.contains(&b'\r') { b'\r' } else { b'\n' };
-    let mut lines = Lines::new(Cursor::new(first).chain(text), end);
+    let rest = RecordEnd::Line.required_in(text);
+    let mut lines = Lines::new(Cursor::new(first).chain(rest), end);
     Ok(std::iter::from_fn(move || {
         Some(lines.next().transpose()?.and_then(|line| match line {
             Line::Whole(line) => Ok(lines.text(&line).to_vec()),

@@ -13,6 +13,7 @@ use clap::Args;
 use super::input::{RereadableInput, Text, is_file, open, open_raw};
 use super::omissions::Omissions;
 use super::other_stores::{Beginning, ExportRecords, Mismatch, Store, beginning, check_all};
+use super::record_end::RecordEnd;
 use super::records::{Dialect, Format, Record, RecordError, Records};
 use super::survey::{Refusal, survey};
 use super::{CommandError, print, quote};
@@ -42,6 +43,15 @@ pub(super) enum InputFormat {
 enum Reader {
     Lines(Format),
     Export(Store),
+}
+
+impl Reader {
+    const fn record_end(self) -> RecordEnd {
+        match self {
+            Self::Lines(_) => RecordEnd::Line,
+            Self::Export(_) => RecordEnd::Object,
+        }
+    }
 }
 
 impl From<InputFormat> for Reader {
@@ -223,7 +233,7 @@ impl SourceArgs {
     fn begin(self, file: &Path) -> Result<Begun, CommandError> {
         let reader = self.format.map_or(Reader::Lines(Format::Ndjson), Reader::from);
         if self.raw {
-            let text = open_raw(file)?;
+            let text: Text = Box::new(reader.record_end().required_in(open_raw(file)?));
             return Ok(Begun::Arriving(self.source(match reader {
                 Reader::Lines(format) => Parser::Lines(Box::new(Records::raw(text, format))),
                 Reader::Export(store) => Parser::export(text, store),
@@ -242,13 +252,16 @@ impl SourceArgs {
             text = whole;
         }
         // Each line of NDJSON can be interpreted alone, so a pipe without an end is not buffered.
+        let text = Box::new(RecordEnd::Line.required_in(text));
         Ok(Begun::Arriving(self.source(Parser::lines(text, Format::Ndjson, Dialect::default()))))
     }
 
     fn read_whole(self, file: &Path, pipe: Option<Text>) -> Result<Examined, CommandError> {
+        // Without a format, only the pipe of an export is copied.
+        let end = self.format.map_or(RecordEnd::Object, |format| Reader::from(format).record_end());
         let input = match pipe {
-            Some(text) => RereadableInput::of_pipe(text, file)?,
-            None => RereadableInput::open(file)?,
+            Some(text) => RereadableInput::of_pipe(text, file, end)?,
+            None => RereadableInput::open(file, end)?,
         };
         self.examine(input, file.to_owned()).map_err(|refusal| {
             CommandError::failed(format!("{}: {refusal}\nnothing was written", file.display()))
@@ -373,4 +386,24 @@ async fn with_note_if_slow<T>(reading: impl Future<Output = T>) -> T {
         "reading all of the input before anything is written; --raw writes records as they arrive",
     );
     reading.await
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum;
+
+    use super::*;
+
+    #[test]
+    fn input_without_an_end_is_refused_in_each_format() {
+        let formats = InputFormat::value_variants().iter().map(|format| (*format, false));
+        for (format, raw) in formats.chain([(InputFormat::Tsv, true)]) {
+            let args = SourceArgs { format: Some(format), raw, ..SourceArgs::default() };
+            let reason = match args.open_here(Path::new("/dev/zero")) {
+                Ok(source) => source.last().unwrap().unwrap_err().reason,
+                Err(error) => error.text,
+            };
+            assert!(reason.contains("longer than any record"), "{format:?}: {reason}");
+        }
+    }
 }

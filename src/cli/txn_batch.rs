@@ -13,7 +13,7 @@ use super::input::open;
 use super::key::NamespaceArgs;
 use super::lines::text_lines;
 use super::{CommandError, print};
-use crate::limits::TXN_FILE_BYTES_MAX;
+use crate::limits::REQUEST_FILE_BYTES_MAX;
 use tetrarch_client::{BatchOp, Idempotency, Txn};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::whole_file;
@@ -70,8 +70,8 @@ pub(super) struct BatchArgs {
 }
 
 pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
-    let read =
-        whole_file::read_stream(open(&args.file)?, TXN_FILE_BYTES_MAX).and_then(whole_file::text);
+    let read = whole_file::read_stream(open(&args.file)?, REQUEST_FILE_BYTES_MAX)
+        .and_then(whole_file::text);
     let text = read.map_err(|error| CommandError::file("read", &args.file, &error))?;
     let txn = Txn::from_json(&text)
         .map_err(|error| CommandError::usage(format!("the input is not a transaction: {error}")))?;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use proptest::prelude::*;
 
+use super::super::record_end::RecordEnd;
 use super::super::records::{Record, record_json};
 use super::*;
 
@@ -20,7 +21,7 @@ fn import(bytes: &[u8], format: Format, header: Option<bool>) -> Result<Pairs, S
 }
 
 fn import_from(path: &Path, format: Format, header: Option<bool>) -> Result<Pairs, String> {
-    let input = RereadableInput::open(path).unwrap();
+    let input = RereadableInput::open(path, RecordEnd::Line).unwrap();
     let dialect = survey(&input, format, header).map_err(|refusal| refusal.to_string())?;
     let text = input.text().unwrap();
     let pair = |record: Record| (record.key.to_vec(), record.value.to_vec());
