@@ -195,6 +195,9 @@ pub const SCAN_PARALLEL_MAX: usize = 16;
 /// The most rows that one count request reads.
 pub const COUNT_ROWS_MAX: usize = 16_384;
 
+/// Keys that a count of an eventual namespace reads before it looks at the time.
+pub(crate) const EVENTUAL_COUNT_PAGE_KEYS: usize = 1024;
+
 /// Bytes of the row keys in the cursor of a count, which must fit into a header that proxies accept.
 pub(crate) const COUNT_EDGES_BYTES_MAX: usize = 4 * 1024;
 

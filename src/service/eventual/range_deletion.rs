@@ -42,12 +42,28 @@ pub struct DeletedRange {
 }
 
 /// The versions that were written before a deletion began.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(super) struct Cutoff {
     /// The timestamp of its start.
     pub(super) time: Hlc,
     /// The writes that its node had then. A retry does not know them.
     pub(super) known: Arc<Vector>,
+}
+
+/// The note with which a deletion began.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Start {
+    time: Hlc,
+    /// Whether an earlier try has made it.
+    is_retry: bool,
+}
+
+impl Start {
+    /// Returns the cutoff, given the writes that the node of the first step had.
+    fn cutoff(self, received: &Arc<Vector>) -> Cutoff {
+        let known = if self.is_retry { Arc::default() } else { Arc::clone(received) };
+        Cutoff { time: self.time, known }
+    }
 }
 
 /// The content of a deletion's cursor.
@@ -56,7 +72,10 @@ struct PausedDeletion {
     /// The first key that is left.
     from: Bytes,
     deleted: u64,
-    cutoff: Option<Cutoff>,
+    /// `None` without an idempotency key.
+    start: Option<Start>,
+    /// The writes that the node of the first step had.
+    received: Option<Arc<Vector>>,
 }
 
 impl EventualNamespace {
@@ -77,20 +96,19 @@ impl EventualNamespace {
         }
         let query = query_of_deletion(&range, context);
         let scope = StepScope { kind: EVENTUAL_DELETION_STEP, namespace: self.scope(), query };
-        let PausedDeletion { from, deleted: earlier, mut cutoff } =
+        let PausedDeletion { from, deleted: earlier, mut start, received } =
             scope.decode(stepping)?.unwrap_or_default();
         let idempotency_key = context.key_of_user();
         let context =
             &Context { idempotency_key: None, ..self.coordinator.with_strict_deadline(context)? };
-        let step_end = stepping.end(&self.coordinator.env, context);
-        self.wait_for_vector(cutoff.as_ref().map(|cutoff| &*cutoff.known), context).await?;
-        let mut has_begun = cutoff.is_some();
+        let step_end = stepping.end(&self.coordinator, context);
+        self.wait_for_vector(received.as_deref(), context).await?;
+        let mut has_begun = start.is_some();
         if let Some(idempotency_key) = &idempotency_key {
             if !has_begun {
-                let start = self.note(self.hashes(idempotency_key)?, context).await?;
-                let known = if start.replayed { Arc::default() } else { self.shard.vector() };
-                cutoff = Some(Cutoff { time: start.hlc, known });
-                has_begun = start.replayed;
+                let note = self.note(self.hashes(idempotency_key)?, context).await?;
+                start = Some(Start { time: note.hlc, is_retry: note.replayed });
+                has_begun = note.replayed;
             }
             let of_number = self.hash_of_number(idempotency_key)?;
             if has_begun
@@ -101,10 +119,13 @@ impl EventualNamespace {
             }
         }
         range.advance_to(from);
-        let before = cutoff.as_ref().filter(|_| has_begun);
-        let (of_step, left) = self.delete_keys(range, before, step_end, context).await?;
+        let received = received.unwrap_or_else(|| self.shard.vector());
+        let before = start.filter(|_| has_begun).map(|start| start.cutoff(&received));
+        let (of_step, left) = self.delete_keys(range, before.as_ref(), step_end, context).await?;
         let deleted = of_step.saturating_add(earlier);
-        let next = left.map(|from| scope.encode(&PausedDeletion { from, deleted, cutoff }));
+        let paused =
+            left.map(|from| PausedDeletion { from, deleted, start, received: Some(received) });
+        let next = paused.map(|paused| scope.encode(&paused));
         if let (None, Some(idempotency_key)) = (&next, &idempotency_key) {
             let end = self.note_end(idempotency_key, deleted, context).await;
             end.map_err(|error| partial_failure(of_step, error))?;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::keys::read_failed;
 use super::range_deletion::Cutoff;
@@ -14,7 +15,8 @@ use super::{EventualNamespace, EventualWrite};
 use crate::cursor::{CursorScope, ScanCursor, edge_within, query_hash};
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{
-    BATCH_PORTION, MEMORY_EVENTUAL_PAGE_BYTES, PAGE_KEY_BYTES, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
+    BATCH_PORTION, EVENTUAL_COUNT_PAGE_KEYS, MEMORY_EVENTUAL_PAGE_BYTES, PAGE_KEY_BYTES,
+    SCAN_PAGE_BYTES_MAX,
 };
 use crate::memory::{Purpose, Reservation, view_bytes};
 use crate::overload::{ReadKind, ReadPath, ReadPermit, count_cost};
@@ -103,6 +105,15 @@ pub struct EventualScanPage {
     pub vector: Arc<Vector>,
     /// The memory of the items.
     pub memory: Reservation,
+}
+
+/// The content of a count's cursor.
+#[derive(Serialize, Deserialize)]
+struct PausedCount {
+    count: u64,
+    edge: Bytes,
+    /// The writes that the node of the first step had. All steps reflect them.
+    received: Arc<Vector>,
 }
 
 /// The part of a range that is not scanned yet.
@@ -230,24 +241,34 @@ impl EventualNamespace {
         stepping: &Stepping,
         context: &Context,
     ) -> Result<(u64, Arc<Vector>, Option<String>), ServiceError> {
-        let step_end = stepping.end(&self.coordinator.env, context);
+        let step_end = stepping.end(&self.coordinator, context);
         let scope =
             StepScope { kind: EVENTUAL_COUNT_STEP, namespace: self.scope(), query: query(scan) };
-        let (earlier, edge) = scope.decode::<(u64, Bytes)>(stepping)?.unzip();
+        let paused: Option<PausedCount> = scope.decode(stepping)?;
         self.wait_for_vector(scan.need.as_ref(), context).await?;
+        let (mut count, edge, received) = match paused {
+            Some(PausedCount { count, edge, received }) => {
+                self.wait_for_vector(Some(&received), context).await?;
+                (count, Some(edge), received)
+            }
+            None => (0, None, self.shard.vector()),
+        };
         let mut remaining = RemainingRange::of(scan, edge);
         let _memory = self.reserve_page(context).await?;
-        let first = self.shard.vector();
         let scan = &EventualScanRequest { keys_only: true, ..scan.clone() };
-        let mut count = earlier.unwrap_or(0);
         loop {
             let permit = self.admit_read(ReadKind::Page, context).await?;
-            let page = self.items(scan, &mut remaining, SCAN_LIMIT_MAX, context).await;
+            let page = self.items(scan, &mut remaining, EVENTUAL_COUNT_PAGE_KEYS, context).await;
             let Items { items, more, .. } =
                 permit.finish(page, |page| count_cost(page.items.len() as u64))?;
             count = count.saturating_add(items.len() as u64);
-            if !more || step_end.has_passed() {
-                return Ok((count, first, more.then(|| scope.encode(&(count, remaining.edge())))));
+            if !more {
+                return Ok((count, received, None));
+            }
+            if step_end.has_passed() {
+                let paused = PausedCount { count, edge: remaining.edge(), received };
+                let next = scope.encode(&paused);
+                return Ok((count, paused.received, Some(next)));
             }
             self.check_deadline(context)?;
         }

@@ -24,7 +24,6 @@ use crate::overload::{ReadKind, count_cost};
 use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_page, scan_error};
 use crate::{Context, ReadMode, Service, Session};
 use tetrarch_model::GroupId;
-use tetrarch_placement::Feature;
 use tetrarch_runtime::{Instant, boxed};
 
 /// The number of keys of a view.
@@ -111,7 +110,7 @@ impl Service {
         context: Context,
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
-        let step_end = stepping.end(self.env(), &context);
+        let step_end = stepping.end(&self.coordinator, &context);
         let path = || self.scan_path(name, request.read, &context);
         let permit = self
             .admission_control()
@@ -183,9 +182,7 @@ struct CountStep<'a> {
 impl<'a> CountStep<'a> {
     fn new(scan: &'a Scan<'a>, merge: &MergeScan, end: StepEnd<'a>, deadline: Instant) -> Self {
         let is_fixed = merge.has_view() && scan.request.read == ReadMode::Linearizable;
-        let has_view_in_cursor = scan.namespace.recorded || scan.allows(Feature::WholeScans);
-        let end = end.only_if(is_fixed && has_view_in_cursor);
-        Self { scan, view: merge.cut(), is_fixed, end, deadline }
+        Self { scan, view: merge.cut(), is_fixed, end: end.only_if(is_fixed), deadline }
     }
 
     async fn count_items(&self, earlier: &[Part]) -> Result<CountedParts, ServiceError> {

@@ -5,7 +5,8 @@
 //! an unknown outcome cannot remove a key that the client writes after a successful repetition. The deadline is
 //! [strict](crate::strict_deadline). With an idempotency key, no try deletes a key that was written after the [`Cutoff`] of the
 //! first one; without one, a repetition has a new view. All [steps](super::steps) of a deletion have one cutoff, and each
-//! goes on after the last key of the one before. Relies on batches for the deletes.
+//! goes on after the last key of the one before. A deletion that has begun never goes on in another namespace with the
+//! same name. Relies on batches for the deletes.
 
 mod cutoff;
 
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use self::cutoff::Cutoff;
+use self::cutoff::{Cutoff, check_same_namespace};
 use super::merge::MergeScan;
 use super::range::after;
 use super::steps::{DELETION_STEP, StepEnd, StepScope, Stepping};
@@ -30,7 +31,7 @@ use crate::{
     BatchOp, Comparison, Condition, Context, EntityTag, KeyRequest, KeyStep, KeyTest, ReadMode,
     Service, Step, TxnRequest, across_resharding,
 };
-use tetrarch_model::{Cmp, GroupId, KeyReply, WriteOp};
+use tetrarch_model::{Cmp, GroupId, KeyReply, NamespaceId, WriteOp};
 use tetrarch_runtime::boxed;
 
 /// Returns the error to report of several: the first with an unknown outcome, or else the first.
@@ -90,6 +91,8 @@ struct PausedDeletion {
 
 /// One step of a deletion.
 struct DeletionStep<'a> {
+    /// The namespace in which the deletion has begun.
+    begun_in: Option<NamespaceId>,
     remaining: KeyRange,
     cutoff: Option<Cutoff>,
     end: StepEnd<'a>,
@@ -132,13 +135,15 @@ impl Service {
         context: Context,
     ) -> Result<RangeDeleted, ServiceError> {
         let context = self.coordinator.with_strict_deadline(&context)?;
-        let end = stepping.end(self.env(), &context);
+        let end = stepping.end(&self.coordinator, &context);
         let query = query_of_deletion(&range, &context);
         let scope = |namespace| StepScope { kind: DELETION_STEP, namespace, query };
         let mut earlier = PausedDeletion::default();
+        let mut begun_in = None;
         if stepping.cursor.is_some() {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             earlier = scope(namespace.scope()).decode(&stepping)?.unwrap_or_default();
+            begun_in = Some(namespace.id);
         }
         let cutoff = across_resharding!(
             self.coordinator,
@@ -147,8 +152,9 @@ impl Service {
         )?;
         // The conditions make the single deletes safe to repeat.
         let context = Context { idempotency_key: None, ..context };
-        let mut step =
-            DeletionStep { remaining: range, cutoff, end, deleted: RangeDeleted::default() };
+        let begun_in = begun_in.or(cutoff.as_ref().map(Cutoff::namespace));
+        let deleted = RangeDeleted::default();
+        let mut step = DeletionStep { begun_in, remaining: range, cutoff, end, deleted };
         step.remaining.advance_to(earlier.from);
         let paused_in = across_resharding!(
             self.coordinator,
@@ -183,13 +189,12 @@ impl Service {
         step: &mut DeletionStep<'_>,
         context: &Context,
     ) -> Result<Option<CursorScope>, ServiceError> {
-        let DeletionStep { remaining, cutoff, end, deleted } = step;
+        let DeletionStep { begun_in, remaining, cutoff, end, deleted } = step;
         let (cutoff, deadline) = (cutoff.as_ref(), context.deadline);
         let mut namespace = self.query_context.namespace_groups(name, deadline).await?;
         let mut merge = self.scan_heads(&namespace, remaining, context).await?;
         let bytes = merge.bytes_max(BATCH_PORTION, SCAN_PAGE_BYTES_MAX);
         let _memory = self.reserve_for_scan(bytes, context).await?;
-        let whole = remaining.clone();
         loop {
             let taken = merge.take(BATCH_PORTION, SCAN_PAGE_BYTES_MAX, deadline).await;
             let taken = match taken.map_err(scan_error) {
@@ -204,13 +209,11 @@ impl Service {
             };
             if !self.query_context.is_current(&namespace, merge.epoch(), deadline).await? {
                 namespace = self.query_context.namespace_groups(name, deadline).await?;
-                // The name may belong to another namespace now.
-                remaining.clone_from(&whole);
                 merge = self.scan_heads(&namespace, remaining, context).await?;
                 continue;
             }
-            if let Some(cutoff) = cutoff {
-                cutoff.check_namespace(namespace.id)?;
+            check_same_namespace(*begun_in.get_or_insert(namespace.id), namespace.id)?;
+            if cutoff.is_some() {
                 // The view has the deletes of earlier tries.
                 merge.view().into_iter().for_each(|(group, index)| deleted.seen.note(group, index));
             }

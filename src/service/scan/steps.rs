@@ -1,18 +1,20 @@
 //! Divides a count or the deletion of a range into *steps*: requests that each do a part, and return a cursor.
 //!
 //! Why it exists: the work grows with the data, and the timeout of a request does not. Promises: a step uses about half
-//! of its timeout at most, and its cursor is valid at every node. A request that asks for no steps does all the work.
-//! Relies on the caller to do some work in each step before it asks whether the step is over.
+//! of its timeout at most, and its cursor is valid at every node. A request that asks for no steps does all the work,
+//! and so does each request until an upgrade is finalized. Relies on the caller to do some work in each step before it
+//! asks whether the step is over.
 
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Context;
 use crate::cursor::{CursorError, CursorScope, check_scope, decode, encode};
 use crate::error::{ErrorKind, ServiceError};
-use tetrarch_runtime::{Clock, Env, Instant};
+use crate::{Context, Coordinator};
+use tetrarch_placement::Feature;
+use tetrarch_runtime::{Clock, Instant};
 
 // The version bytes of the cursors, which differ from those in `crate::cursor`.
 pub(crate) const COUNT_STEP: u8 = 0x41;
@@ -31,10 +33,14 @@ pub struct Stepping {
 
 impl Stepping {
     /// Returns the end of a step that begins now.
-    pub(crate) fn end<'a>(&self, env: &'a Env, context: &Context) -> StepEnd<'a> {
-        let now = env.clock.now();
+    pub(crate) fn end<'a>(&self, coordinator: &'a Coordinator, context: &Context) -> StepEnd<'a> {
+        let clock = &*coordinator.env.clock;
+        let now = clock.now();
         let half_of_timeout = context.deadline.since(now) / 2;
-        StepEnd { clock: &*env.clock, at: self.time.map(|time| now + time.min(half_of_timeout)) }
+        let at = self.time.map(|time| now + time.min(half_of_timeout));
+        let routes = coordinator.routing_table();
+        let knows_cursors = routes.is_some_and(|routes| routes.catalog.allows(Feature::WholeScans));
+        StepEnd { clock, at }.only_if(knows_cursors)
     }
 }
 

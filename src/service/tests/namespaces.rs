@@ -455,3 +455,24 @@ async fn cursors_expire_when_history_is_disabled() {
     assert!(watch(Since::Cursor(restart.clone())).await.is_ok());
     assert_eq!(page(Some(next)).await.unwrap_err().code(), "view_gone");
 }
+
+#[tokio::test(start_paused = true)]
+async fn cursor_of_a_deletion_never_reaches_a_recreated_namespace() {
+    let world = World::new();
+    let (leader, other) = (world.service(1, true), world.service(2, true));
+    let step = async |service: &Service, cursor| {
+        let stepping = Stepping { time: Some(Duration::ZERO), cursor };
+        service.delete_range(NAME, KeyRange::default(), stepping, within(service, 5_000)).await
+    };
+    create(&leader, Layout::Spread).await;
+    put_in(&leader, "a").await.unwrap();
+    let cursor = step(&leader, None).await.unwrap().next;
+    assert!(cursor.is_some());
+    world.hold(2);
+    remove(&leader).await.unwrap();
+    create(&leader, Layout::Spread).await;
+    put_in(&leader, "b").await.unwrap();
+    let (continued, ()) = tokio::join!(step(&other, cursor), release_later(&world, 2));
+    continued.unwrap_err();
+    assert_eq!(count_keys(&leader).await, 1);
+}

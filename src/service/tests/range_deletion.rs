@@ -290,3 +290,16 @@ async fn read_without_time_says_so_and_blames_no_replica() {
     let error = replica_read::read_index(reader, GroupId(1), deadline).await.unwrap_err();
     assert!(error.to_string().ends_with(replica_read::READ_TIMED_OUT), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn deletion_has_one_step_until_the_upgrade_is_finalized() {
+    let world = World::new();
+    let service = world.service(1, true);
+    put_all(&service, 0..2).await;
+    world.edit_catalog(|catalog| catalog.finalized_format = 6);
+    let context = keyed(&service, 2_000);
+    let deleted =
+        service.delete_range("default", KeyRange::default(), shortest_step(None), context);
+    let deleted = deleted.await.unwrap();
+    assert_eq!((deleted.keys, deleted.next), (2, None));
+}

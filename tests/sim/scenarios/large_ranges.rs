@@ -12,7 +12,7 @@ use super::cluster::{Cluster, Failure, RETRY};
 use super::{plan, run, run_with};
 use crate::simulation::plan::Plan;
 
-/// More keys than one step deletes.
+/// More keys than one step deletes, or counts in an eventual namespace.
 const KEYS: usize = BATCH_PORTION + 50;
 
 async fn load(cluster: &Cluster, lines: impl Iterator<Item = Value>) {
@@ -26,6 +26,10 @@ async fn load(cluster: &Cluster, lines: impl Iterator<Item = Value>) {
 async fn fill(cluster: &Cluster, settings: &Value) {
     cluster.expect(201, &Call::post("/v1/namespaces", settings)).await;
     cluster.decide_at(1, &Call::put("/v1/ns/large/keys/other", "v")).await;
+    put_keys(cluster).await;
+}
+
+async fn put_keys(cluster: &Cluster) {
     load(cluster, (0..KEYS).map(|number| json!({"put": format!("p/{number}"), "value": ""}))).await;
 }
 
@@ -79,10 +83,41 @@ fn steps_keep_the_view_of_a_count_and_the_cutoff_of_a_deletion() {
 }
 
 #[test]
-fn eventual_deletion_goes_on_at_another_node() {
+fn eventual_count_and_deletion_go_on_at_another_node() {
     run(async |cluster| {
         fill(cluster, &json!({"name": "large", "mode": "eventual", "type": "lww"})).await;
-        check_deletion(cluster, KEYS).await;
+        let count = Call::get("/v1/ns/large/keys?prefix=p/&fields=count");
+        assert_eq!(run_steps(cluster, &count, "p/counted").await["count"], KEYS + 1);
+        check_deletion(cluster, KEYS + 1).await;
+    });
+}
+
+#[test]
+fn eventual_steps_wait_for_the_writes_that_the_first_node_had() {
+    run(async |cluster| {
+        let settings = json!({"name": "large", "mode": "eventual", "type": "lww"});
+        cluster.expect(201, &Call::post("/v1/namespaces", &settings)).await;
+        for node in cluster.nodes() {
+            cluster.decide_at(node, &Call::put("/v1/ns/large/keys/other", "v")).await;
+        }
+        let outage = cluster.fail(2, Failure::Partition);
+        put_keys(cluster).await;
+        let count = Call::get("/v1/ns/large/keys?prefix=p/&fields=count");
+        let delete = Call::delete("/v1/ns/large/keys?prefix=p/")
+            .header("kv-confirm", "prefix")
+            .header("idempotency-key", "purge");
+        let mut last = Value::Null;
+        for call in [&count, &delete] {
+            last = step(cluster, 1, call, &Value::Null).await;
+            let next = call.clone().header("kv-step-cursor", last["next"].as_str().unwrap());
+            let refusal = cluster.send_once(2, &next.timeout(Duration::from_secs(1))).await;
+            assert_eq!(refusal.unwrap().json()["code"], "session_behind", "{call}");
+        }
+        cluster.end(outage);
+        while last["next"].is_string() {
+            last = step(cluster, 2, &delete, &last).await;
+        }
+        assert_eq!(last["deleted"], KEYS);
     });
 }
 

@@ -66,20 +66,22 @@ impl Cutoff {
             .is_some_and(|(range, last)| range.contains(slot) && write_index <= *last)
     }
 
-    /// Fails if the name of the namespace now belongs to another one.
-    pub(super) fn check_namespace(&self, id: NamespaceId) -> Result<(), ServiceError> {
-        self.notes.check_namespace(id)
+    /// Returns the namespace whose writes it numbers.
+    pub(super) const fn namespace(&self) -> NamespaceId {
+        self.notes.namespace
     }
 }
 
-impl Notes {
-    fn check_namespace(&self, id: NamespaceId) -> Result<(), ServiceError> {
-        if id == self.namespace {
-            return Ok(());
-        }
-        let reason = "the namespace was replaced during the deletion".to_owned();
-        Err(ErrorKind::Unavailable { reason }.into())
+/// Fails if the name of the namespace in which a deletion has begun now belongs to another one.
+pub(super) fn check_same_namespace(
+    begun_in: NamespaceId,
+    present: NamespaceId,
+) -> Result<(), ServiceError> {
+    if begun_in == present {
+        return Ok(());
     }
+    let reason = "the namespace was replaced during the deletion".to_owned();
+    Err(ErrorKind::Unavailable { reason }.into())
 }
 
 impl Service {
@@ -189,7 +191,7 @@ impl Service {
     ) -> Result<(Bytes, bool), ServiceError> {
         let Notes { namespace, slot, .. } = *notes;
         let router = |routes: &RoutingTable| {
-            notes.check_namespace(routes.writable(name)?.id)?;
+            check_same_namespace(namespace, routes.writable(name)?.id)?;
             let action = Action::Note(slot, bytes.clone());
             self.coordinator.proposal(routes, Target::Slot(slot), namespace, action, Some(key))
         };
