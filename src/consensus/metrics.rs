@@ -66,6 +66,8 @@ pub struct ConsensusMetrics {
     degraded_links: Gauge,
     /// Checkpoints sent to followers.
     pub checkpoints_sent: Counter,
+    /// Replicas that have deleted their rows to make space for a checkpoint.
+    pub copies_in_place: Counter,
     /// Leases of the groups led here.
     pub leases: Gauge,
     /// How overdue the keys with a TTL are that expire now.
@@ -164,6 +166,11 @@ impl ConsensusMetrics {
                 r,
                 "checkpoints_sent",
                 "Checkpoints sent to replicas that lack more than the log holds",
+            ),
+            copies_in_place: counter(
+                r,
+                "copies_in_place",
+                "Outdated copies that were deleted to make space for a checkpoint",
             ),
             leases: gauge(r, "leases", "Leases and TTLs of the groups led here"),
             expiry_lag: gauge(r, "lease_expiry_lag_seconds", "How late TTL keys expire"),

@@ -22,13 +22,23 @@ const SKIPPED_FILES: &str = "tetrarch_state_history_skipped_files_total";
 /// The histories that were written to files without a checkpoint.
 pub const HISTORY_FLUSHES: &str = "tetrarch_state_history_flushes_total";
 
+/// The replicas that have deleted their rows to make space for a checkpoint.
+pub const COPIES_IN_PLACE: &str = "tetrarch_copies_in_place_total";
+
 /// What a follower does for a node of its zone that has no replica.
 pub const NEAR_READS: &str = "tetrarch_etcd_near_reads_total";
 const RELAYED_WRITES: &str = "tetrarch_relayed_writes_total";
 
 /// The counters that are read.
-pub const NAMES: &[&str] =
-    &[FOLLOWER_REPLIES, BATCHED, SKIPPED_FILES, HISTORY_FLUSHES, NEAR_READS, RELAYED_WRITES];
+pub const NAMES: &[&str] = &[
+    FOLLOWER_REPLIES,
+    BATCHED,
+    SKIPPED_FILES,
+    HISTORY_FLUSHES,
+    COPIES_IN_PLACE,
+    NEAR_READS,
+    RELAYED_WRITES,
+];
 
 const READ_EVERY: Duration = Duration::from_secs(3);
 
@@ -38,6 +48,7 @@ pub type Counters = BTreeMap<String, u64>;
 /// Adds what the nodes count to the activity of the run, for ever.
 pub async fn follow(world: &World) {
     let mut known = BTreeMap::new();
+    let earlier_runs: Vec<u64> = world.node_runs().into_iter().map(|run| run.number).collect();
     loop {
         for run in world.node_runs() {
             let response = exchange(world, run.id, get("/metrics")).await;
@@ -45,7 +56,9 @@ pub async fn follow(world: &World) {
                 let Some(now) = response.as_ref().ok().and_then(|it| it.metric(name)) else {
                     continue;
                 };
-                let before = known.insert((run.number, name), now).unwrap_or(now);
+                // All that a later run has counted was during the faults.
+                let at_first = if earlier_runs.contains(&run.number) { now } else { 0 };
+                let before = known.insert((run.number, name), now).unwrap_or(at_first);
                 *world.activity.lock().counters.entry((*name).to_owned()).or_default() +=
                     now.saturating_sub(before);
             }

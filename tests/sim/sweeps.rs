@@ -107,7 +107,7 @@ fn random_runs() {
     let total = check_seeds(Mix::Faults, chosen_seeds());
     assert!(total.seeds > 0, "no seed has run");
     if total.seeds >= COVERING_SEEDS {
-        check_counted(&total, &[FOLLOWER_REPLIES]);
+        check_counted(&total, &[FOLLOWER_REPLIES, counters::COPIES_IN_PLACE]);
     }
 }
 

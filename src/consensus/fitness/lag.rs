@@ -151,9 +151,7 @@ fn own_lags(groups: &Groups) -> Lags {
         };
         let seen = Progress { applied, received, at: now };
         let known = progress.entry(id).or_insert(seen);
-        let waits_for_its_turn = is_receiving && applied.is_none() && received == 0;
-        let is_excused = waits_for_its_turn || cause == LagCause::Unconfirmed;
-        *known = if is_excused { seen } else { known.advanced(seen) };
+        *known = if is_excused(cause, is_receiving) { seen } else { known.advanced(seen) };
         let is_stuck = match cause {
             LagCause::Copy(AwaitedCopy::NoSpace { .. }) => true,
             LagCause::Behind { ms: behind_ms } if applied.is_some() && catalog.is_reader(node) => {
@@ -165,6 +163,15 @@ fn own_lags(groups: &Groups) -> Lags {
     }
     progress.retain(|id, _| lags.contains_key(id));
     lags
+}
+
+/// Returns whether a replica need not make progress. While its node receives a copy, it may wait for its turn.
+const fn is_excused(cause: LagCause, node_receives_copy: bool) -> bool {
+    match cause {
+        LagCause::Unconfirmed => true,
+        LagCause::Behind { .. } | LagCause::Copy(AwaitedCopy::Requested) => node_receives_copy,
+        _ => false,
+    }
 }
 
 /// Returns why the disk keeps all replicas here from taking writes.
@@ -214,6 +221,14 @@ mod tests {
         for further in [seen(None, 501, 5), seen(Some(8), 0, 5)] {
             assert_eq!(again.advanced(further).at, further.at);
         }
+    }
+
+    #[test]
+    fn replica_may_wait_for_the_copy_of_another_group_but_not_for_its_own() {
+        let behind = LagCause::Behind { ms: 90_000 };
+        assert!(is_excused(behind, true) && !is_excused(behind, false));
+        let receiving = AwaitedCopy::Receiving { received: 0, total: 9 };
+        assert!(!is_excused(LagCause::Copy(receiving), true));
     }
 
     #[test]

@@ -101,6 +101,7 @@ async fn delete_rows(groups: Arc<Groups>, id: GroupId, index: u64) -> Result<(),
         groups.log().drop_group(id.0, Box::new(|_result| {}));
     }
     tracing::warn!(group = %id, "the disk has no space for two copies of the group: deleting the outdated one first");
+    groups.metrics().copies_in_place.inc();
     let state = groups.state().clone();
     Ok(groups.env().tasks.blocking(move || state.drop_group(id.0)).await?)
 }
