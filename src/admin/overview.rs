@@ -81,6 +81,7 @@ impl Overview {
             open_losses: sum.open_losses.max(state.open_losses),
             siblings: sum.siblings.max(state.siblings),
             actors: sum.actors.max(state.actors),
+            missing_sync_bytes: sum.missing_sync_bytes.max(state.missing_sync_bytes),
             is_diverged: sum.is_diverged || state.is_diverged,
         }))
     }

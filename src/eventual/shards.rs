@@ -434,7 +434,11 @@ impl Shards {
             self.config.state.checkpoints_due().into_iter().collect_btree();
         let each = EVENTUAL_LOGS_BYTES / u64::try_from(shards.len()).unwrap_or(u64::MAX);
         let mut each = each.max(EVENTUAL_LOG_BYTES_MIN).min(self.config.log_bytes);
-        if self.config.state.disk_pressure(&self.config.log) >= DiskPressure::Scarce {
+        let log_bytes = |shard: &Shard| live.get(&storage_group_id(shard.namespace()));
+        let all_log_bytes: u64 = shards.iter().filter_map(log_bytes).sum();
+        let mut missing = shards.iter().filter_map(Shard::missing_sync_bytes);
+        let is_scarce = self.config.state.disk_pressure(&self.config.log) >= DiskPressure::Scarce;
+        if is_scarce || missing.any(|bytes| bytes <= all_log_bytes) {
             // Nodes that are away then get rows instead.
             each = each.min(self.config.state.negligible_bytes() / shards.len() as u64);
         }

@@ -159,7 +159,21 @@ impl DiskBudget {
 
     /// Returns the free bytes that a copy may take, so that no history is given up for it.
     pub fn available_for_copies(&self) -> u64 {
-        self.available().saturating_sub(self.unwritten_history + self.headroom / 2 * 3)
+        self.free.saturating_sub(self.kept_from_copies())
+    }
+
+    fn kept_from_copies(&self) -> u64 {
+        self.wanted_reserve() + self.unwritten_history + self.headroom / 2 * 3
+    }
+
+    /// Returns the bytes that must be freed, so that a copy of this size does not make the disk tight.
+    pub(crate) fn missing_for_copy(&self, bytes: u64) -> u64 {
+        bytes.saturating_add(self.kept_from_copies()).saturating_sub(self.free)
+    }
+
+    /// Returns the bytes that the log and the histories can give to a copy. The rest stands in for the reserve.
+    pub(crate) fn reclaimable_for_copy(&self) -> u64 {
+        self.reclaimable.saturating_sub(self.reserved_base())
     }
 
     /// Returns the free space for a planner that lets a new replica take this part of it: so much that the replica
@@ -296,6 +310,13 @@ mod tests {
     fn log_and_history_make_space_for_a_refused_copy() {
         let waiting = DiskBudget { refused_copy: Some(510), ..budget(500) };
         assert_eq!((waiting.pressure(), waiting.missing()), (DiskPressure::Short, 30));
+    }
+
+    #[test]
+    fn copy_leaves_the_reserve_and_the_headroom() {
+        assert_eq!([185, 184, 100].map(|free| budget(free).missing_for_copy(50)), [0, 1, 85]);
+        let given = |reclaimable| DiskBudget { reclaimable, ..budget(0) }.reclaimable_for_copy();
+        assert_eq!([20, 95].map(given), [0, 15]);
     }
 
     #[test]

@@ -327,6 +327,9 @@ pub const LINK_FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
 /// Segments of the log that histories leave available. Copies leave half as many more.
 pub const HEADROOM_SEGMENTS: u64 = 2;
 
+/// How long one measurement serves to refuse rows of other nodes: thousands of namespaces may ask again and again.
+pub const REFUSED_ROWS_MEASURE_EVERY: Duration = Duration::from_secs(1);
+
 /// Segments up to which the reserve has space for the largest group: what a log of the default size gives back.
 pub const BASE_RESERVE_SEGMENTS: u64 = 12;
 

@@ -1,7 +1,7 @@
 //! Problems of namespaces: unfinished restores, and eventual ones whose copies differ or
 //! are too few.
 
-use super::text::nodes;
+use super::text::{nodes, size};
 use super::{Facts, NamespaceFacts, Problem, Severity, Subject};
 use crate::limits::{HEALTH_EVENTUAL_LAG, HEALTH_SESSION_ACTORS};
 use tetrarch_model::NodeId;
@@ -17,7 +17,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
             restoring(namespace),
             one_copy(facts, namespace).or_else(|| unlinked(facts, namespace)),
             diverged(namespace, &states),
-            lagging(facts, namespace, &states),
+            refused_sync(facts, namespace).or_else(|| lagging(facts, namespace, &states)),
         ]
     };
     facts.namespaces.iter().flat_map(of_one).flatten().chain(many_actors(facts)).collect()
@@ -149,6 +149,29 @@ fn many_actors(facts: &Facts) -> Option<Problem> {
                  export` and `kv import`."
             .to_owned(),
         command: None,
+    })
+}
+
+/// Returns the problem that a node has no disk space for the rows of an eventual namespace.
+fn refused_sync(facts: &Facts, namespace: &NamespaceFacts) -> Option<Problem> {
+    let mut reports = facts.reports.iter();
+    let (node, missing) = reports
+        .find_map(|(node, report)| Some((*node, *report.refused_syncs.get(&namespace.id)?)))?;
+    Some(Problem {
+        code: "namespace_lags",
+        severity: Severity::Warning,
+        subject: Subject { node: Some(node), ..subject(namespace) },
+        title: format!("Node {node} has no disk space for namespace {}", namespace.name),
+        since_ms: None,
+        effect: format!(
+            "It needs at least {} more to receive the keys of the other nodes. Until then they have one copy less, and \
+             reads at this node are old, or refused if it has just joined.",
+            size(missing)
+        ),
+        remedy: "Enlarge its disk, remove other files from it, or delete keys at another node; it then catches up \
+                 without a restart. Or let a node with a larger disk join, and replace this one."
+            .to_owned(),
+        command: Some(format!("tetrarch cluster replace {node} --with NEW_NODE")),
     })
 }
 

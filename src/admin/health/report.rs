@@ -76,6 +76,10 @@ pub struct HealthReport {
     /// The nodes to which its link is degraded, and for how many milliseconds. They follow the stalled groups.
     #[serde(skip)]
     pub degraded_links: Vec<(NodeId, u64)>,
+    /// The first eventual namespaces whose state sync waits for disk space, with the bytes that each lacks. They follow
+    /// the live bytes of the machine.
+    #[serde(skip)]
+    pub refused_syncs: BTreeMap<NamespaceId, u64>,
 }
 
 /// The transactions across groups at a node.
@@ -160,8 +164,10 @@ impl HealthReport {
         let lists = codec::encode(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
         let machine = &self.machine;
-        let newest =
-            codec::encode(&(machine.lacks_tls, machine.lacks_tokens, machine.live_bytes), &[]);
+        let newest = codec::encode(
+            &(machine.lacks_tls, machine.lacks_tokens, machine.live_bytes, &self.refused_syncs),
+            &[],
+        );
         let stalls = codec::encode(&(&self.stalled_groups, &self.degraded_links), &[&newest]);
         let refusals = codec::encode(
             &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
@@ -188,7 +194,7 @@ impl HealthReport {
         // The report of release 0.6.0 ends here, and a later release may append fields.
         if !rest.is_empty() {
             let machine = &mut report.machine;
-            (machine.lacks_tls, machine.lacks_tokens, machine.live_bytes) =
+            (machine.lacks_tls, machine.lacks_tokens, machine.live_bytes, report.refused_syncs) =
                 codec::decode(WHAT, &rest)?.0;
         }
         Ok(Self {
@@ -228,6 +234,9 @@ impl Admin {
         let (requests, other_requests) =
             self.coordinator.request_counts.report(&routes.catalog, HEALTH_NAMESPACES_MAX);
         let mut eventual = self.coordinator.shards.health();
+        let refused =
+            eventual.iter().filter_map(|one| Some((one.namespace, one.missing_sync_bytes?)));
+        let refused_syncs = refused.take(HEALTH_EVENTUAL_MAX).collect_btree();
         eventual.sort_unstable_by_key(|one| std::cmp::Reverse((one.is_diverged, one.lag_ops)));
         eventual.truncate(HEALTH_EVENTUAL_MAX);
         let is_leaving = routes.catalog.is_leaving(self.coordinator.node);
@@ -253,6 +262,7 @@ impl Admin {
             requests,
             other_requests,
             eventual,
+            refused_syncs,
             has_token_file: self.state.access_changes.has_token_file(),
             not_handed_over,
             members: Some(members().collect_btree()),

@@ -39,6 +39,7 @@ pub(crate) mod row_page;
 pub(crate) mod rows;
 pub(crate) mod stability;
 pub(crate) mod state_sync;
+pub(crate) mod sync_space;
 mod take_backs;
 pub mod types;
 pub(crate) mod worker;
@@ -177,6 +178,8 @@ pub(crate) struct ShardInner {
     pub(super) is_clean_stop: AtomicBool,
     pub(super) ended: CancellationToken,
     pub(super) counts: ShardCounters,
+    /// The bytes that the disk lacked for the last state sync, and when.
+    refused_sync: Mutex<Option<(u64, Instant)>>,
 }
 
 /// The bytes of a queued write. They count until this is dropped.

@@ -117,6 +117,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         is_clean_stop: AtomicBool::new(false),
         ended: CancellationToken::new(),
         counts: ShardCounters::default(),
+        refused_sync: Mutex::default(),
     });
     inner.resume_time()?;
     let worker = ShardWorker::new(Arc::clone(&inner), commands);

@@ -32,6 +32,9 @@ pub(super) struct ReplicaStatus {
     pub epoch: Option<u64>,
     /// The number of its cells.
     pub cells: u64,
+    /// The bytes of its rows. They follow the other fields; release 0.6.0 sends none.
+    #[serde(skip)]
+    pub row_bytes: Option<u64>,
 }
 
 /// The result of a convergence check.
@@ -246,6 +249,7 @@ pub(super) async fn state(sync: &NamespaceSync) -> (ReplicaDigest, ReplicaStatus
         is_complete: settings.replica_state.check_read().is_ok() && !settings.is_reader,
         epoch,
         cells: sync.shard.stats().cells,
+        row_bytes: Some(sync.shard.row_bytes()),
     };
     (sync.state(), status)
 }

@@ -90,6 +90,9 @@ pub const STREAM_RETRY_MIN: Duration = Duration::from_millis(100);
 /// Longest pause before a stream is opened again: a node that returns is found within it.
 pub const STREAM_RETRY_MAX: Duration = Duration::from_secs(3);
 
+/// How long a state sync counts as waiting for disk space after its last attempt: its source may be gone.
+pub const STATE_SYNC_REFUSAL_KEPT: Duration = Duration::from_secs(30);
+
 /// How long a state sync may make no progress before it is aborted. Both ends compute the digests of
 /// all rows without a message: a hundred million take less. The connection notices a dead peer sooner.
 pub const STATE_SYNC_STALL_MAX: Duration = Duration::from_secs(600);

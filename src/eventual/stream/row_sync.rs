@@ -21,6 +21,7 @@ use super::source::{SourceEnd, StreamSource, cost};
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::request_sync::RequestPage;
 use crate::shard::state_sync::LossesFirst;
+use crate::shard::sync_space::SyncSpace;
 use crate::shard::types::{ReadError, ShardStopped, SyncHeads};
 use crate::stream::limits::{STATE_SYNC_PAGE_BYTES_MAX, STATE_SYNC_PART_BYTES};
 use tetrarch_model::codec::CodecError;
@@ -36,6 +37,9 @@ pub(super) enum SyncAborted {
     /// No message arrived in time.
     #[error("no message from the source for {0:?}")]
     Stalled(Duration),
+    /// The rows would fill the disk.
+    #[error("the disk has no room for the rows")]
+    NoSpace,
     /// The source sent a message that is invalid at this point.
     #[error("the source broke the protocol")]
     Protocol,
@@ -126,6 +130,7 @@ pub(super) async fn take(
     sync: &NamespaceSync,
     stream: &mut PeerStream,
     timeout: Duration,
+    mut space: SyncSpace<'_>,
 ) -> Result<(), SyncAborted> {
     // It counts as aborted unless it is completed, whatever ends it.
     let aborted = DropGuard::new(sync, |sync| {
@@ -157,6 +162,9 @@ pub(super) async fn take(
             (SourceMessage::Page(page), bytes) => {
                 if page.buckets.as_ref() != Some(&wanted) {
                     return Err(SyncAborted::Protocol);
+                }
+                if !space.admits_page() {
+                    return Err(SyncAborted::NoSpace);
                 }
                 sync.shard.merge(&mut pages, *page).await?;
                 reader.taken(sync, bytes).await?;

@@ -36,12 +36,16 @@ pub(super) const LOCAL_ROWS: CallChannel<(NamespaceId, Vector), LocalRows> =
     CallChannel::new(33, Data, Encoding::tagged::<4>(), Encoding::POSTCARD);
 
 fn encode_state((digest, status): &(ReplicaDigest, ReplicaStatus)) -> Bytes {
-    codec::encode(digest, &[&codec::encode(status, &[])])
+    let row_bytes = codec::encode(&status.row_bytes, &[]);
+    codec::encode(digest, &[&codec::encode(status, &[&row_bytes])])
 }
 
 fn decode_state(bytes: &Bytes) -> Result<(ReplicaDigest, ReplicaStatus), CodecError> {
     let (digest, rest) = codec::decode("digest of a replica", bytes)?;
-    let (status, _) = codec::decode("status of a replica", &rest)?;
+    let (mut status, rest) = codec::decode::<ReplicaStatus>("status of a replica", &rest)?;
+    if !rest.is_empty() {
+        status.row_bytes = codec::decode("size of a replica", &rest)?.0;
+    }
     Ok((digest, status))
 }
 

@@ -18,14 +18,14 @@ use super::namespace_sync::{IntakeResult, NamespaceSync};
 use super::peer_budget::PeerBudget;
 use super::rate_limit::{LinkSchedule, hours, time_of};
 use super::row_sync::{self, SyncAborted};
-use super::rpc_channels::CONVERGE_STREAM;
+use super::rpc_channels::{CONVERGE_STREAM, REPLICA_STATE};
 use super::source::cost;
 use super::timers::StreamTimers;
 use crate::decode_op;
 use crate::shard::types::ShardStopped;
 use crate::stream::limits::{
-    LINK_HOURS_CHECK_EVERY, STATE_SYNC_STALL_MAX, STREAM_MESSAGE_BYTES, STREAM_RETRY_MAX,
-    STREAM_RETRY_MIN, STREAM_SILENCE_MAX, STREAM_WINDOW_BYTES,
+    CONVERGENCE_CALL_MAX, LINK_HOURS_CHECK_EVERY, STATE_SYNC_STALL_MAX, STREAM_MESSAGE_BYTES,
+    STREAM_RETRY_MAX, STREAM_RETRY_MIN, STREAM_SILENCE_MAX, STREAM_WINDOW_BYTES,
 };
 use tetrarch_model::codec::CodecError;
 use tetrarch_model::eventual::{Actor, Op};
@@ -272,7 +272,9 @@ impl Subscriber {
                 }
                 let _turn = self.state_sync_turn(stream).await?;
                 let timeout = STATE_SYNC_STALL_MAX + self.timeout_at_rate();
-                row_sync::take(&self.sync, stream, timeout).await.map_err(StreamEnd::Cut)?;
+                let space = self.sync.shard.reserve_for_sync(self.source_bytes().await);
+                let space = space.ok_or(StreamEnd::Cut(SyncAborted::NoSpace))?;
+                row_sync::take(&self.sync, stream, timeout, space).await.map_err(StreamEnd::Cut)?;
                 self.sync.forward_rows(self.link.from);
                 Ok(())
             }
@@ -284,6 +286,19 @@ impl Subscriber {
             | SourceMessage::Part { .. }
             | SourceMessage::Done(..) => Err(StreamEnd::Protocol),
         }
+    }
+
+    /// Returns the bytes of the source's rows; `None` if it does not tell them in time, as on a slow link.
+    async fn source_bytes(&self) -> Option<u64> {
+        let (from, namespace) = (self.link.from, self.sync.shard.namespace());
+        let asked = REPLICA_STATE.call_at_any_distance(
+            &*self.transport,
+            from,
+            &namespace,
+            CONVERGENCE_CALL_MAX,
+        );
+        let (_digest, status) = asked.await.ok()?;
+        status.row_bytes
     }
 
     /// Waits until the source may send the rows of a further namespace, unless it gives up before.

@@ -90,6 +90,7 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
                 open_losses: stats.marks,
                 siblings: stats.siblings,
                 actors: shard.vector().0.len(),
+                missing_sync_bytes: shard.missing_sync_bytes(),
                 is_diverged: shard.is_distrusted()
                     || exchange.is_some_and(|exchange| exchange.diverged()),
             }
@@ -186,4 +187,7 @@ pub struct EventualHealth {
     /// The actors in its vector. All nodes have the same, so the number is not sent.
     #[serde(skip)]
     pub actors: usize,
+    /// The bytes that the disk lacks, if a state sync waits for space. A health report sends them apart.
+    #[serde(skip)]
+    pub missing_sync_bytes: Option<u64>,
 }

@@ -16,6 +16,18 @@ fn lagging(cause: LagCause, is_stuck: bool) -> Facts {
 }
 
 #[test]
+fn state_sync_without_space_is_named() {
+    let mut facts = healthy();
+    facts.namespaces[0].mode = Mode::Eventual;
+    let refused_syncs = [(NamespaceId(1), 3 * MIB)].into();
+    let sent = HealthReport { refused_syncs, ..HealthReport::default() }.encode();
+    report(&mut facts, 2).refused_syncs = HealthReport::decode(&sent).unwrap().refused_syncs;
+    let problem = only(&facts);
+    assert_eq!(problem.title, "Node 2 has no disk space for namespace orders");
+    assert!(problem.effect.contains("3.0 MiB more"), "{}", problem.effect);
+}
+
+#[test]
 fn each_lagging_voter_is_named_with_its_cause() {
     let no_space = AwaitedCopy::NoSpace { needed: 500 * MIB, available: 20 * MIB };
     let receiving = AwaitedCopy::Receiving { received: MIB, total: 3 * MIB };

@@ -7,6 +7,7 @@
 mod bounds;
 mod budgets;
 mod copies;
+mod disk_space;
 mod faults;
 mod joining;
 mod leaving;

@@ -286,6 +286,12 @@ impl World {
         self.nodes[&id].run.as_ref().unwrap()
     }
 
+    /// Leaves so many bytes free on the disk of a node; `None` removes the limit.
+    pub(super) fn leave_free(&self, id: u64, bytes: Option<u64>) {
+        let disk = &self.nodes[&id].disk;
+        disk.set_capacity(bytes.map(|bytes| disk.used_bytes() + bytes));
+    }
+
     pub(super) fn shard(&self, id: u64) -> Shard {
         self.run(id).shards.get(SPACE).unwrap()
     }

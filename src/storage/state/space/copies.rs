@@ -1,4 +1,4 @@
-//! Decides whether the disk has space for a checkpoint of another node, and keeps that space during the transfer.
+//! Decides whether the disk has space for a checkpoint or the rows of another node, and keeps it during the transfer.
 //!
 //! Promises: reserved bytes count as used, for other transfers and for this node's own files. The log and the histories
 //! make space for a refused checkpoint if they have enough.
@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::budget::{CopyReservation, CopyRoom};
-use crate::limits::REFUSED_COPY_KEPT;
+use super::file_bytes;
+use crate::budget::{CopyReservation, CopyRoom, DiskBudget, Purpose};
+use crate::limits::{REFUSED_COPY_KEPT, REFUSED_ROWS_MEASURE_EVERY};
+use crate::log::Log;
 use crate::{GroupId, State, StorageError};
 use tetrarch_runtime::Instant;
 
@@ -19,6 +21,8 @@ pub(super) struct CopySpace {
     reserved: Arc<AtomicU64>,
     /// The free bytes that the last refused one needs, and when it was refused.
     refused: Mutex<Option<(u64, Instant)>>,
+    /// The last measurement that had no space for rows, and its time.
+    without_room: Mutex<Option<(DiskBudget, Instant)>>,
     /// Only simulations set it.
     prefers_in_place: AtomicBool,
 }
@@ -66,7 +70,33 @@ impl State {
         }
     }
 
-    /// Keeps so many free bytes for a checkpoint that is about to be received.
+    /// Returns the bytes that the disk lacks for rows of this size from another node. Unlike a checkpoint, they pass through
+    /// the log and the memtables, so they must not make the disk tight.
+    pub fn missing_for_rows(&self, log: &Log, row_bytes: u64) -> u64 {
+        let inner = &*self.0.inner;
+        let is_tight = || self.disk_pressure(log) >= Purpose::Copy.refused_at();
+        if row_bytes <= inner.negligible_bytes() && !is_tight() {
+            return 0;
+        }
+        let (copies, now) = (&inner.space.copies, inner.env.clock.now());
+        let bytes = file_bytes(row_bytes).max(row_bytes);
+        let recent = copies.without_room.lock().filter(|(budget, at)| {
+            now.since(*at) < REFUSED_ROWS_MEASURE_EVERY && budget.missing_for_copy(bytes) > 0
+        });
+        let (budget, measured_at) = recent.unwrap_or_else(|| (inner.measure(), now));
+        let missing = budget.missing_for_copy(bytes);
+        if missing == 0 {
+            // A write may have failed although bytes are free.
+            return if is_tight() { bytes } else { 0 };
+        }
+        *copies.without_room.lock() = Some((budget, measured_at));
+        if missing <= budget.reclaimable_for_copy() {
+            *copies.refused.lock() = Some((budget.free + missing, now));
+        }
+        missing
+    }
+
+    /// Keeps so many free bytes for a copy that is about to be received.
     pub fn reserve_for_copy(&self, bytes: u64) -> CopyReservation {
         let copies = &self.0.inner.space.copies;
         *copies.refused.lock() = None;
