@@ -32,7 +32,8 @@ pub enum Exported {
 }
 
 impl Client {
-    /// Streams the keys of a scan with their deadlines, which may need `concurrency` requests at a time.
+    /// Streams the keys of a scan with their deadlines, which may need `concurrency` requests at a time. Like
+    /// [`Client::scan`], it outlasts a slow caller and the restart of a node.
     pub fn export(
         &self,
         ns: &str,
@@ -40,7 +41,7 @@ impl Client {
         concurrency: usize,
     ) -> impl Stream<Item = Result<Exported, ClientError>> + Send + 'static + use<> {
         let (client, name) = (self.clone(), ns.to_owned());
-        let items = self.stream_items(ns, ScanRequest { delimiter: None, ..request }, true);
+        let items = self.scan_with_expiry(ns, ScanRequest { delimiter: None, ..request });
         let complete = move |item: Result<(Item, ItemExpiry), ClientError>| {
             let (client, ns) = (client.clone(), name.clone());
             async move {

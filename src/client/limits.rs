@@ -181,6 +181,12 @@ pub const CLIENT_NAMESPACES_MAX: usize = 1_024;
 /// Pause before the client reads the layout of a namespace again after a failure.
 pub const CLIENT_NAMESPACE_RETRY: Duration = Duration::from_secs(10);
 
+/// How often a scan uses its cursor while the caller handles a page. The nodes keep an unused view for at least a minute.
+pub(crate) const SCAN_VIEW_RENEW_EVERY: Duration = Duration::from_secs(15);
+
+/// Keys on a page of an export. A node must find all their deadlines within one request.
+pub(crate) const EXPORT_PAGE_ITEMS: u64 = 4_000;
+
 /// How often an export reads a key, or its lease, to learn its deadline.
 pub(crate) const EXPORT_TRIES_MAX: u32 = 20;
 

@@ -80,7 +80,7 @@ pub(super) struct Fields {
 }
 
 /// Why fields are no row.
-type Malformed = &'static str;
+pub(super) type Malformed = &'static str;
 
 /// Returns the bytes of whichever form of a field is present.
 fn field_bytes(text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, Malformed> {

@@ -1,8 +1,8 @@
 //! Scans of many keys in order: page by page with retries, or as one stream.
 //!
 //! Promises: all pages of a scan, and all lines of a stream, show one view, with each transaction whole or not at
-//! all. Memory holds at most one page. A stream that ends early is an error, never a short result. Does not promise:
-//! that a scan which pauses for longer than the namespace's history can be completed ([`ClientError::Gone`]).
+//! all. Memory holds at most one page. A stream that ends early is an error, never a short result. [`Client::scan`]
+//! keeps its view until it is dropped. A caller that pauses between its own pages may lose it ([`ClientError::Gone`]).
 //!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
@@ -22,6 +22,7 @@
 //! ```
 
 mod maps;
+mod pages;
 
 use async_stream::try_stream;
 use bytes::Bytes;
@@ -29,12 +30,13 @@ use futures_util::{Stream, TryStreamExt};
 use hyper::Method;
 use serde::Deserialize;
 
+use self::pages::Paging;
 use super::call::{Call, Repeat};
 use super::encoding::{Query, space_path};
 use super::lines::Lines;
-use super::row::{Fields, Item};
+use super::row::{Fields, Item, Malformed};
 use super::{Client, ClientError, LogPosition};
-use crate::limits::CLIENT_STEP_MS;
+use crate::limits::{CLIENT_STEP_MS, EXPORT_PAGE_ITEMS};
 use tetrarch_wire::{
     KV_CONFIRM, KV_STEP_CURSOR, KV_STEP_MS, NDJSON, Outcome, PrefixDeleted, Problem,
 };
@@ -60,9 +62,6 @@ pub struct ScanRequest {
     pub delimiter: Option<String>,
 }
 
-/// The most items that a server returns in a page.
-const PAGE_MAX: u64 = 10_000;
-
 /// A page of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
@@ -75,9 +74,9 @@ pub struct Page {
 }
 
 #[derive(Deserialize)]
-struct PageBody {
+struct PageBody<T = Item> {
     /// Missing in a count.
-    items: Option<Vec<Item>>,
+    items: Option<Vec<T>>,
     next: Option<String>,
     view: Option<String>,
     count: Option<u64>,
@@ -93,6 +92,25 @@ struct Line {
     ttl_ms: Option<u64>,
     #[serde(flatten)]
     fields: Fields,
+}
+
+/// An item, and when its value expires.
+#[derive(Deserialize)]
+#[serde(try_from = "Line")]
+struct TimedItem(Item, ItemExpiry);
+
+impl TryFrom<Line> for TimedItem {
+    type Error = Malformed;
+
+    fn try_from(line: Line) -> Result<Self, Malformed> {
+        let mut item = Item::try_from(line.fields)?;
+        if let Item::Row(row) = &mut item
+            && row.lease.is_none()
+        {
+            row.expires_at_ms = line.expires_at_ms;
+        }
+        Ok(Self(item, ItemExpiry { deadline_ms: line.expires_at_ms, ttl_ms: line.ttl_ms }))
+    }
 }
 
 /// When a value expires, by its TTL or its lease. The fields are `None` if it does not, or if they are unknown.
@@ -179,38 +197,28 @@ impl Client {
         cursor: Option<&str>,
     ) -> Result<Page, ClientError> {
         let path = request.path(self, ns, request.fields(), request.limit, cursor);
-        let answer = self.call(Call::read(path)).await?;
-        let body: PageBody = answer.json()?;
-        answer.check_origin(body.items.is_some())?;
-        let items = body.items.ok_or_else(|| answer.unusable())?;
-        Ok(Page { items, next: body.next, view: body.view })
+        let PageBody { items, next, view, .. } = self.read_page(path).await?;
+        Ok(Page { items: items.unwrap_or_default(), next, view })
     }
 
-    /// Streams all items, page by page. A failed page is requested again, at another endpoint.
+    /// Streams all items, page by page. A failed page is requested again, at another endpoint. The nodes keep the view
+    /// until the stream ends or is dropped.
     pub fn scan(
         &self,
         ns: &str,
         request: ScanRequest,
     ) -> impl Stream<Item = Result<Item, ClientError>> + Send + 'static + use<> {
-        let (client, ns) = (self.clone(), ns.to_owned());
-        try_stream! {
-            let mut remaining = request.limit.unwrap_or(u64::MAX);
-            let mut cursor: Option<String> = None;
-            while remaining > 0 {
-                // A server rejects larger pages, so a large limit takes several pages.
-                let limit = request.limit.map(|_| remaining.min(PAGE_MAX));
-                let page = ScanRequest { limit, ..request.clone() };
-                let page = client.scan_page(&ns, &page, cursor.as_deref()).await?;
-                for item in page.items {
-                    remaining = remaining.saturating_sub(1);
-                    yield item;
-                }
-                cursor = page.next;
-                if cursor.is_none() {
-                    break;
-                }
-            }
-        }
+        self.page_items(ns, request, Paging::default())
+    }
+
+    /// Does the same, and adds to each value when it expires.
+    pub(super) fn scan_with_expiry(
+        &self,
+        ns: &str,
+        request: ScanRequest,
+    ) -> impl Stream<Item = Result<(Item, ItemExpiry), ClientError>> + Send + 'static + use<> {
+        let paging = Paging { page_items: Some(EXPORT_PAGE_ITEMS), has_deadlines: true };
+        self.page_items(ns, request, paging).map_ok(|TimedItem(item, expiry)| (item, expiry))
     }
 
     /// Streams all items of one response. This is faster than pages, but an interrupted stream must
@@ -233,7 +241,7 @@ impl Client {
         self.stream_items(ns, request, true).map_ok(|(item, expiry)| (item, expiry.deadline_ms))
     }
 
-    pub(super) fn stream_items(
+    fn stream_items(
         &self,
         ns: &str,
         request: ScanRequest,
@@ -256,12 +264,9 @@ impl Client {
                 } else if line.end {
                     break line.count.unwrap_or(seen);
                 } else {
-                    let mut item = Item::try_from(line.fields).map_err(|why| lines.cut_off(why))?;
-                    if let Item::Row(row) = &mut item && row.lease.is_none() {
-                        row.expires_at_ms = line.expires_at_ms;
-                    }
+                    let TimedItem(item, expiry) = TimedItem::try_from(line).map_err(|why| lines.cut_off(why))?;
                     seen += 1;
-                    yield (item, ItemExpiry { deadline_ms: line.expires_at_ms, ttl_ms: line.ttl_ms });
+                    yield (item, expiry);
                 }
             };
             if count != seen {

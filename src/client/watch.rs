@@ -193,12 +193,16 @@ struct Position {
     rest_of_existing: Option<String>,
     /// Whether the changes come in units, and so not in the order of their groups.
     has_units: bool,
+    /// Whether the last try to read the existing rows has taken longer than the history.
+    was_too_slow: bool,
 }
 
 /// Why a connection has no further event.
 enum Stop {
     /// The server has ended the watch.
     Ended,
+    /// Two tries in a row to read the existing rows have taken longer than the history.
+    TooSlow,
     /// A change has no row that can be decoded.
     Malformed,
 }
@@ -212,7 +216,7 @@ impl Position {
         let received = match line.kind.as_str() {
             "commit" => Ok(cursor.map(Received::Commit)),
             "synced" => {
-                self.returns_existing = false;
+                (self.returns_existing, self.was_too_slow) = (false, false);
                 Ok(Some(Received::Event(Event::Synced { cursor })))
             }
             "bookmark" => Ok(cursor.map(|cursor| Received::Event(Event::Bookmark { cursor }))),
@@ -220,7 +224,11 @@ impl Position {
                 // After other ends the view of the rows is gone.
                 let moves = matches!(line.reason.as_deref(), Some("unavailable" | "node_stopping"));
                 self.rest_of_existing = cursor.filter(|_| self.returns_existing && moves);
-                Err(Stop::Ended)
+                let is_too_slow =
+                    self.returns_existing && line.reason.as_deref() == Some("too_slow");
+                let is_repeated = is_too_slow && self.was_too_slow;
+                self.was_too_slow |= is_too_slow;
+                Err(if is_repeated { Stop::TooSlow } else { Stop::Ended })
             }
             kind => match ChangeKind::of(kind) {
                 Some(kind) => Ok(self.change(kind, line)?.map(Received::Event)),

@@ -37,6 +37,8 @@ pub enum Feature {
     SyncedRequests,
     /// Queries for the expired changes that the hold of a long reader keeps.
     HeldChanges,
+    /// Padding in the export of an eventual namespace whose rows take long to copy.
+    ExportPadding,
     /// Checkpoint files of version 3, which give long keys larger blocks.
     LongBlocks,
 }
@@ -51,6 +53,7 @@ impl Feature {
             | Self::WholeScans
             | Self::LongBlocks
             | Self::HeldChanges
+            | Self::ExportPadding
             | Self::SyncedRequests => 7,
         }
     }

@@ -23,12 +23,14 @@ from servers import Failure, Servers, argument_parser, run_test  # noqa: E402
 ENTRY_SECONDS_MAX = 300
 STAGES = [sizes.STAGE, concurrency.STAGE, catalog.HOMES, catalog.RESHARDED, catalog.FOUNDED, catalog.CATALOG]
 # These mostly wait, so they run beside the others.
-WAITING_STAGES = [timeouts.STAGE, timeouts.TLS]
+WAITING_STAGES = [timeouts.STAGE, timeouts.TLS, timeouts.HOLDS]
 NOT_RUN = {
     "leases": "granting them takes each replica over seven minutes of CPU",
     "once_records": "writing them takes each replica about seven minutes of CPU",
     "once_records_per_slot": "a group with a third of the slots would need 90 million records",
     "once_keep": "it is longer than this test, so the simulation checks it with its own clock",
+    "hold_pause": "the view must first outlast a history of that length, which is longer than this test",
+    "history_held_percent": "the holds would have to fill this machine's disk, so tests with a simulated disk check it",
     "rollback_clock_margin": "the nodes of one machine share a clock, so the simulation checks it",
     "nodes": "the pings between so many nodes alone would keep two cores busy; the simulation runs thirty",
 }

@@ -138,3 +138,18 @@ async fn initial_rows_start_over_when_their_view_is_gone() {
     assert!(matches!(events[..], [Event::Change(_), Event::Restarted, Event::Change(_)]));
     assert_eq!(script.queries.lock()[2], "since=now&initial=1");
 }
+
+#[tokio::test]
+async fn initial_rows_that_outlast_the_history_twice_end_the_watch() {
+    let too_slow = end("half").replace("unavailable", "too_slow");
+    let one_try = || Step::Lines(vec![change("a", 5, true), too_slow.clone()], false);
+    let (url, _) = serve(vec![one_try(), one_try(), one_try()]).await;
+    let request = WatchRequest { initial: true, ..WatchRequest::default() };
+    let events: Vec<_> = client(&[&url], 60_000).watch("default", request).take(4).collect().await;
+    let [Ok(Event::Change(_)), Ok(Event::Restarted), Ok(Event::Change(_)), Err(error)] =
+        &events[..]
+    else {
+        panic!("{events:?}")
+    };
+    assert!(error.to_string().contains("--history"), "{error}");
+}

@@ -371,3 +371,20 @@ async fn streamed_row_has_the_expiry_of_an_eventual_value() {
     let items: Vec<Item> = items.try_collect().await.unwrap();
     assert!(matches!(&items[..], [Item::Row(row)] if row.expires_at_ms == Some(7)), "{items:?}");
 }
+
+#[tokio::test]
+async fn export_goes_on_from_its_cursor_after_a_broken_connection() {
+    let first = r#"{"items":[{"key":"a","value":"1"}],"next":"after-a"}"#;
+    let last = r#"{"items":[{"key":"b","value":"2","lease":"l","expires_at_ms":9,"ttl_ms":5}]}"#;
+    let (url, script) =
+        serve(vec![Step::Answer(200, first), Step::Lose, Step::Answer(200, last)]).await;
+    let export = client(&[&url], 60_000).export("default", ScanRequest::default(), 1);
+    let export: Vec<_> = export.try_collect().await.unwrap();
+    let [Exported::Value(a, _), Exported::Value(b, expiry)] = &export[..] else {
+        panic!("{export:?}")
+    };
+    assert_eq!([&a.key, &b.key], ["a", "b"]);
+    assert_eq!((expiry.deadline_ms, expiry.ttl_ms), (Some(9), Some(5)));
+    let queries = script.queries.lock().clone();
+    assert!(queries[2].ends_with("cursor=after-a&deadlines=1"), "{queries:?}");
+}

@@ -1,19 +1,20 @@
 //! Receives a watch over as many connections as it needs.
 //!
-//! Promises: once it has been connected, a watch ends only with an error that a node has declared permanent, or when
-//! all endpoints have failed for as long as the `patience` of its request. Whatever a proxy sends is retried with a
-//! growing pause.
+//! Promises: once it has been connected, a watch ends only with an error that a node has declared permanent, when its
+//! initial state has twice taken longer than the history, or when all endpoints have failed for as long as the
+//! `patience` of its request. Whatever a proxy sends is retried with a growing pause.
 
 use async_stream::stream;
 use futures_util::Stream;
 
 use super::{Event, Line, Position, Received, Since, StatusSender, Stop, WatchRequest};
 use crate::call::Call;
+use crate::error::problem_of;
 use crate::keys::invalid;
 use crate::lines::Lines;
 use crate::retry_state::BACKOFF;
 use crate::{Client, ClientError, limits};
-use tetrarch_wire::{KV_CURSOR, NDJSON};
+use tetrarch_wire::{KV_CURSOR, NDJSON, Outcome};
 
 /// How a watch is received.
 pub(crate) struct ReceiveOptions {
@@ -32,6 +33,12 @@ async fn next_event(lines: &mut Lines, position: &mut Position) -> Result<Receiv
             Ok(Some(received)) => return Ok(received),
             Ok(None) => {}
             Err(Stop::Ended) => break,
+            Err(Stop::TooSlow) => {
+                let detail = "the watch has twice failed to read the existing keys within the namespace's history: \
+                              raise that (`tetrarch ns set NAME --history 1h`), or watch fewer keys";
+                let problem = problem_of(410, "history_trimmed", detail, Outcome::NotApplied);
+                return Err(ClientError::Gone { problem: Box::new(problem), restart: None });
+            }
             Err(Stop::Malformed) => {
                 let endpoint = lines.endpoint().to_owned();
                 return Err(ClientError::Strange { endpoint, status: 200 });

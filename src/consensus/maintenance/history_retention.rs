@@ -41,7 +41,12 @@ impl NamespaceRetention {
                 } else {
                     0
                 };
-                let served = ServedHistory { age_ms: entry.history_ms, start_ms, start_index: 0 };
+                let served = ServedHistory {
+                    age_ms: entry.history_ms,
+                    start_ms,
+                    start_index: 0,
+                    recorded_since: (entry.history_ms > 0).then_some(entry.recorded_since),
+                };
                 (entry.id, (served, catalog.erased_indexes(entry.id)))
             });
             let lease_log = ServedHistory { age_ms: lease_log_ms(&catalog), ..Default::default() };

@@ -1,7 +1,7 @@
 //! The format of an export file.
 //!
 //! ```text
-//!   "TTRCOPY" | version | frame, frame, ...
+//!   "TTRCOPY" | version | padding: any number of bytes 0xFF | frame, frame, ...
 //!   frame: length (4 bytes) | xxh3-64 of the body (8 bytes) | body: codec version, header, tail
 //! ```
 //!
@@ -30,6 +30,12 @@ const MAGIC: &[u8] = b"TTRCOPY";
 pub(super) const START: [u8; 8] = *b"TTRCOPY\x01";
 
 const _: () = assert!(START[7] == COPY_VERSION && START.len() == MAGIC.len() + 1);
+
+/// What a node sends after [`START`] while it copies the rows. No frame begins with it, and no hash covers it. Release
+/// 0.6.0 cannot read it.
+pub(super) const PADDING: u8 = 0xFF;
+
+const _: () = assert!(EXPORT_FRAME_BYTES_MAX >> 24 < PADDING as usize);
 
 const FRAME_HEAD: usize = 12;
 const WHAT: &str = "section of an export file";
@@ -211,6 +217,8 @@ impl ExportReader {
         if !self.begun && !self.start()? {
             return Ok(None);
         }
+        let padding = self.held.iter().take_while(|byte| **byte == PADDING).count();
+        self.held.advance(padding);
         let Some(mut head) = self.held.get(..FRAME_HEAD) else { return Ok(None) };
         let (length, check) = (head.get_u32(), head.get_u64());
         let length = usize::try_from(length).unwrap_or(usize::MAX);

@@ -77,6 +77,16 @@ fn export_round_trips_in_any_chunking() {
 }
 
 #[test]
+fn padding_after_the_start_is_skipped() {
+    let whole = copy().concat();
+    let (start, rest) = whole.split_at(super::NamespaceExport::START.len());
+    let padded = [start, &[super::NamespaceExport::PADDING; 30], rest].concat();
+    for piece in [1, 13, padded.len()] {
+        assert_eq!(read(&padded, piece), Ok(5));
+    }
+}
+
+#[test]
 fn damage_anywhere_is_refused() {
     let whole = copy().concat();
     for at in 0..whole.len() {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{ExportHeader, ExportWriter, NamespaceOrigin, START};
+use super::format::{ExportHeader, ExportWriter, NamespaceOrigin, PADDING, START};
 use crate::legacy::export_naming::proven_since;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
@@ -87,6 +87,9 @@ impl fmt::Debug for NamespaceExport {
 impl NamespaceExport {
     /// The first bytes of every file. While the rows are copied, a response may send them one by one.
     pub const START: [u8; 8] = START;
+
+    /// A byte that may follow them any number of times, once the upgrade from release 0.6.0 is finalized.
+    pub const PADDING: u8 = PADDING;
 
     /// Begins an export of what the shard has and the receiver lacks. Blocks.
     pub fn begin(shard: Shard, name: &str, cluster: u64, request: ExportRequest) -> Self {

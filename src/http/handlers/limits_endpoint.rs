@@ -43,7 +43,9 @@ use tetrarch_service::limits::{
     SMALL_KEY_BYTES, TXN_BYTES_MAX, TXN_OPS_MAX, WATCH_BOOKMARK_EVERY,
 };
 use tetrarch_service::{HISTORY_PAGE_VERSIONS_MAX, WATCH_UNCONFIRMED_MAX};
-use tetrarch_storage::limits::HISTORY_BYTES;
+use tetrarch_storage::limits::{
+    HISTORY_BYTES, HISTORY_HELD_PERCENT_MAX, HISTORY_HOLD_MS, HISTORY_HOLDS_MAX,
+};
 use tetrarch_wire::{LimitView, LimitsView};
 
 /// Returns the limits of this node.
@@ -81,6 +83,7 @@ fn view(memory_budget: usize, watches: u64) -> LimitsView {
         .chain(records())
         .chain([overviews()])
         .chain([history_page()])
+        .chain(holds())
         .chain(http2())
         .chain(times())
         .map(view)
@@ -116,6 +119,35 @@ fn catalog() -> Vec<LimitEntry> {
 fn history_page() -> LimitEntry {
     let what = "Versions on one page of a key's history";
     ("history_page", HISTORY_PAGE_VERSIONS_MAX as u64, "versions", what)
+}
+
+fn holds() -> [LimitEntry; 4] {
+    [
+        (
+            "history_holds",
+            HISTORY_HOLDS_MAX as u64,
+            "holds",
+            "Of long readers, in one group; beyond it, the user with the most loses one",
+        ),
+        (
+            "history_held_percent",
+            HISTORY_HELD_PERCENT_MAX,
+            "percent",
+            "Of the spare disk space, for the expired changes that long readers need",
+        ),
+        (
+            "hold_pause_min",
+            *HISTORY_HOLD_MS.start(),
+            "ms",
+            "Pause that a long reader may make, however short the history is",
+        ),
+        (
+            "hold_pause",
+            *HISTORY_HOLD_MS.end(),
+            "ms",
+            "Longest pause of a long reader whose view is older than the history",
+        ),
+    ]
 }
 
 fn sizes() -> Vec<LimitEntry> {

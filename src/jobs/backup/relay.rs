@@ -184,7 +184,7 @@ impl Jobs {
     ) -> Result<(Vector, BoxStream<'static, io::Result<Bytes>>), ServiceError> {
         let (vector, pieces) = if node == self.service.node() {
             let export = local.export(name, request).await?;
-            (export.vector().clone(), streams::export(export, self.service.memory().clone()))
+            (export.vector().clone(), streams::export(export, &self.service))
         } else {
             let read = Read::Export { namespace: name.to_owned(), since: request.since };
             self.relay(node, read, context).await?

@@ -107,10 +107,7 @@ impl Jobs {
                 let local = self.local_namespace(&namespace, context).await?;
                 let request = ExportRequest { since, has_requests: false };
                 let export = local.export(&namespace, request).await?;
-                Ok((
-                    export.vector().clone(),
-                    streams::export(export, self.service.memory().clone()),
-                ))
+                Ok((export.vector().clone(), streams::export(export, &self.service)))
             }
         }
     }

@@ -13,6 +13,8 @@ use super::GroupRows;
 use super::limits::{EXPORT_SIGN_EVERY, ROW_STREAM_BYTES, ROW_STREAM_SIGN};
 use tetrarch_eventual::export::NamespaceExport;
 use tetrarch_eventual::limits::SNAPSHOT_PAGE_BYTES;
+use tetrarch_placement::Feature;
+use tetrarch_service::Service;
 use tetrarch_service::memory::{MemoryBudget, Purpose};
 
 /// The body of a response, piece by piece.
@@ -47,7 +49,10 @@ pub(super) fn rows(rows: GroupRows, permit: impl Send + 'static) -> Pieces {
 }
 
 /// Returns the bytes of an export.
-pub(super) fn export(mut export: NamespaceExport, budget: MemoryBudget) -> Pieces {
+pub(super) fn export(mut export: NamespaceExport, service: &Service) -> Pieces {
+    let budget = service.memory().clone();
+    let may_pad = service.catalog().is_some_and(|catalog| catalog.allows(Feature::ExportPadding));
+    let padding = may_pad.then_some(NamespaceExport::PADDING);
     let pieces = async_stream::try_stream! {
         let mut sent = 0;
         let first = {
@@ -56,9 +61,10 @@ pub(super) fn export(mut export: NamespaceExport, budget: MemoryBudget) -> Piece
                 match tokio::time::timeout(EXPORT_SIGN_EVERY, &mut first).await {
                     Ok(first) => break first,
                     Err(_elapsed) => {
-                        if let Some(sign) = NamespaceExport::START.get(sent) {
-                            sent += 1;
-                            yield Bytes::copy_from_slice(&[*sign]);
+                        let of_start = NamespaceExport::START.get(sent).copied();
+                        sent += usize::from(of_start.is_some());
+                        if let Some(sign) = of_start.or(padding) {
+                            yield Bytes::copy_from_slice(&[sign]);
                         }
                     }
                 }

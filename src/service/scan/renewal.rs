@@ -150,13 +150,13 @@ impl Scan<'_> {
     /// Keeps the view of a merge that a user continues, if it has one.
     pub(super) fn hold_view(&self, merge: &MergeScan, user: u64) {
         if merge.has_view() {
-            let (namespace, needs_lease_log) = (self.namespace, self.request.deadlines);
-            self.query_context.hold_view(HeldView {
-                namespace,
-                view: &merge.view(),
-                user,
-                needs_lease_log,
-            });
+            self.hold_position(&merge.view(), user);
         }
+    }
+
+    /// Keeps a view that a user continues.
+    pub(super) fn hold_position(&self, view: &SnapshotPosition, user: u64) {
+        let (namespace, needs_lease_log) = (self.namespace, self.request.deadlines);
+        self.query_context.hold_view(HeldView { namespace, view, user, needs_lease_log });
     }
 }

@@ -65,14 +65,17 @@ impl Scan<'_> {
         let view = view.filter(|view| parts.any(|part| part.covers_any(&catalog, view)));
         let at = view.ok_or_else(|| gone("the groups of the namespace have changed"))?;
         let cut = CausalCut { at, late };
+        let user = Requester::from(context).user;
         let (cut, view_ms) = match renewed_ms {
             Some(view_ms) if self.needs_renewal(&cut.at, view_ms) => {
+                // A reader that waits for its consumer sends this cursor again.
+                self.hold_position(&cut.at, user);
                 (self.renew(cut, deadline).await?, now_ms)
             }
             _ => (cut, renewed_ms.unwrap_or(now_ms)),
         };
         let merge = self.continue_in(&cut, cursor.edge, hint);
-        self.hold_view(&merge, Requester::from(context).user);
+        self.hold_view(&merge, user);
         Ok((merge, view_ms))
     }
 }

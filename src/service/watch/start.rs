@@ -244,7 +244,9 @@ impl WatchStart<'_> {
                 Ok(_) => {}
                 Err(error @ ReplicaReadError::Gone { group, floor, .. }) => {
                     restart.reach(group, floor);
-                    lost = Some((group, error.to_string()));
+                    let advice = "If a watch falls behind again, or right after its initial state, raise the \
+                                  namespace's history or watch fewer keys";
+                    lost = Some((group, format!("{error}. {advice}")));
                 }
                 Err(error) => return Err(scan_error(error)),
             }

@@ -83,6 +83,9 @@ type Holder = (u64, bool);
 struct Hold {
     request: HistoryHold,
     until: Instant,
+    /// The [`ServedHistory::recorded_since`](super::ServedHistory) of the partition. When that changes, the held values
+    /// are erased: the hold serves nothing, and is not renewed.
+    recorded_since: Option<u64>,
     /// Such a hold keeps nothing. It stays to tell its reader why.
     is_given_up: bool,
 }
@@ -126,11 +129,21 @@ impl Holds {
     }
 
     /// Returns the index after which a read of a partition at `index` may use expired changes.
-    pub(super) fn reach(&self, partition: &[u8], index: u64, reach: Reach) -> Option<u64> {
+    pub(super) fn reach(
+        &self,
+        partition: &[u8],
+        recorded_since: Option<u64>,
+        index: u64,
+        reach: Reach,
+    ) -> Option<u64> {
+        let valid = self
+            .active()
+            .filter(|hold| hold.is_of(Some(partition)) && hold.recorded_since == recorded_since);
+        let mut held = valid.map(|hold| hold.request.after);
         match reach {
             Reach::Served => None,
-            Reach::View => self.has(Some(partition), index).then_some(index),
-            Reach::Held => self.oldest(Some(partition)),
+            Reach::View => held.find(|after| *after == index),
+            Reach::Held => held.min(),
         }
     }
 
@@ -145,10 +158,10 @@ impl Holds {
     }
 
     /// Adds or renews a hold.
-    fn insert(&mut self, request: HistoryHold, now: Instant) {
+    fn insert(&mut self, request: HistoryHold, recorded_since: Option<u64>, now: Instant) {
         let until = now + request.duration();
         self.0.retain(|hold| hold.request != request);
-        self.0.push(Hold { request, until, is_given_up: false });
+        self.0.push(Hold { request, until, recorded_since, is_given_up: false });
         if self.0.len() > HISTORY_HOLDS_MAX {
             self.evict();
         }
@@ -272,31 +285,34 @@ impl State {
         let Some(found) = inner.find(group) else { return Ok(HoldOutcome::Refused) };
         let now = inner.env.clock.now();
         let partition = request.partition.as_deref();
-        let is_known = {
+        {
             let mut ages = found.ages.lock();
             ages.holds.remove_ended(now);
             if ages.holds.has_given_up(request) {
                 return Ok(HoldOutcome::NoSpace);
             }
-            let is_known = ages.holds.has(partition, request.after);
             // Most readers end long before their changes expire.
-            if !is_known && request.after >= ages.younger_after(HISTORY_HOLD_AFTER_MS) {
+            let is_young = request.after >= ages.younger_after(HISTORY_HOLD_AFTER_MS);
+            if is_young && !ages.holds.has(partition, request.after) {
                 return Ok(HoldOutcome::Held);
             }
-            is_known
-        };
+        }
         let floor = found.layers.read().history_floor(&window_of(partition));
         if floor > request.after && inner.pressure() >= DiskPressure::Scarce {
             return Ok(HoldOutcome::NoSpace);
         }
-        let first = match inner.first_holdable(&found, request, is_known) {
+        let retention = inner.retention.lock().clone();
+        let recorded_since = retention
+            .zip(partition)
+            .and_then(|(retention, partition)| retention.served(group, partition)?.recorded_since);
+        let first = match inner.first_holdable(&found, request) {
             Err(StorageError::NoGroup) => return Ok(HoldOutcome::Refused),
             first => first?.max(floor),
         };
         // A backup can use the later changes if it reads the earlier ones before they expire.
         if first <= request.after || partition.is_none() {
-            let after = first.max(request.after);
-            found.ages.lock().holds.insert(HistoryHold { after, ..request.clone() }, now);
+            let hold = HistoryHold { after: first.max(request.after), ..request.clone() };
+            found.ages.lock().holds.insert(hold, recorded_since, now);
         }
         Ok(if first <= request.after { HoldOutcome::Held } else { HoldOutcome::Refused })
     }
@@ -333,19 +349,11 @@ fn window_of(partition: Option<&[u8]>) -> Window {
 impl Inner {
     /// Returns the lowest index after which a hold may keep the changes. It may be too low if it is at most the
     /// requested one.
-    fn first_holdable(
-        &self,
-        group: &Group,
-        request: &HistoryHold,
-        is_known: bool,
-    ) -> Result<u64, StorageError> {
-        if is_known {
-            return Ok(request.after);
-        }
+    fn first_holdable(&self, group: &Group, request: &HistoryHold) -> Result<u64, StorageError> {
         if let Some(partition) = &request.partition {
+            // A view that is held already passes, unless the history was turned off or on since.
             let grace_ms = HISTORY_CURSOR_GRACE_MS;
-            let served =
-                self.served_floor(group, partition, grace_ms, request.after, Reach::Served);
+            let served = self.served_floor(group, partition, grace_ms, request.after, Reach::View);
             return Ok(served?.0);
         }
         // Every partition serves the changes within the grace. A backup also moves its hold forward as it reads.

@@ -33,6 +33,8 @@ pub struct ServedHistory {
     pub start_ms: u64,
     /// The index up to which none is.
     pub start_index: u64,
+    /// The epoch since which the history is on; `None` while it is off.
+    pub recorded_since: Option<u64>,
 }
 
 /// An index up to which changes are hidden, and a time that none of them exceeds.
@@ -115,7 +117,7 @@ impl Inner {
         let counted =
             ages.older_than.get(&age_ms).map(|it| (*it, ages.told_ms.saturating_sub(age_ms)));
         let last_late = ages.last_late.unwrap_or(u64::MAX);
-        let held = ages.holds.reach(partition, index, reach);
+        let held = ages.holds.reach(partition, served.recorded_since, index, reach);
         drop(ages);
         let mut floor = counted.unwrap_or_default();
         let now_ms = self.env.cluster_time().earliest_ms;

@@ -15,6 +15,7 @@ from .web import Connection, Headers, Response, chunk, head
 T = TypeVar("T")
 STAGE = Stage("timeouts", BASE_PORT + 10, nodes=1, is_concurrent=True)
 TLS = Stage("tls", BASE_PORT + 20, nodes=1, flags=lambda _: ["--cluster-secret-file=secret", "--tls=optional"])
+HOLDS = Stage("holds", BASE_PORT + 25, nodes=1)
 entry = STAGE.entry
 # Other entries load the machine meanwhile.
 LATE_SECONDS = 10
@@ -97,6 +98,32 @@ async def write_stall(rig: Rig) -> None:
     begin, seconds = getter(rig, f"{space}/keys", LINES, reads_slowly=True), rig.limits["write_stall"] / 1000
     scans = [is_complete(await begin(), pause) for pause in (seconds * 0.7, seconds + LATE_SECONDS)]
     expect("which scans are complete", await asyncio.gather(*scans), [True, False])
+
+
+@HOLDS.entry("history_holds", "hold_pause_min")
+async def history_holds(rig: Rig) -> None:
+    """Scans of as many views as a group holds outlast the history with the longest pauses. One more view ends one."""
+    space = await rig.namespace("held", history="1s", layout="ordered")
+    pause = rig.limits["hold_pause_min"] / 1000
+    await rig.batch("held", puts(2, "v"))
+    scans = []
+    for number in range(rig.limits["history_holds"] + 1):
+        first_page = (await rig.get(f"{space}/keys?limit=1")).ok().json()
+        scans.append(f"{space}/keys?limit=1&cursor={first_page['next']}")
+        (await rig.send("PUT", f"{space}/keys/k000001", b"%d" % number)).ok()
+
+    # A view needs no hold in its first seconds.
+    await asyncio.sleep(LATE_SECONDS)
+    for scan in scans:
+        (await rig.get(scan)).ok()
+    # After two pauses, the history serves none of these views by itself.
+    for _ in range(2):
+        await asyncio.sleep(pause * 0.7)
+        statuses = [(await rig.get(scan)).status for scan in scans]
+    expect("the scans that go on", statuses.count(200), rig.limits["history_holds"])
+    expect("the scans that have lost their view", statuses.count(410), 1)
+    await asyncio.sleep(pause + LATE_SECONDS)
+    (await rig.get(scans[statuses.index(200)])).refused(410, "view_gone")
 
 
 @entry("request_timeout", "request_timeout_default")

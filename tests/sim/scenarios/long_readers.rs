@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::http::Method;
+use futures_util::TryStreamExt;
 use serde_json::{Value, json};
+use tetrarch::client::{Item, ScanRequest};
 use tetrarch_backup::{Archive, BackupError, CutPolicy, Repository, Source, time_text};
 use tokio::time::sleep;
 
@@ -105,6 +107,32 @@ fn scan_without_a_history_outlasts_a_transaction_and_a_resharding() {
         for _ in 0..4 {
             read_slowly(cluster, &mut page).await;
         }
+    });
+}
+
+#[test]
+fn client_keeps_the_view_while_its_caller_reads_nothing() {
+    run_with(plan(1), async |cluster| {
+        shorten_history(cluster, "0s").await;
+        // These fill the first page.
+        for hundred in 0..10 {
+            let put = |number| json!({"put": format!("a{hundred}/{number}"), "value": "old"});
+            let txn = json!({"then": Vec::from_iter((0..100).map(put))});
+            cluster.expect(200, &Call::post("/v1/ns/default/txn", &txn).timeout(seconds(5))).await;
+        }
+        put_all(cluster, "old").await;
+        let client = User::new(&cluster.world).client(false);
+        let mut items = Box::pin(client.scan("default", ScanRequest::default()));
+        items.try_next().await.unwrap();
+        // A node moves the view past the first write, but the cursor of the client stays before it.
+        cluster.expect(201, &Call::put(&key_path("a"), "v")).await;
+        put_all(cluster, "new").await;
+        sleep(5 * PAUSE).await;
+        let rest: Vec<Item> = items.try_collect().await.unwrap();
+        assert_eq!(rest.len() as u64, 999 + KEYS);
+        let is_old =
+            |item: &Item| matches!(item, Item::Row(row) if row.value == Some("old".into()));
+        assert!(rest.iter().all(is_old), "{:?}", rest.last());
     });
 }
 

@@ -98,6 +98,36 @@ fn hold_serves_only_its_view_and_ends_without_renewals() {
     assert!(!has_view(&state, 2));
 }
 
+/// The history was turned on again, which has erased all changes so far.
+struct Erased;
+
+impl Retention for Erased {
+    fn promised_ms(&self, partition: &[u8]) -> Option<u64> {
+        Times.promised_ms(partition)
+    }
+
+    fn least_ms(&self) -> u64 {
+        0
+    }
+
+    fn served(&self, group: u64, partition: &[u8]) -> Option<ServedHistory> {
+        Some(ServedHistory { recorded_since: Some(9), ..ServedTimes.served(group, partition)? })
+    }
+}
+
+#[test]
+fn hold_neither_serves_nor_keeps_erased_changes() {
+    let (state, _clock) = open(&SimDisk::new());
+    (0..4).for_each(|_| _ = write(&state, SHORT, 1));
+    age(&state, HISTORY_HOLD_AFTER_MS);
+    assert_eq!(hold(&state, Some(SHORT), 2, 0), Held);
+    age(&state, u64::MAX);
+    assert!(has_view(&state, 2));
+    state.set_retention(Arc::new(Erased));
+    assert!(!has_view(&state, 2));
+    assert_eq!(hold(&state, Some(SHORT), 2, 0), Refused);
+}
+
 #[test]
 fn backup_holds_nothing_that_has_expired_before_it() {
     let (state, _clock) = open(&SimDisk::new());
