@@ -33,6 +33,8 @@ pub enum Feature {
     PointCopies,
     /// Scans with whole transactions: first pages that check for them, pages and cursors with late finishes.
     WholeScans,
+    /// Cursors of counts and deletions. An older node ignores one, and would begin the deletion anew.
+    StepCursors,
     /// Idempotency records in the state syncs and exports of eventual namespaces, and retries at any of their nodes.
     SyncedRequests,
     /// Queries for the expired changes that the hold of a long reader keeps.
@@ -51,6 +53,7 @@ impl Feature {
             | Self::KeptSettings
             | Self::PointCopies
             | Self::WholeScans
+            | Self::StepCursors
             | Self::LongBlocks
             | Self::HeldChanges
             | Self::ExportPadding

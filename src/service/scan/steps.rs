@@ -39,7 +39,8 @@ impl Stepping {
         let half_of_timeout = context.deadline.since(now) / 2;
         let at = self.time.map(|time| now + time.min(half_of_timeout));
         let routes = coordinator.routing_table();
-        let knows_cursors = routes.is_some_and(|routes| routes.catalog.allows(Feature::WholeScans));
+        let knows_cursors =
+            routes.is_some_and(|routes| routes.catalog.allows(Feature::StepCursors));
         StepEnd { clock, at }.only_if(knows_cursors)
     }
 }
