@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the long tests. They must pass before a release, and so must the part `release`.
+# Runs the long tests. They must pass before a release, and so must the parts `scale` and `release`.
 #
-#   tests/long.sh [PART...]                   these parts, or all but `release`
+#   tests/long.sh [PART...]                   these parts, or all but `scale` and `release`
 #   tests/long.sh --resume [PART...]          continues the last run, although the source has changed
 #   tests/long.sh --soak DURATION [PART...]   large sizes with new seeds; no step begins after 90m, 8h or 2d
 #
@@ -18,6 +18,7 @@
 #   scripts     anomalies, an import with a crash, and fuzzing of the API
 #   simulation  the long tests of the simulation and of the model, and sweeps over seeds
 #   unit        the long unit tests
+#   scale       each limit at its maximum, and 9 GiB in 512 MiB of memory; needs 45 GiB in TMPDIR
 #   release     rustdoc, crates built alone, the packages, other systems, generated clients, and measurements
 # shellcheck disable=SC2317 # `step` and `spawn` call the functions.
 set -uo pipefail
@@ -58,7 +59,7 @@ while [ $# -gt 0 ]; do
       soak=$((BASH_REMATCH[1] * ${seconds[${BASH_REMATCH[2]}]}))
       ;;
     *)
-      [[ " build ${DEFAULT_PARTS[*]} release " = *" $1 "* ]] || usage
+      [[ " build ${DEFAULT_PARTS[*]} scale release " = *" $1 "* ]] || usage
       parts+=("$1")
       ;;
   esac
@@ -109,7 +110,7 @@ check_prerequisites() {
   wants release && programs+=(helm docker-compose bwrap zig qemu-aarch64 aarch64-linux-gnu-gcc)
   wants release && programs+=(qemu-system-x86_64 debootstrap minio ssh openssl)
   for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
-  wants harness sites planted processes release && [ "$EUID" != 0 ] && missing+=(root)
+  wants harness sites planted processes scale release && [ "$EUID" != 0 ] && missing+=(root)
   wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
   wants processes scripts release && ! python3 -c 'import ensurepip' 2>/dev/null && missing+=(python3-venv)
   wants etcd && ! python3 -c 'import grpc' 2>/dev/null && missing+=(grpcio)
@@ -145,7 +146,7 @@ build() {
   wants build upgrades sites && step "build of the last release" tests/kit/older_binary.sh "$LAST_RELEASE"
   wants build upgrades && step "build of a release that is too old" tests/kit/older_binary.sh 44d17c26
   wants processes && step "client packages" tests/clients/install.sh
-  wants release && step "build for users" cargo build --release --locked
+  wants scale release && step "build for users" cargo build --release --locked
   [ "$failures" = 0 ]
 }
 
@@ -347,6 +348,9 @@ under_systemd() {
 last_steps() {
   wants processes && once "a node of 1 GiB" cluster_tests "$MEMORY_TEST" --run-ignored=all
   wants planted && once "each planted bug" all_bugs_are_found
+  wants scale && once "each limit at its maximum" tests/measure/maxima.py target/release/tetrarch
+  wants scale && once "far more data than memory" tests/measure/scale.py target/release/tetrarch
+  wants scale && once "memory of a node" tests/measure/memory.py target/release/tetrarch
   wants release || return
   once "docs of the code" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
   once "client alone" cargo clippy --locked --package tetrarch-client -- -D warnings

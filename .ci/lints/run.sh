@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 . .ci/lints/tools.sh
 
 MYPYPATH=tests/kit mypy --strict --cache-dir "$tools/cache" \
-  tests/measure/{advice,benchmarks,compare_builds,overload,regions}.py tests/released/*.py
+  tests/measure/{advice,benchmarks,compare_builds,maxima,memory,overload,regions,scale}.py tests/released/*.py
 
 # ESLint reads only the files below its configuration, which must be beside its packages.
 rm -rf "${tools:?}"/{page,clients}
