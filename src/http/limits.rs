@@ -13,6 +13,15 @@ pub const IMPORTS_MAX: usize = 4;
 /// How long a connection beyond the limit may take to send its request.
 pub const HTTP_SPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Connections of other nodes that are served while clients hold all spare ones. Each counts only until its upgrade.
+pub const HTTP_PEER_RESERVE: usize = 8;
+
+/// Connections beyond the spare ones that wait for their first bytes, which tell whether they come from a node.
+pub const HTTP_UNKNOWN_CONNECTIONS_MAX: usize = 8;
+
+/// The bytes that are looked at for that: more than the first TLS message of a node.
+pub const HTTP_PEER_PEEK_BYTES: usize = 4096;
+
 /// Siblings of a key from which on responses warn: some client does not send its context.
 pub const SIBLINGS_WARN: usize = 25;
 

@@ -63,7 +63,7 @@ pub use error::TlsError;
 pub use issuer::NodeIssuer;
 #[cfg(feature = "node")]
 pub use node::{EtcdCertificate, NodeFiles, NodeTls};
-pub use node_name::node_name;
+pub use node_name::{is_node_name, node_name};
 #[cfg(feature = "node")]
 pub use owner::CertificateOwner;
 pub use refusal::refusal_reason;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use super::node_name::{NODE_DOMAIN, node_name};
+use super::node_name::{is_node_name, node_name};
 use tetrarch_types::NodeId;
 
 /// Gives every client the node's certificate, and counts those that want another node.
@@ -32,10 +32,7 @@ impl CountingResolver {
 
 impl ResolvesServerCert for CountingResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if hello
-            .server_name()
-            .is_some_and(|name| name.ends_with(NODE_DOMAIN) && name != self.own_name)
-        {
+        if hello.server_name().is_some_and(|name| is_node_name(name) && name != self.own_name) {
             self.misdirected.fetch_add(1, Ordering::Relaxed);
         }
         self.identity.resolve(hello)

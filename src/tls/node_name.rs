@@ -9,3 +9,8 @@ pub(super) const NODE_DOMAIN: &str = "tetrarch.internal";
 pub fn node_name(node: NodeId) -> String {
     format!("node-{}.{NODE_DOMAIN}", node.0)
 }
+
+/// Returns whether a DNS name is in the domain of the names of nodes.
+pub fn is_node_name(name: &str) -> bool {
+    name.ends_with(NODE_DOMAIN)
+}

@@ -16,23 +16,18 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
-from maxima_checks import catalog, concurrency, sizes, timeouts  # noqa: E402
+from maxima_checks import catalog, concurrency, sizes, slow, timeouts  # noqa: E402
 from maxima_checks.rig import Entry, Rig, Stage, StateCheck  # noqa: E402
 from servers import Failure, Servers, argument_parser, run_test  # noqa: E402
 
 ENTRY_SECONDS_MAX = 300
+SLOW_ENTRY_SECONDS_MAX = 2 * 3600
 STAGES = [sizes.STAGE, concurrency.STAGE, catalog.HOMES, catalog.RESHARDED, catalog.FOUNDED, catalog.CATALOG]
+STAGES += [slow.NODES, slow.LEASES, slow.RECORDS, slow.SLOT_RECORDS]
 # These mostly wait, so they run beside the others.
-WAITING_STAGES = [timeouts.STAGE, timeouts.TLS, timeouts.HOLDS]
+WAITING_STAGES = [timeouts.STAGE, timeouts.TLS, timeouts.HOLDS, slow.KEEP, slow.HOLD, slow.CLOCK]
 NOT_RUN = {
-    "leases": "granting them takes each replica over seven minutes of CPU",
-    "once_records": "writing them takes each replica about seven minutes of CPU",
-    "once_records_per_slot": "a group with a third of the slots would need 90 million records",
-    "once_keep": "it is longer than this test, so the simulation checks it with its own clock",
-    "hold_pause": "the view must first outlast a history of that length, which is longer than this test",
     "history_held_percent": "the holds would have to fill this machine's disk, so tests with a simulated disk check it",
-    "rollback_clock_margin": "the nodes of one machine share a clock, so the simulation checks it",
-    "nodes": "the pings between so many nodes alone would keep two cores busy; the simulation runs thirty",
 }
 
 
@@ -80,8 +75,9 @@ class Maxima:
     async def step(self, rig: Rig, names: tuple[str, ...], step: str, entry: Entry) -> StateCheck | None:
         """Runs one step of an entry, and records its result."""
         title = ", ".join(f"{name} = {self.report.limits[name]:,}" for name in names)
+        seconds_max = SLOW_ENTRY_SECONDS_MAX if rig.stage.is_slow else ENTRY_SECONDS_MAX
         try:
-            check = await asyncio.wait_for(entry(rig), ENTRY_SECONDS_MAX)
+            check = await asyncio.wait_for(entry(rig), seconds_max)
             rig.check_nodes()
         except Exception as error:
             frames = traceback.extract_tb(error.__traceback__)
@@ -114,9 +110,18 @@ class Maxima:
             await rig.drain()
             await self.check_state(rig, checks, "after a drain")
 
+    def skip(self, names: tuple[str, ...], reason: str) -> None:
+        for name in names:
+            self.report.not_run[name] = reason
+            self.say(f"{name} = {self.report.limits[name]:,}: not run: {reason}")
+
     async def run_stage(self, stage: Stage) -> None:
         entries = [(names, entry) for names, entry in stage.entries if self.is_wanted(*names)]
         if not entries:
+            return
+        if stage.is_slow and not (self.arguments.slow or self.arguments.only):
+            for names, _ in entries:
+                self.skip(names, "it takes long, so it needs --slow")
             return
         rig = self.rig(replace(stage, entries=entries))
         try:
@@ -134,9 +139,9 @@ class Maxima:
     async def run(self) -> None:
         await self.read_limits()
         self.check_names()
-        self.report.not_run = {name: reason for name, reason in NOT_RUN.items() if self.is_wanted(name)}
-        for name, reason in self.report.not_run.items():
-            self.say(f"{name} = {self.report.limits[name]:,}: not run: {reason}")
+        for name, reason in NOT_RUN.items():
+            if self.is_wanted(name):
+                self.skip((name,), reason)
         waiting = asyncio.gather(*map(self.run_stage, WAITING_STAGES))
         for stage in STAGES:
             await self.run_stage(stage)
@@ -158,6 +163,7 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
 def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("--only", action="append", default=[], metavar="NAME", help="a limit; may be repeated")
+    parser.add_argument("--slow", action="store_true", help="also the limits that take long, which may take hours")
     parser.add_argument("--memory-mib", type=int, default=2048, help="the cap of each node (default: %(default)s)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="where to write the results")
     run_test(test, parser.parse_args())

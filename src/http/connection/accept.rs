@@ -5,7 +5,8 @@
 //!                 |                      '---> serve_client: hyper, observed by `connection_activity`
 //!                 '-- no: the connections idle for longest are closed, and it is tried again.
 //!                     If none is idle, the connection gets a spare permit: for other nodes,
-//!                     probes, and a refusal (`limited`)
+//!                     probes, and a refusal (`limited`). When these are taken too, only
+//!                     other nodes get one (`peer_reserve`)
 //! ```
 //!
 //! Promises: the number of connections is limited, and idle clients cannot keep other clients out.
@@ -22,6 +23,7 @@ mod http2;
 mod http2_socket;
 mod linger;
 mod paced_listener;
+mod peer_reserve;
 mod pings;
 mod stream_set;
 mod tls;
@@ -60,6 +62,7 @@ use crate::request::client_certificate::ClientIdentity;
 use connection_limits::ConnectionLimits;
 use linger::linger;
 use paced_listener::PacedListener;
+use peer_reserve::PeerReserve;
 use tetrarch_admin::Admin;
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
 use tetrarch_runtime::{Env, Tasks, WhenWoken, boxed};
@@ -129,6 +132,7 @@ pub struct ClientConnections {
     limits: ConnectionLimits,
     permits: Arc<Semaphore>,
     spare_permits: Arc<Semaphore>,
+    peer_reserve: Arc<PeerReserve>,
     tracker: ConnectionTracker,
 }
 
@@ -146,6 +150,7 @@ impl ClientConnections {
             limits,
             permits: Arc::new(Semaphore::new(limits.connections)),
             spare_permits: Arc::new(Semaphore::new(HTTP_SPARE_CONNECTIONS_MAX)),
+            peer_reserve: Arc::default(),
             tracker: ConnectionTracker::default(),
         }
     }
@@ -167,7 +172,7 @@ pub async fn serve_sharing(
     connections: ClientConnections,
     tls: Option<ServerTls>,
 ) {
-    let ClientConnections { limits, permits, spare_permits, tracker } = connections;
+    let ClientConnections { limits, permits, spare_permits, peer_reserve, tracker } = connections;
     let tls = tls.map(|tls| TlsListener::new(tls, env));
     let handshake = if tls.is_some() { Handshake::Tls } else { Handshake::Tcp };
     let paced_service = service.clone();
@@ -182,25 +187,12 @@ pub async fn serve_sharing(
         };
         match accepted {
             Ok((stream, from, permit)) => {
-                let (permit, tracker, service, limits) = match permit {
-                    Some(permit) => (permit, tracker.clone(), service.clone(), limits),
-                    None => {
-                        let Ok(permit) = Arc::clone(&spare_permits).try_acquire_owned() else {
-                            service.refused_connection();
-                            continue;
-                        };
-                        let limits = ConnectionLimits {
-                            idle: HTTP_SPARE_TIMEOUT,
-                            has_one_request: true,
-                            ..limits
-                        };
-                        (
-                            permit,
-                            ConnectionTracker::default(),
-                            without_permit(&service, env),
-                            limits,
-                        )
-                    }
+                let (tracker, service, limits) = if permit.is_some() {
+                    (tracker.clone(), service.clone(), limits)
+                } else {
+                    let idle = HTTP_SPARE_TIMEOUT;
+                    let limits = ConnectionLimits { idle, has_one_request: true, ..limits };
+                    (ConnectionTracker::default(), without_permit(&service, env), limits)
                 };
                 let client = Client {
                     service,
@@ -211,16 +203,29 @@ pub async fn serve_sharing(
                     tracked: tracker.track(Arc::clone(&env.clock)),
                     limits,
                 };
-                let tls = tls.clone();
+                let permit = permit.or_else(|| Arc::clone(&spare_permits).try_acquire_owned().ok());
+                let has_permit = permit.is_some();
+                let (tls, reserve) = (tls.clone(), Arc::clone(&peer_reserve));
                 let connection = async move {
+                    let permit = match permit {
+                        Some(permit) => permit,
+                        // The boxes keep the memory of ordinary connections small.
+                        None => match Box::pin(reserve.admit(&stream)).await {
+                            Some(permit) => permit,
+                            None => return client.service.refused_connection(),
+                        },
+                    };
                     match tls {
                         None => serve_client(stream, client).await,
-                        // Boxed, so that it adds nothing to the memory of plain connections.
                         Some(tls) => Box::pin(tls.serve(stream, client)).await,
                     }
                     drop(permit);
                 };
                 drop(env.tasks.spawn_to_end("http connection", connection));
+                if !has_permit {
+                    // Its task closes this connection or an older one before a further descriptor is taken.
+                    tokio::task::yield_now().await;
+                }
             }
             Err(error) => recover_from_failed_accept(&error, &tracker).await,
         }

@@ -1,6 +1,7 @@
 """The register of entries, and the cluster that an entry uses."""
 
 import asyncio
+import os
 import re
 import secrets
 import shutil
@@ -36,6 +37,7 @@ class Stage:
     nodes: int = 3
     flags: Callable[[dict[str, int]], list[str]] = lambda _: []
     is_concurrent: bool = False
+    is_slow: bool = False
     entries: list[tuple[tuple[str, ...], Entry]] = field(default_factory=list)
 
     def entry(self, *limits: str) -> Callable[[Entry], Entry]:
@@ -94,13 +96,14 @@ class Rig:
         self.idle: dict[int, list[Connection]] = {node: [] for node in self.ports}
         self.held: list[Connection] = []
 
-    async def start(self) -> None:
+    async def start(self, variables: dict[str, str] | None = None) -> None:
+        options: dict[str, Any] = {"cwd": self.directory, "env": {**os.environ, **(variables or {})}}
         founders = ",".join(f"{node}=127.0.0.1:{port}" for node, port in self.ports.items())
         for node, port in self.ports.items():
             command = [self.binary, "serve", f"--node={node}", f"--listen=127.0.0.1:{port}", f"--founders={founders}"]
             command += [f"--data-dir=node-{node}", f"--zone=eu/{node}", *self.stage.flags(self.limits)]
             name = f"{self.stage.name}-{node}"
-            self.processes[node] = self.servers.start(name, command, memory_cap=self.memory_cap, cwd=self.directory)
+            self.processes[node] = self.servers.start(name, command, memory_cap=self.memory_cap, **options)
         await self.ready()
 
     async def ready(self) -> None:

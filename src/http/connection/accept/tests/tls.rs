@@ -21,6 +21,8 @@ use tetrarch_tls::{
 
 use super::*;
 use crate::ClientCertificate;
+use crate::limits::HTTP_UNKNOWN_CONNECTIONS_MAX;
+use tetrarch_peer::PEER_PATH;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -316,4 +318,25 @@ async fn an_open_connection_ends_with_the_certificate_of_its_client() {
     drop(stream.write_all(request).await);
     let rest = tokio::time::timeout(HTTP_DRAIN_MAX, until_closed(stream)).await.unwrap();
     assert!(rest.is_empty() || rest.ends_with(b"nobody"), "{}", String::from_utf8_lossy(&rest));
+}
+
+#[tokio::test]
+async fn node_connects_while_silent_clients_hold_all_spare_connections() {
+    let certificates = Certificates::new();
+    let router = Router::new().route(PEER_PATH, any(|| async { "done" }));
+    let limits = ConnectionLimits { connections: 0, ..high_limits() };
+    let server = certificates.server(router, limits, true).await;
+    let mut silent = Vec::new();
+    for _ in 0..HTTP_SPARE_CONNECTIONS_MAX + 2 * HTTP_UNKNOWN_CONNECTIONS_MAX {
+        silent.push(server.connect().await);
+    }
+    let request = format!("GET {PEER_PATH} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+    assert!(server.send_until_closed(request.as_bytes()).await.ends_with("done"));
+
+    let name = ServerName::try_from(node_name(NodeId(1))).unwrap();
+    let connector = TlsConnector::from(certificates.node.peer());
+    let mut stream = connector.connect(name, server.connect().await).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.flush().await.unwrap();
+    assert!(until_closed(stream).await.ends_with(b"done"));
 }
