@@ -9,7 +9,6 @@ use tetrarch_consensus::membership::bootstrap::BootstrapError;
 use tetrarch_consensus::membership::identity::IdentityError;
 use tetrarch_consensus::raft::groups::OpenError;
 use tetrarch_peer::{HandshakeRejection, SecretError};
-use tetrarch_runtime::limits::FOUNDING_GROUPS_MAX;
 use tetrarch_storage::StorageError;
 use tetrarch_tls::TlsError;
 
@@ -35,15 +34,6 @@ pub enum AppError {
     NoAddress {
         /// The address in the settings.
         listen: SocketAddr,
-    },
-    /// A new cluster would have more groups than its clients could use.
-    #[error(
-        "cannot create a cluster with {groups} groups, since sessions and cursors have room for \
-         {FOUNDING_GROUPS_MAX}: lower --groups, or leave it out for one group per node"
-    )]
-    TooManyGroups {
-        /// The number in the settings.
-        groups: u64,
     },
     /// No connection can be made from the address.
     #[error("cannot connect from {address}: give --peer-source an address of this machine")]

@@ -37,7 +37,6 @@ use tetrarch_model::GroupId;
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Dispatcher, PeerMetrics, PeerPool, Transport};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::limits::FOUNDING_GROUPS_MAX;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
@@ -179,9 +178,6 @@ impl Node {
                 record
             }
             None => match &config.entry {
-                ClusterEntry::Found(settings) if settings.groups > FOUNDING_GROUPS_MAX => {
-                    return Err(AppError::TooManyGroups { groups: settings.groups });
-                }
                 ClusterEntry::Found(settings) => {
                     let mut probe = FoundingProbe::new(config, settings, &self.env)?;
                     self.peers.set_peers(&self.verifier.other_members());

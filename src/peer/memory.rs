@@ -8,7 +8,7 @@
 //! the nodes notice. They notice after `PEER_SILENCE_MAX`. Then the connections of the pair break
 //! in both directions, and waiting messages are lost. Order within a stream is kept. A lost message
 //! breaks its connection, as when TCP gives up: no message is missing on a connection that is up.
-//! A link may have a limited bandwidth, or lose packets; the limits of queues are not simulated.
+//! A link may have a limited bandwidth, or lose packets. The number of streams is limited, but not the queues.
 //!
 //! Relies on tokio's clock, which tests may pause. All delays come from one seeded source, in the
 //! order in which tasks run.
@@ -16,6 +16,7 @@
 mod bandwidth;
 mod link;
 mod packets;
+mod stream_shares;
 mod suspects;
 mod transport;
 
@@ -84,6 +85,7 @@ struct MemoryNode {
 struct MemoryConnection {
     since: Instant,
     broken: CancellationToken,
+    streams: stream_shares::StreamShares,
 }
 
 /// A connection while it is up.
@@ -111,6 +113,7 @@ struct Inner {
     lost_per_million: u64,
     links: bandwidth::Links,
     packets: packets::PacketFaults,
+    stream_limit: stream_shares::StreamLimit,
     suspicions: suspects::Suspicions,
 }
 
@@ -356,8 +359,11 @@ impl MemoryNetwork {
         let is_foreign = foreign.is_some();
         let theirs = foreign.or(theirs.filter(answers)).ok_or_else(|| gone(to))?;
         let admissions = handshake(from, to, &ours, &theirs)?;
-        let fresh =
-            MemoryConnection { since: ours.env.clock.now(), broken: CancellationToken::new() };
+        let fresh = MemoryConnection {
+            since: ours.env.clock.now(),
+            broken: CancellationToken::new(),
+            streams: self.stream_shares(),
+        };
         let mut inner = self.inner.lock();
         if !inner.members.contains_key(&from) || !(is_foreign || inner.members.contains_key(&to)) {
             return Err(PeerError::not_sent("a node left while connecting"));

@@ -32,6 +32,7 @@ use crate::rpc_channels::BOOTSTRAP;
 use tetrarch_model::NodeId;
 use tetrarch_peer::handshake::hello::REPLACE_OR_RECOVER;
 use tetrarch_peer::{HandshakeRejection, PeerPool, Rejected, Transport};
+use tetrarch_runtime::limits::FOUNDING_GROUPS_MAX;
 use tetrarch_runtime::{Env, boxed};
 use tetrarch_storage::{Disk, StorageError};
 
@@ -70,6 +71,15 @@ pub enum BootstrapError {
     BackupsExist {
         /// The backup location.
         location: String,
+    },
+    /// A new cluster would have more groups than its clients could use.
+    #[error(
+        "cannot create a cluster with {groups} groups, since sessions and cursors have room for \
+         {FOUNDING_GROUPS_MAX}: lower --groups, or leave it out for one group per node"
+    )]
+    TooManyGroups {
+        /// The number in the settings.
+        groups: u64,
     },
     /// The bootstrap record or a refusal could not be stored.
     #[error("cannot store the identity of the data directory")]

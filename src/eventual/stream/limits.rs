@@ -78,6 +78,12 @@ pub const REORDER_BUFFER_OPS_MAX: usize = 64 * 1024;
 /// order.
 pub const REORDER_BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// The part of these bytes that each namespace has whatever the others hold: room for a few small operations.
+pub const REORDER_OWN_BYTES: usize = 4 * 1024;
+
+/// The remaining bytes of all namespaces of a node together.
+pub const REORDER_SHARED_BYTES_MAX: usize = 4 * REORDER_BUFFER_BYTES_MAX;
+
 /// How long an actor counts as ahead after its last operation with a timestamp in the future.
 pub const SKEW_KEPT: Duration = Duration::from_secs(60);
 

@@ -20,7 +20,7 @@ use super::metrics::StreamMetrics;
 use super::open_streams::OpenStreams;
 use super::preferred_source::PreferredSources;
 use super::rate_limit::RateLimiter;
-use super::reorder_buffer::{ReorderBuffer, ReorderBufferFull};
+use super::reorder_buffer::{ReorderBudget, ReorderBuffer, ReorderBufferFull};
 use super::sites::Sites;
 use crate::export::MergedSources;
 use crate::legacy::loss_repair::LossRepair;
@@ -96,12 +96,12 @@ pub(crate) struct ImportedOps {
 
 impl NamespaceSync {
     /// Creates the replication state of a shard.
-    pub fn new(shard: Shard, env: Env, metrics: StreamMetrics) -> Self {
+    pub(super) fn new(shard: Shard, env: Env, metrics: StreamMetrics, all: &ReorderBudget) -> Self {
         Self {
             shard,
             env,
             metrics,
-            reorder_buffer: Mutex::default(),
+            reorder_buffer: Mutex::new(ReorderBuffer::new(all)),
             skew: Mutex::default(),
             preferred_sources: Mutex::default(),
             open_streams: Mutex::default(),

@@ -38,23 +38,30 @@ impl PeerBudget {
 
     /// Returns an empty reservation for a stream to the node.
     pub(super) fn reservation(&self) -> Reservation {
-        Reservation(Arc::clone(&self.bytes).try_acquire_many_owned(0).expect(NEVER_CLOSED))
+        Reservation::new(&self.bytes)
     }
 }
 
-/// The bytes of a budget that one stream holds.
+/// The bytes of a budget that one stream or buffer holds.
 #[derive(Debug)]
 pub(super) struct Reservation(OwnedSemaphorePermit);
 
 impl Reservation {
+    /// Returns an empty reservation of a budget, which has a permit for each byte.
+    pub(super) fn new(budget: &Arc<Semaphore>) -> Self {
+        Self(Arc::clone(budget).try_acquire_many_owned(0).expect(NEVER_CLOSED))
+    }
+
     /// Adds bytes if they are free now; returns whether they were.
-    pub(super) fn try_add(&mut self, bytes: u32) -> bool {
+    pub(super) fn try_add(&mut self, bytes: usize) -> bool {
+        let Ok(bytes) = u32::try_from(bytes) else { return false };
         let free = Arc::clone(self.0.semaphore()).try_acquire_many_owned(bytes);
         free.map(|permit| self.0.merge(permit)).is_ok()
     }
 
     /// Waits for further bytes, without borrowing this reservation. Pass them to [`Self::add`].
-    pub(super) fn wait_for(&self, bytes: u32) -> impl Future<Output = Self> + use<> {
+    pub(super) fn wait_for(&self, bytes: usize) -> impl Future<Output = Self> + use<> {
+        let bytes = u32::try_from(bytes).expect("no more is asked for than a budget has");
         let budget = Arc::clone(self.0.semaphore());
         async move { Self(budget.acquire_many_owned(bytes).await.expect(NEVER_CLOSED)) }
     }
@@ -82,7 +89,7 @@ mod tests {
     fn stream_waits_until_another_has_its_credit() {
         let budget = PeerBudget::default();
         let (mut first, mut second) = (budget.reservation(), budget.reservation());
-        assert!(first.try_add(u32::try_from(PEER_UNCREDITED_BYTES_MAX).unwrap()));
+        assert!(first.try_add(PEER_UNCREDITED_BYTES_MAX));
         assert!(!second.try_add(100));
         let mut waiting = pin!(second.wait_for(100));
         assert!(waiting.as_mut().now_or_never().is_none());

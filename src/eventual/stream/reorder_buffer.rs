@@ -2,29 +2,55 @@
 //!
 //! In a mesh each node sends its own writes, so a write that removes another node's version may
 //! arrive before that version. Promises: the returned operations follow the vector without a gap
-//! and remove only what it covers. The buffer never exceeds its limits. Relies on its user to end a
-//! stream whose operations did not fit, and to open it again.
+//! and remove only what it covers. The buffer never exceeds its limits, nor do those of all
+//! namespaces together. Relies on its user to end a stream whose operations did not fit, and to open it again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 
-use crate::stream::limits::{REORDER_BUFFER_BYTES_MAX, REORDER_BUFFER_OPS_MAX};
+use super::peer_budget::Reservation;
+use crate::stream::limits::{
+    REORDER_BUFFER_BYTES_MAX, REORDER_BUFFER_OPS_MAX, REORDER_OWN_BYTES, REORDER_SHARED_BYTES_MAX,
+};
 use tetrarch_model::eventual::{Actor, CellChange, Op, OpKind, Vector};
 
 /// The buffer is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReorderBufferFull;
 
+/// The memory that the buffers of all namespaces of a node share.
+#[derive(Debug)]
+pub(super) struct ReorderBudget(Arc<Semaphore>);
+
+impl Default for ReorderBudget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(REORDER_SHARED_BYTES_MAX)))
+    }
+}
+
 /// The buffered operations of one namespace.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ReorderBuffer {
     waiting: BTreeMap<Actor, BTreeMap<u64, (Op, usize)>>,
     ops: usize,
     bytes: usize,
+    /// The part of the bytes that comes from the budget.
+    shared: Reservation,
+}
+
+/// Returns how many of the bytes of a buffer come from the budget.
+const fn shared_part(bytes: usize) -> usize {
+    bytes.saturating_sub(REORDER_OWN_BYTES)
 }
 
 impl ReorderBuffer {
+    pub(super) fn new(budget: &ReorderBudget) -> Self {
+        Self { waiting: BTreeMap::new(), ops: 0, bytes: 0, shared: Reservation::new(&budget.0) }
+    }
+
     /// Returns the number of buffered operations.
     pub(super) const fn len(&self) -> usize {
         self.ops
@@ -46,6 +72,9 @@ impl ReorderBuffer {
         }
         let bytes = weight(&op);
         if self.ops >= REORDER_BUFFER_OPS_MAX || self.bytes + bytes > REORDER_BUFFER_BYTES_MAX {
+            return Err(ReorderBufferFull);
+        }
+        if !self.shared.try_add(shared_part(self.bytes + bytes) - shared_part(self.bytes)) {
             return Err(ReorderBufferFull);
         }
         self.ops += 1;
@@ -74,6 +103,7 @@ impl ReorderBuffer {
             }
         }
         self.waiting.retain(|_, ops| !ops.is_empty());
+        self.shared.shrink_to(shared_part(self.bytes) as u64);
         let waiting: usize = self.waiting.values().map(BTreeMap::len).sum();
         assert!(
             waiting == self.ops,
@@ -165,9 +195,33 @@ mod tests {
         ops.iter().map(|op| op.dot).collect()
     }
 
+    fn empty() -> ReorderBuffer {
+        ReorderBuffer::new(&ReorderBudget::default())
+    }
+
+    /// Adds operations until one is refused, and returns the bytes of the buffer.
+    fn fill(buffer: &mut ReorderBuffer) -> usize {
+        while buffer.add(op(1, buffer.len() as u64 + 1, &[])).is_ok() {}
+        buffer.bytes
+    }
+
+    #[test]
+    fn buffers_share_a_budget_beyond_their_own_bytes() {
+        const SHARED: usize = 64 * 1024;
+        let budget = ReorderBudget(Arc::new(Semaphore::new(SHARED)));
+        let (mut first, mut second) = (ReorderBuffer::new(&budget), ReorderBuffer::new(&budget));
+        let (first_bytes, second_bytes) = (fill(&mut first), fill(&mut second));
+        assert!(first_bytes > SHARED && second_bytes > REORDER_OWN_BYTES / 2);
+        assert!(first_bytes + second_bytes <= SHARED + 2 * REORDER_OWN_BYTES);
+        first.pop_ready(&Vector::default(), |_| false);
+        assert_eq!(fill(&mut second), first_bytes);
+        drop(second);
+        assert_eq!(budget.0.available_permits(), SHARED);
+    }
+
     #[test]
     fn operations_are_released_after_dependencies() {
-        let mut reorder_buffer = ReorderBuffer::default();
+        let mut reorder_buffer = empty();
         reorder_buffer.add(op(2, 1, &[dot(1, 2)])).unwrap();
         reorder_buffer.add(op(1, 2, &[])).unwrap();
         reorder_buffer.add(op(2, 2, &[])).unwrap();
@@ -183,7 +237,7 @@ mod tests {
 
     #[test]
     fn buffer_drops_known_and_holds_paused_operations() {
-        let mut reorder_buffer = ReorderBuffer::default();
+        let mut reorder_buffer = empty();
         for counter in 1..=3 {
             reorder_buffer.add(op(1, counter, &[])).unwrap();
         }
@@ -196,11 +250,9 @@ mod tests {
 
     #[test]
     fn full_buffer_refuses_and_keeps_content() {
-        let mut reorder_buffer =
-            ReorderBuffer { ops: REORDER_BUFFER_OPS_MAX, ..ReorderBuffer::default() };
+        let mut reorder_buffer = ReorderBuffer { ops: REORDER_BUFFER_OPS_MAX, ..empty() };
         assert_eq!(reorder_buffer.add(op(1, 1, &[])), Err(ReorderBufferFull));
-        let mut reorder_buffer =
-            ReorderBuffer { bytes: REORDER_BUFFER_BYTES_MAX, ..ReorderBuffer::default() };
+        let mut reorder_buffer = ReorderBuffer { bytes: REORDER_BUFFER_BYTES_MAX, ..empty() };
         assert_eq!(reorder_buffer.add(op(1, 1, &[])), Err(ReorderBufferFull));
         assert!(reorder_buffer.pop_ready(&Vector::default(), |_| false).is_empty());
     }

@@ -232,6 +232,8 @@ impl StreamSource {
     /// Finds the log index at which to begin; sends rows first if the log does not reach back.
     async fn begin(&mut self) -> Result<(), SourceEnd> {
         while !self.position_cursor() {
+            // The state sync may wait minutes for its turn, in which other namespaces need the budget.
+            self.reservation.shrink_to(self.window.uncredited());
             self.held = Some(self.sync.shard.hold_log());
             row_sync::send_rows(self).await?;
         }
@@ -273,9 +275,7 @@ impl StreamSource {
     /// Sends operations while there are any and the window has space.
     async fn send_ops(&mut self) -> Result<(), SourceEnd> {
         while self.has_credit() && self.cursor <= self.sync.shard.log_tail() {
-            let bytes = self.window.batch_bytes(self.sync.env.clock.now());
-            self.reserve(bytes).await?;
-            let part = match self.sync.shard.read_ops(self.cursor, bytes) {
+            let part = match self.read_batch().await? {
                 // Checked after the read, so that no operation of the part follows an unnoticed gap.
                 Ok(part) if !self.log_has_gap() => part,
                 Ok(_) | Err(LogUnavailable::Trimmed) => {

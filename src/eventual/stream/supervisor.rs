@@ -18,6 +18,7 @@ use super::first_sync::Goals;
 use super::metrics::StreamMetrics;
 use super::namespace_sync::NamespaceSync;
 use super::peer_budget::PeerBudget;
+use super::reorder_buffer::ReorderBudget;
 use super::subscriber::Subscriber;
 use crate::shards::Shards;
 use crate::stream::limits::LAG_TICK;
@@ -38,6 +39,7 @@ pub struct Streams {
     metrics: StreamMetrics,
     running: Mutex<BTreeMap<NamespaceId, NamespaceStreams>>,
     budgets: Mutex<BTreeMap<NodeId, Arc<PeerBudget>>>,
+    reorder_budget: ReorderBudget,
     /// What the others had of the namespaces that this node is receiving.
     pub(super) goals: Mutex<Goals>,
     /// The nodes that are to be asked what they have.
@@ -88,6 +90,7 @@ impl Streams {
             metrics,
             running: Mutex::default(),
             budgets: Mutex::default(),
+            reorder_budget: ReorderBudget::default(),
             goals: Mutex::default(),
             unknown: Mutex::default(),
         })
@@ -227,7 +230,12 @@ impl Streams {
                 )
             });
             let entry = running.entry(shard.namespace()).or_insert_with(|| NamespaceStreams {
-                sync: Arc::new(NamespaceSync::new(shard, self.env.clone(), self.metrics.clone())),
+                sync: Arc::new(NamespaceSync::new(
+                    shard,
+                    self.env.clone(),
+                    self.metrics.clone(),
+                    &self.reorder_budget,
+                )),
                 reading: BTreeMap::new(),
             });
             entry.sync.sites.lock().set(self.me, sites);

@@ -22,7 +22,7 @@ use crate::bulk::answer_max;
 use crate::limits::{PEER_BULK_QUEUE, PEER_FRAME_BYTES_MAX, PEER_STREAM_QUEUE};
 use crate::{
     Channel, HandshakePolicy, PeerError, PeerPool, PeerRequestHandler, PeerStream, Priority,
-    Rejected, Suspects, Transport,
+    Rejected, Share, Suspects, Transport,
 };
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Instant, boxed};
@@ -158,6 +158,7 @@ impl Transport for MemoryTransport {
     ) -> Result<PeerStream, PeerError> {
         self.check_request(channel, &header)?;
         let (connection, theirs) = self.connect(to)?;
+        let permit = Arc::new(self.network.take_stream(&connection.streams, Share::of(channel))?);
         let (send, outbound) = mpsc::channel(PEER_STREAM_QUEUE);
         let (deliver, recv) = mpsc::channel(PEER_STREAM_QUEUE);
         let (their_send, inbound) = mpsc::channel(PEER_STREAM_QUEUE);
@@ -171,8 +172,13 @@ impl Transport for MemoryTransport {
         let outward =
             carry(network.clone(), (from, to), broken.clone(), outbound, their_deliver, opener);
         let inward = carry(network.clone(), (to, from), broken.clone(), inbound, deliver, server);
-        self.env.tasks.spawn("memory-stream", outward);
-        theirs.env.tasks.spawn("memory-stream", inward);
+        for (tasks, direction) in [(&self.env.tasks, outward), (&theirs.env.tasks, inward)] {
+            let permit = Arc::clone(&permit);
+            tasks.spawn("memory-stream", async move {
+                direction.await;
+                drop(permit);
+            });
+        }
         theirs.env.tasks.spawn("memory-inbox-stream", async move {
             let Some(time) = network.depart((from, to), &broken).await else { return };
             if broken.run_until_cancelled(sleep(time)).await.is_some() {

@@ -59,6 +59,7 @@ mod round_trip_table;
 mod round_trips;
 mod slow_quorums;
 mod snapshots;
+mod stream_shares;
 mod timeline;
 mod tolerance;
 mod transactions;

@@ -23,6 +23,7 @@ use crate::membership::identity::{BootstrapRecord, FoundingMember};
 use crate::membership::refusal_code::RefusalCode;
 use tetrarch_model::ClusterId;
 use tetrarch_peer::Transport;
+use tetrarch_runtime::limits::FOUNDING_GROUPS_MAX;
 use tetrarch_runtime::{Instant, boxed};
 
 const MISDIRECTED_CALLS: &str = "it creates no cluster while nodes keep calling another node at its address: they may \
@@ -136,6 +137,10 @@ impl Bootstrap {
         // A member may have refused a founder during the probe.
         let members = self.members(plan, transport);
         self.stop_for(self.verifier.objections(transport))?;
+        // Checked last: the settings of an existing cluster may have more groups, and its nodes need other advice.
+        if plan.groups > FOUNDING_GROUPS_MAX {
+            return Err(BootstrapError::TooManyGroups { groups: plan.groups });
+        }
         if let Some(members) = members {
             self.store(BootstrapRecord {
                 cluster: ClusterId(self.env.rng.next()),

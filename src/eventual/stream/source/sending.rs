@@ -7,19 +7,40 @@ use std::pin::pin;
 use bytes::Bytes;
 
 use super::{SourceEnd, StreamSource, cost};
-use crate::stream::limits::{STATE_SYNC_PART_BYTES, STREAM_SILENCE_MAX};
+use crate::shard::types::{LogPage, LogUnavailable};
+use crate::stream::limits::{PEER_UNCREDITED_BYTES_MAX, STATE_SYNC_PART_BYTES, STREAM_SILENCE_MAX};
 use crate::stream::message::SourceMessage;
 use crate::stream::metrics::Kind;
 
 impl StreamSource {
-    /// Waits until the peer's budget has room for a further batch of operations.
-    pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), SourceEnd> {
+    /// Reads the next batch of operations, once the peer's budget has room for it.
+    pub(super) async fn read_batch(
+        &mut self,
+    ) -> Result<Result<LogPage, LogUnavailable>, SourceEnd> {
+        let wanted = self.window.batch_bytes(self.sync.env.clock.now());
+        self.reserve(wanted).await?;
+        let batch = self.sync.shard.read_ops(self.cursor, wanted);
+        // An operation is never split, so a single one can be a hundred times as long as wanted.
+        let length: usize = batch.iter().flat_map(|page| &page.ops).map(|op| op.bytes.len()).sum();
+        if length <= wanted || self.try_reserve(length - wanted) {
+            return Ok(batch);
+        }
+        drop(batch);
+        self.reserve(length).await?;
+        Ok(self.sync.shard.read_ops(self.cursor, wanted))
+    }
+
+    fn try_reserve(&mut self, bytes: usize) -> bool {
+        self.options.pace.is_some() || self.reservation.try_add(bytes)
+    }
+
+    /// Waits until the reservation has so many bytes beyond those in the window.
+    async fn reserve(&mut self, bytes: usize) -> Result<(), SourceEnd> {
         self.reservation.shrink_to(self.window.uncredited());
-        let bytes = u32::try_from(bytes).expect("a batch is far shorter than the budget");
-        if self.options.pace.is_some() || self.reservation.try_add(bytes) {
+        if self.try_reserve(bytes) {
             return Ok(());
         }
-        let mut room = pin!(self.reservation.wait_for(bytes));
+        let mut room = pin!(self.reservation.wait_for(bytes.min(PEER_UNCREDITED_BYTES_MAX)));
         loop {
             // Otherwise the subscriber would take the wait for a stuck stream.
             if self.must_answer {
