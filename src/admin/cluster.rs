@@ -248,8 +248,10 @@ impl Admin {
         let asked_ms = self.service.env().clock.wall_ms();
         let process_of = |node: &NodeId| self.coordinator.groups.process_of(*node);
         let asked: Vec<_> = routes.catalog.nodes.keys().map(process_of).collect();
+        let (replies, ()) =
+            tokio::join!(join_all(others), self.coordinator.groups.confirm_new_replicas());
         let mut reports: BTreeMap<NodeId, NodeReport> =
-            join_all(others).await.into_iter().flatten().collect_btree();
+            replies.into_iter().flatten().collect_btree();
         reports.insert(here, self.report());
         let mut view = merge(&routes.catalog, here, &reports);
         for (node, asked) in view.nodes.iter_mut().zip(asked) {

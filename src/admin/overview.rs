@@ -178,7 +178,7 @@ impl Admin {
             .nodes
             .iter()
             .filter(|(id, entry)| **id != here && entry.state != NodeState::Removed);
-        join_all(others.map(|(node, _)| async {
+        let replies = join_all(others.map(|(node, _)| async {
             let clock = &self.coordinator.env.clock;
             let sent_ms = clock.wall_ms();
             let health = async {
@@ -188,8 +188,8 @@ impl Admin {
             let (status, (health, received_ms)) =
                 tokio::join!(self.call_node(*node, &STATUS), health);
             Replies { node: *node, status, health, sent_ms, received_ms }
-        }))
-        .await
+        }));
+        tokio::join!(replies, self.coordinator.groups.confirm_new_replicas()).0
     }
 
     /// Requests a report of another node; `None` if it does not answer.

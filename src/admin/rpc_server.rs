@@ -39,7 +39,10 @@ impl PeerRequestHandler for Admin {
 
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         serve_calls!(from, channel, &body, {
-            STATUS(()) => self.report(),
+            STATUS(()) => {
+                self.coordinator.groups.confirm_new_replicas().await;
+                self.report()
+            },
             HEALTH_REPORT(()) => self.health_report(),
             TIMELINE(window) => self.state.timeline.report(window),
         })

@@ -192,7 +192,7 @@ pub enum BackupError {
     /// The nodes have given up the changes of a group for disk space.
     #[error(
         "the nodes have too little disk space to keep the changes of group {0} until the backup has read them: \
-         make room, read faster (--limit), or back up when clients write less"
+         free disk space, read faster (--limit), or back up when clients write less"
     )]
     NoSpaceForChanges(u64),
     /// No restore point can follow the last one.

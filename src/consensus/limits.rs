@@ -321,6 +321,9 @@ pub const CONFIRMATION_REUSE_MAX: Duration = Duration::from_millis(100);
 /// How long commit reports wait for new confirmations of their leaders before they use older ones.
 pub const CONFIRMATION_WAIT_MAX: Duration = Duration::from_millis(250);
 
+/// How long a status waits for the first commit report of a replica.
+pub const FIRST_COMMIT_REPORT_WAIT_MAX: Duration = Duration::from_millis(200);
+
 /// Commit reports kept for a replica that has not reached them.
 pub const COMMIT_REPORTS_KEPT_MAX: usize = 16;
 

@@ -243,7 +243,8 @@ impl PeerRequestHandler for ConsensusRpcServer {
             PURGED_NAMESPACES(()) => namespace_purge::local_purged(groups()?),
             REMOTE_LEASES((id, leases)) => remote_leases::expired_locally(groups()?, id, &leases).await,
             NAMESPACE_USAGE(wanted) => usage_reports::answer(groups()?, &wanted),
-            REBUILD_REQUEST(request) => rebuild::answer(groups()?, from, request).await?,
+            REBUILD_REQUEST((id, least, log_id)) =>
+                rebuild::answer(groups()?, from, id, least, log_id).await?,
             RESHARD_PROPOSE((id, command)) =>
                 Box::pin(resharding::propose_here(groups()?, id, command)).await,
             RESHARD_COPY(order) => Box::pin(resharding::order(groups()?, order)).await,
@@ -297,7 +298,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
         };
         // A lack of room is logged once, and not for each attempt.
         if let Err(refused) = &result
-            && !receive::is_no_room(&refused.reason)
+            && !receive::is_no_space(&refused.reason)
         {
             tracing::warn!(%from, %refused, "cannot install a snapshot");
         }

@@ -20,24 +20,26 @@ use crate::limits::{
     PEER_PARTIAL_FRAMES_MAX, PEER_WRITE_BATCH_BYTES, PEER_WRITE_BATCH_BYTES_MIN, PEER_WRITE_SLOW,
 };
 
-/// The queues of one lane.
+/// The queues of one class.
 const SIZES: usize = 3;
 
-/// The number of lanes.
-const LANES: usize = 3;
+/// The number of classes.
+const TRAFFIC_CLASSES: usize = 3;
 
-const _: () =
-    assert!(LANES * (SIZES - 1) <= PEER_PARTIAL_FRAMES_MAX, "only short frames are never split");
+const _: () = assert!(
+    TRAFFIC_CLASSES * (SIZES - 1) <= PEER_PARTIAL_FRAMES_MAX,
+    "only short frames are never split"
+);
 
 /// The frames that share a bound, and a queue for each size.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lane {
+pub(super) enum TrafficClass {
     Calls,
     RaftStreams,
     OtherStreams,
 }
 
-impl Lane {
+impl TrafficClass {
     const fn of(frame: &Frame) -> Self {
         match Share::of(frame.channel) {
             _ if !is_of_stream(frame) => Self::Calls,
@@ -48,10 +50,10 @@ impl Lane {
 }
 
 /// The number of queues.
-pub(super) const DATA_QUEUES: usize = LANES * SIZES;
+pub(super) const DATA_QUEUES: usize = TRAFFIC_CLASSES * SIZES;
 
 /// Returns the queue of a message.
-pub(super) const fn queue_of(lane: Lane, bytes: usize) -> usize {
+pub(super) const fn queue_of(class: TrafficClass, bytes: usize) -> usize {
     let size = if is_short(bytes) {
         0
     } else if bytes <= PEER_WRITE_BATCH_BYTES {
@@ -59,7 +61,7 @@ pub(super) const fn queue_of(lane: Lane, bytes: usize) -> usize {
     } else {
         2
     };
-    lane as usize * SIZES + size
+    class as usize * SIZES + size
 }
 
 /// Returns whether a message is written whole on any link.
@@ -120,12 +122,12 @@ impl DataQueues {
         self.raft_streams.bytes + self.other_streams.bytes
     }
 
-    /// Returns the size of the lane of a frame.
+    /// Returns the size of the class of a frame.
     pub(super) const fn size_for(&self, frame: &Frame) -> Queued {
-        match Lane::of(frame) {
-            Lane::Calls => self.calls,
-            Lane::RaftStreams => self.raft_streams,
-            Lane::OtherStreams => self.other_streams,
+        match TrafficClass::of(frame) {
+            TrafficClass::Calls => self.calls,
+            TrafficClass::RaftStreams => self.raft_streams,
+            TrafficClass::OtherStreams => self.other_streams,
         }
     }
 
@@ -135,7 +137,7 @@ impl DataQueues {
     }
 
     pub(super) fn push(&mut self, frame: Frame) {
-        self.queued(Lane::of(&frame)).add(&frame);
+        self.queued(TrafficClass::of(&frame)).add(&frame);
         if is_of_stream(&frame) {
             match self.later.entry(frame.id) {
                 Entry::Occupied(later) => return later.into_mut().push_back(frame),
@@ -164,14 +166,14 @@ impl DataQueues {
             let is_wanted = std::mem::take(&mut queue.is_begun) || begins(&frame);
             if is_wanted && splits && frame.payload.len() > turn_bytes {
                 let part = frame.split_part(turn_bytes);
-                let lane = Lane::of(&frame);
+                let class = TrafficClass::of(&frame);
                 queue.frames.push_front(frame);
                 queue.is_begun = true;
-                self.queued(lane).bytes -= turn_bytes;
+                self.queued(class).bytes -= turn_bytes;
                 self.turn.1 += turn_bytes;
                 return Some(part);
             }
-            self.queued(Lane::of(&frame)).remove(&frame);
+            self.queued(TrafficClass::of(&frame)).remove(&frame);
             if is_of_stream(&frame) {
                 match self.later.get_mut(&frame.id).and_then(VecDeque::pop_front) {
                     Some(next) => self.enqueue(next),
@@ -197,7 +199,7 @@ impl DataQueues {
             // A frame that is no message keeps its place.
             if queue.frames.get(position).is_some_and(|frame| frame.kind != Kind::StreamData) {
                 for message in frames.iter().filter(|frame| frame.kind == Kind::StreamData) {
-                    self.queued(Lane::of(message)).remove(message);
+                    self.queued(TrafficClass::of(message)).remove(message);
                 }
                 frames.retain(|frame| frame.kind != Kind::StreamData);
                 self.later.insert(id, frames);
@@ -207,7 +209,7 @@ impl DataQueues {
             queue.frames.remove(position).into_iter().for_each(|frame| frames.push_front(frame));
         }
         for frame in frames {
-            self.queued(Lane::of(&frame)).remove(&frame);
+            self.queued(TrafficClass::of(&frame)).remove(&frame);
             if frame.kind != Kind::StreamData {
                 self.push(frame);
             }
@@ -215,16 +217,16 @@ impl DataQueues {
         is_begun
     }
 
-    const fn queued(&mut self, lane: Lane) -> &mut Queued {
-        match lane {
-            Lane::Calls => &mut self.calls,
-            Lane::RaftStreams => &mut self.raft_streams,
-            Lane::OtherStreams => &mut self.other_streams,
+    const fn queued(&mut self, class: TrafficClass) -> &mut Queued {
+        match class {
+            TrafficClass::Calls => &mut self.calls,
+            TrafficClass::RaftStreams => &mut self.raft_streams,
+            TrafficClass::OtherStreams => &mut self.other_streams,
         }
     }
 
     fn enqueue(&mut self, frame: Frame) {
-        let queue = self.queues.get_mut(queue_of(Lane::of(&frame), frame.payload.len()));
+        let queue = self.queues.get_mut(queue_of(TrafficClass::of(&frame), frame.payload.len()));
         queue.expect("every frame has a queue").frames.push_back(frame);
     }
 }
@@ -315,7 +317,7 @@ mod tests {
             while let Some(frame) = queues.pop(TURN, true, |_| true) {
                 frame.put(&mut wire);
             }
-            let frames = [queues.calls, queues.raft_streams, queues.other_streams].map(|lane| lane.frames);
+            let frames = [queues.calls, queues.raft_streams, queues.other_streams].map(|class| class.frames);
             prop_assert_eq!((frames, queues.later.len()), ([0; 3], 0));
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let arrived = runtime.block_on(read(&wire));

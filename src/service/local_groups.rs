@@ -15,6 +15,7 @@ use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::fitness::{Assessment, Lags};
 use tetrarch_consensus::membership::{finalization, gate, placement_view};
 use tetrarch_consensus::raft::write_hold::HoldRequest;
+use tetrarch_consensus::reads::commit_reports;
 use tetrarch_consensus::reads::history_holds::GroupHold;
 use tetrarch_consensus::resharding::{self, ReshardProgress};
 use tetrarch_consensus::{
@@ -194,6 +195,9 @@ pub trait LocalGroups: LocalReader {
     /// Returns the digest of the local replica; `None` when it is not complete by the deadline.
     /// Blocks.
     fn digest(&self, group: GroupId, until: Instant) -> Result<Option<Digest>, ReadError>;
+
+    /// Asks their leaders how current the replicas are that do not know it yet.
+    async fn confirm_new_replicas(&self);
 
     /// Takes the next step in a comparison of a group's replicas.
     async fn compare_replicas(&self, pass: &mut Pass, deadline: Instant);
@@ -381,6 +385,10 @@ impl LocalGroups for Groups {
 
     fn digest(&self, group: GroupId, until: Instant) -> Result<Option<Digest>, ReadError> {
         Self::digest(self, group, until)
+    }
+
+    async fn confirm_new_replicas(&self) {
+        commit_reports::confirm_new_replicas(self).await;
     }
 
     async fn compare_replicas(&self, pass: &mut Pass, deadline: Instant) {

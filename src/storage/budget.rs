@@ -68,7 +68,7 @@ pub enum Refusal {
 
 /// Where a checkpoint of another node fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyRoom {
+pub enum CopyFit {
     /// Beside the files that its group has.
     Beside,
     /// Only in place of these files.
@@ -200,18 +200,18 @@ impl DiskBudget {
 
     /// Returns where a checkpoint of so many bytes fits, if it may replace `old` bytes. It leaves the reserve free if it
     /// can, and otherwise `spare` bytes.
-    pub(crate) fn room_for_copy(&self, bytes: u64, old: u64, spare: u64) -> CopyRoom {
+    pub(crate) fn fit_of_copy(&self, bytes: u64, old: u64, spare: u64) -> CopyFit {
         let available = self.free.saturating_add(old);
         for left_free in [self.wanted_reserve().max(spare), spare] {
             let needed = bytes.saturating_add(left_free);
             if needed <= self.free {
-                return CopyRoom::Beside;
+                return CopyFit::Beside;
             }
             if needed <= available {
-                return CopyRoom::InPlace;
+                return CopyFit::InPlace;
             }
         }
-        CopyRoom::Lacking { needed: bytes.saturating_add(spare), available }
+        CopyFit::Lacking { needed: bytes.saturating_add(spare), available }
     }
 
     /// Returns the pressure, as far as the figures show it.
@@ -298,12 +298,12 @@ mod tests {
 
     #[test]
     fn old_copy_is_replaced_only_where_that_helps() {
-        use CopyRoom::{Beside, InPlace, Lacking};
+        use CopyFit::{Beside, InPlace, Lacking};
         // The reserve has 100 bytes.
-        let room = |free, old| budget(free).room_for_copy(500, old, 10);
-        assert_eq!([room(600, 400), room(599, 400), room(110, 400)], [Beside, InPlace, InPlace]);
-        assert_eq!([room(510, 20), room(509, 20)], [Beside, InPlace]);
-        assert_eq!(room(109, 400), Lacking { needed: 510, available: 509 });
+        let fit = |free, old| budget(free).fit_of_copy(500, old, 10);
+        assert_eq!([fit(600, 400), fit(599, 400), fit(110, 400)], [Beside, InPlace, InPlace]);
+        assert_eq!([fit(510, 20), fit(509, 20)], [Beside, InPlace]);
+        assert_eq!(fit(109, 400), Lacking { needed: 510, available: 509 });
     }
 
     #[test]

@@ -224,7 +224,7 @@ pub const INDEX_DISK_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// Most free bytes that must remain beside a checkpoint or a merge. The log grows meanwhile.
 pub const CHECKPOINT_SPARE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// How long the log and the histories make space for the checkpoint of another node after it was last refused.
+/// How long after its last refusal the receiver of a checkpoint makes space for it, and the sender compacts it.
 pub const REFUSED_COPY_KEPT: Duration = Duration::from_secs(30);
 
 /// Replaces `CHECKPOINT_DUE_PERCENT` while the working index is too large.

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::limits::ALLOW_REVERT_MAX;
+use super::offers::Offers;
 use super::types::{LeaderId, Raft, StoredMembership, TypeConfig};
 use crate::limits::{CATCH_UP_CHECKPOINTS_MAX, FOLLOWER_DELAY_MAX};
 use tetrarch_model::NodeId;
@@ -41,7 +42,10 @@ struct Shared {
 
 /// The progress of one follower.
 #[derive(Debug, Default)]
-pub(super) struct Progress(Mutex<ProgressState>);
+pub(super) struct Progress {
+    state: Mutex<ProgressState>,
+    pub(super) offers: Offers,
+}
 
 #[derive(Debug, Default)]
 struct ProgressState {
@@ -58,19 +62,19 @@ struct ProgressState {
 impl Progress {
     /// Records that the follower has all entries that were committed at this time.
     pub(super) fn record_current(&self, at: Instant) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         (state.current_at, state.checkpoints) = (Some(at), 0);
     }
 
     /// Records the oldest append that waits for its answer, and the bytes of one that has got it.
     pub(super) fn record_appends(&self, waits_since: Option<Instant>, answered_bytes: usize) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.waits_since = waits_since;
         state.answered_bytes += answered_bytes as u64;
     }
 
     pub(super) fn record_checkpoint(&self) {
-        self.0.lock().checkpoints += 1;
+        self.state.lock().checkpoints += 1;
     }
 }
 
@@ -113,7 +117,7 @@ impl Followers {
     /// Returns for each follower the age of its oldest append, and the bytes that it has answered since the last call.
     pub(crate) fn take_replication(&self) -> Vec<(NodeId, Duration, u64)> {
         let take = |(node, progress): (&NodeId, &Arc<Progress>)| {
-            let mut state = progress.0.lock();
+            let mut state = progress.state.lock();
             let waited = state.waits_since.map_or(Duration::ZERO, |since| since.elapsed());
             (*node, waited, std::mem::take(&mut state.answered_bytes))
         };
@@ -196,12 +200,12 @@ impl Followers {
 
     /// Returns whether a follower has all entries that were committed at some moment within this time.
     pub(crate) fn was_current(&self, follower: NodeId, within: Duration) -> bool {
-        self.progress(follower).0.lock().current_at.is_some_and(|at| at.elapsed() <= within)
+        self.progress(follower).state.lock().current_at.is_some_and(|at| at.elapsed() <= within)
     }
 
     /// Returns why a follower does not catch up, if the log is purged faster than it receives it.
     pub(crate) fn obstacle(&self, follower: NodeId) -> Option<String> {
-        let checkpoints = self.progress(follower).0.lock().checkpoints;
+        let checkpoints = self.progress(follower).state.lock().checkpoints;
         (checkpoints >= CATCH_UP_CHECKPOINTS_MAX).then(|| {
             format!(
                 "node {follower} cannot catch up: it has received {checkpoints} checkpoints, and the group \

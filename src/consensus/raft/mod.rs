@@ -52,6 +52,7 @@ pub mod incoming;
 mod limits;
 pub mod log_store;
 pub mod network;
+mod offers;
 pub mod offline;
 pub mod proposal_queue;
 pub mod rebuild;

@@ -28,7 +28,7 @@ use super::copy_pace::CopyPace;
 use super::followers::{Followers, Progress};
 use super::groups::GroupsConfig;
 use super::heartbeats::Heartbeats;
-use super::limits::{NO_ROOM_ANSWER_WAIT, NO_ROOM_RETRY};
+use super::limits::{NO_SPACE_ANSWER_WAIT, NO_SPACE_RETRY};
 use super::types::{
     AppendError, AppendRequest, AppendResponse, LogId, RpcError, Snapshot, SnapshotResponse,
     StoredMembership, TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest,
@@ -51,6 +51,7 @@ use tetrarch_peer::{PeerError, Transport};
 use tetrarch_runtime::Tasks;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::Checkpoint;
+use tetrarch_storage::state::State;
 
 /// The header that is sent before a checkpoint's bytes.
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,6 +92,8 @@ pub struct NetworkFactory {
     pub(crate) flush_notices: FlushNotices,
     /// Limits how fast copies are sent.
     pub pace: CopyPace,
+    /// Has the checkpoints.
+    state: State,
 }
 
 impl NetworkFactory {
@@ -115,6 +118,7 @@ impl NetworkFactory {
             wanted_commit: WantedCommit::default(),
             followers,
             pace,
+            state: node.state.clone(),
         }
     }
 
@@ -149,14 +153,14 @@ pub struct Network {
     /// accepted.
     pub(super) has_reported: bool,
     /// Whether the follower had no room for the last checkpoint.
-    lacks_room: bool,
+    lacks_space: bool,
 }
 
 impl Network {
     pub(super) fn new(factory: NetworkFactory, target: NodeId, is_heartbeat: bool) -> Self {
         let progress = factory.followers.progress(target);
         let heartbeats = is_heartbeat.then(Heartbeats::default);
-        Self { factory, target, heartbeats, progress, has_reported: false, lacks_room: false }
+        Self { factory, target, heartbeats, progress, has_reported: false, lacks_space: false }
     }
 
     pub(super) fn is_distant(&self) -> bool {
@@ -340,8 +344,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let group = self.factory.group;
-        if !self.lacks_room {
-            let bytes = snapshot.snapshot.bytes();
+        let checkpoint = self.progress.offers.next(snapshot.snapshot);
+        if !self.lacks_space {
+            let bytes = checkpoint.bytes();
             tracing::info!(%group, to = %self.target, bytes, "sending a snapshot");
         }
         if let Some(reason) = self.factory.followers.obstacle(self.target) {
@@ -356,9 +361,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         };
         let last = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let sending = self.factory.behind.sending(last);
-        let mut body = chunks(&snapshot.snapshot, &self.factory.tasks);
-        if self.lacks_room {
-            let wait = self.factory.followers.time_limit(self.target, NO_ROOM_ANSWER_WAIT, 2);
+        let mut body = chunks(&checkpoint, &self.factory.tasks);
+        if self.lacks_space {
+            let wait = self.factory.followers.time_limit(self.target, NO_SPACE_ANSWER_WAIT, 2);
             body = catch_up::pausing_after_manifest(body, wait);
         }
         let body = catch_up::paced_chunks(&self.factory, self.target, body);
@@ -368,13 +373,15 @@ impl RaftNetworkV2<TypeConfig> for Network {
             answer = SNAPSHOT.send(&self.factory.transport, self.target, &header, body) => answer,
         };
         drop(sending);
+        self.progress.offers.record(&self.factory.state, &checkpoint, answer.as_ref().err());
         if let Err(error) = &answer {
-            verify_if_refused(&snapshot.snapshot, &self.factory.tasks, error.to_string()).await;
+            verify_if_refused(&checkpoint, &self.factory.tasks, error.to_string()).await;
         }
-        self.lacks_room =
-            answer.as_ref().is_err_and(|error| receive::is_no_room(&error.to_string()));
-        if self.lacks_room
-            && let Ok(closed) = tokio::time::timeout(NO_ROOM_RETRY, cancel).await
+        drop(checkpoint);
+        self.lacks_space =
+            answer.as_ref().is_err_and(|error| receive::is_no_space(&error.to_string()));
+        if self.lacks_space
+            && let Ok(closed) = tokio::time::timeout(NO_SPACE_RETRY, cancel).await
         {
             return Err(StreamingError::Closed(closed));
         }

@@ -19,7 +19,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 
 use super::groups::Groups;
-use super::limits::NO_ROOM_REBUILD_ROUNDS;
+use super::limits::NO_SPACE_REBUILD_ROUNDS;
 use super::log_store::LogStore;
 use super::network::{SnapshotHeader, chunks, verify_if_refused};
 use super::state_machine::{applied_log_id, snapshot_of};
@@ -127,7 +127,7 @@ pub async fn run(groups: Arc<Groups>) {
         let warns = round >= 8 && round.is_power_of_two();
         for id in ids {
             let is_due =
-                !groups.incoming.has_refused(id) || round.is_multiple_of(NO_ROOM_REBUILD_ROUNDS);
+                !groups.incoming.has_refused(id) || round.is_multiple_of(NO_SPACE_REBUILD_ROUNDS);
             if is_due {
                 request(&groups, &catalog, id, warns).await;
             }
@@ -145,7 +145,7 @@ async fn request(groups: &Groups, catalog: &Catalog, id: GroupId, warns: bool) {
         }
         match request_from(groups, node, id).await {
             Ok(()) => return,
-            Err(error) if receive::is_no_room(&error.to_string()) => return,
+            Err(error) if receive::is_no_space(&error.to_string()) => return,
             Err(error) if warns => {
                 tracing::warn!(group = %id, %node, %error, "cannot rebuild the replica from this node: trying again");
             }
@@ -193,7 +193,9 @@ async fn apply_up_to(groups: &Arc<Groups>, id: GroupId, log_id: Bytes) -> Result
 pub(crate) async fn answer(
     groups: &Arc<Groups>,
     from: NodeId,
-    (id, least, log_id): (GroupId, u64, Bytes),
+    id: GroupId,
+    least: u64,
+    log_id: Bytes,
 ) -> Result<(), Rejected> {
     if !log_id.is_empty() {
         apply_up_to(groups, id, log_id).await.map_err(rejected)?;
@@ -211,6 +213,8 @@ pub(crate) async fn answer(
     if checkpoint.applied().index < least {
         return Err(Rejected::new(format!("this replica of group {id} is too far behind")));
     }
+    let progress = group.followers().progress(from);
+    let checkpoint = progress.offers.next(checkpoint);
     let (tasks, pace) = (&groups.env().tasks, groups.pace.clone());
     let paced = chunks(&checkpoint, tasks).then(move |chunk| {
         let pace = pace.clone();
@@ -228,6 +232,7 @@ pub(crate) async fn answer(
     };
     let sent =
         REBUILD_CHECKPOINT.send(groups.transport().as_ref(), from, &header, paced.boxed()).await;
+    progress.offers.record(groups.state(), &checkpoint, sent.as_ref().err());
     if let Err(error) = &sent {
         verify_if_refused(&checkpoint, tasks, error.to_string()).await;
     }

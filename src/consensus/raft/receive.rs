@@ -6,7 +6,7 @@
 //! |---|---|
 //! | beside the old one | reserves the space, and receives it |
 //! | only in place of the old one | first gives up the old rows (`rebuild::give_up_rows`) |
-//! | not at all | refuses it, and keeps the old rows. The sender offers it again |
+//! | not at all | refuses it, and keeps the old rows. The sender offers it again, and smaller (`offers`) |
 //!
 //! Promises: rows are given up only for a checkpoint that does not contradict them, and only while no other transfer
 //! runs, whose end may free enough. A whole checkpoint, such as that of the system group, has no manifest: its transfer
@@ -30,18 +30,26 @@ use crate::divergence::log_check;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Rejected;
 use tetrarch_storage::Checkpoint;
-use tetrarch_storage::budget::{CopyReservation, CopyRoom};
+use tetrarch_storage::budget::{CopyFit, CopyReservation};
 use tetrarch_storage::checkpoint::CheckpointReceiver;
 
 /// The words by which the sender recognizes a refusal for lack of space.
-const NO_ROOM: &str = "the disk has no room for a copy";
+const NO_SPACE: &str = "the disk has no room for a copy";
+
+/// The further words of one that does not merely wait for another transfer.
+const TOO_LARGE: &str = "which needs";
 
 /// The bytes of a checkpoint as they arrive.
 pub(crate) type Body = mpsc::Receiver<io::Result<Bytes>>;
 
 /// Returns whether a transfer was refused for lack of space.
-pub(crate) fn is_no_room(refusal: &str) -> bool {
-    refusal.contains(NO_ROOM)
+pub(crate) fn is_no_space(refusal: &str) -> bool {
+    refusal.contains(NO_SPACE)
+}
+
+/// Returns whether a smaller checkpoint might have been accepted.
+pub(super) fn is_too_large(refusal: &str) -> bool {
+    is_no_space(refusal) && refusal.contains(TOO_LARGE)
 }
 
 /// Receives and installs the snapshot of a leader.
@@ -199,36 +207,36 @@ async fn reserve(
         return Ok(groups.state().reserve_for_copy(0));
     }
     let _one_at_a_time = groups.incoming.admission.lock().await;
-    let mut found = room(groups, id, bytes, rebuild::may_give_up_rows(groups, id)).await?;
-    if found == CopyRoom::InPlace {
+    let mut found = fit(groups, id, bytes, rebuild::may_give_up_rows(groups, id)).await?;
+    if found == CopyFit::InPlace {
         if groups.incoming.has_reservations() {
-            return Err(Rejected::new(format!("{NO_ROOM} until another copy is complete")));
+            return Err(Rejected::new(format!("{NO_SPACE} until another copy is complete")));
         }
         rebuild::give_up_rows(groups, id, index).await.map_err(failed)?;
         // A reader may still keep the old files.
-        found = room(groups, id, bytes, false).await?;
+        found = fit(groups, id, bytes, false).await?;
     }
-    if let CopyRoom::Lacking { needed, available } = found {
+    if let CopyFit::Lacking { needed, available } = found {
         let advice = "enlarge the disk or delete data; the replica then catches up by itself";
         if transfer.record_refusal(Refused { index, needed, available }) {
-            tracing::warn!(group = %id, needed, available, "{NO_ROOM} of the group: {advice}");
+            tracing::warn!(group = %id, needed, available, "{NO_SPACE} of the group: {advice}");
         }
         return Err(Rejected::new(format!(
-            "{NO_ROOM} of group {id}, which needs {needed} bytes where {available} are available: {advice}"
+            "{NO_SPACE} of group {id}, {TOO_LARGE} {needed} bytes where {available} are available: {advice}"
         )));
     }
     transfer.record_progress(0, bytes);
     Ok(groups.state().reserve_for_copy(bytes))
 }
 
-async fn room(
+async fn fit(
     groups: &Groups,
     id: GroupId,
     bytes: u64,
     may_replace: bool,
-) -> Result<CopyRoom, Rejected> {
+) -> Result<CopyFit, Rejected> {
     let state = groups.state().clone();
-    let measure = move || state.room_for_copy(id.0, bytes, may_replace);
+    let measure = move || state.fit_of_copy(id.0, bytes, may_replace);
     groups.env().tasks.blocking(measure).await.map_err(failed)
 }
 

@@ -10,12 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 
 use super::confirmations;
 use crate::fitness::{FitnessReport, Lags, lags_to_tell, ms};
-use crate::limits::{COMMIT_REPORTS_INTERVAL, COMMIT_REPORTS_WAIT_MAX, CONFIRMATION_WAIT_MAX};
+use crate::limits::{
+    COMMIT_REPORTS_INTERVAL, COMMIT_REPORTS_WAIT_MAX, CONFIRMATION_WAIT_MAX,
+    FIRST_COMMIT_REPORT_WAIT_MAX,
+};
 use crate::raft::check_quorum::has_lost_quorum;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
@@ -24,8 +28,8 @@ use crate::rpc_channels::COMMIT_REPORTS;
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::limits::PEER_CALL_ROUND_TRIPS;
 use tetrarch_peer::{Encoding, PeerError, Transport};
-use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{Instant, boxed};
 
 /// A leader's commit index, and how recently a quorum confirmed the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +189,11 @@ async fn fetch_through_relay(groups: &Groups, peer: NodeId, requested_at: Instan
     }
     let timeout = timeout(groups, peer);
     groups.detours().verify(peer, timeout).await;
+    fetch_unmeasured(groups, peer, requested_at, timeout).await;
+}
+
+/// Requests the reports of a peer on any way, without an effect on the fitness.
+async fn fetch_unmeasured(groups: &Groups, peer: NodeId, requested_at: Instant, timeout: Duration) {
     let request = ReportsRequest { fitness: None };
     if let Ok(reply) = COMMIT_REPORTS.call(groups.detours(), peer, &request, timeout).await {
         record(groups, &reply.reports, requested_at);
@@ -222,6 +231,26 @@ fn record(groups: &Groups, reports: &[CommitReport], requested_at: Instant) {
         if let Some(group) = groups.group(report.group) {
             group.staleness().record_report(report.committed, at);
         }
+    }
+}
+
+/// Requests the reports at once for the replicas that know a leader, but have not had one yet. A status would
+/// otherwise call each new replica lagging until the next interval.
+#[boxed]
+pub async fn confirm_new_replicas(groups: &Groups) {
+    let mut unconfirmed = groups.all();
+    unconfirmed.retain(|group| group.staleness().newest().is_none());
+    let leaders: BTreeSet<NodeId> = unconfirmed.iter().filter_map(|group| group.leader()).collect();
+    let requested_at = groups.env().clock.now();
+    let fetches = leaders.into_iter().map(async |leader| {
+        if leader == groups.node() {
+            fetch(groups, Route::Local).await;
+        } else {
+            fetch_unmeasured(groups, leader, requested_at, FIRST_COMMIT_REPORT_WAIT_MAX).await;
+        }
+    });
+    if tokio::time::timeout(FIRST_COMMIT_REPORT_WAIT_MAX, join_all(fetches)).await.is_err() {
+        tracing::debug!("a new replica has no commit report yet");
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::MemoryNetwork;
 use crate::Backlog;
-use crate::data_queues::{DATA_QUEUES, Lane, is_short, queue_of};
+use crate::data_queues::{DATA_QUEUES, TrafficClass, is_short, queue_of};
 use crate::limits::PEER_WRITE_BATCH_BYTES_MIN;
 use tetrarch_model::NodeId;
 
@@ -125,8 +125,8 @@ impl MemoryNetwork {
         let waiting = is_stream.then(|| Waiting(self.backlog(direction), bytes));
         waiting.iter().for_each(|waiting| waiting.0.add(bytes));
         let takes_turns = traffic != Traffic::Bulk && !is_short(bytes);
-        let lane = if is_stream { Lane::OtherStreams } else { Lane::Calls };
-        let _turn = match link.queues.get(queue_of(lane, bytes)).filter(|_| takes_turns) {
+        let class = if is_stream { TrafficClass::OtherStreams } else { TrafficClass::Calls };
+        let _turn = match link.queues.get(queue_of(class, bytes)).filter(|_| takes_turns) {
             Some(queue) => Some(queue.lock().await),
             None => None,
         };

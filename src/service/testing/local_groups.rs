@@ -229,6 +229,8 @@ impl LocalGroups for FakeLocalGroups {
         Ok(Some(Digest { applied: state.index, rows, digest: group.0 }))
     }
 
+    async fn confirm_new_replicas(&self) {}
+
     async fn compare_replicas(&self, pass: &mut Pass, _deadline: Instant) {
         // These replicas share their rows.
         pass.next = None;

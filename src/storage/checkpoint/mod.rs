@@ -195,6 +195,16 @@ impl Checkpoint {
         Self::new(Parts { history: Vec::new(), ..self.parts().clone() })
     }
 
+    /// Returns the checkpoint for a node without space for the history files: its history begins at the applied index.
+    #[must_use]
+    pub fn with_history_given_up(&self) -> Self {
+        let mut parts = self.parts().clone();
+        if !std::mem::take(&mut parts.history).is_empty() {
+            parts.floors.raise(parts.applied.index);
+        }
+        Self::new(parts)
+    }
+
     /// Returns a handle that also has these newer history files. No manifest names them.
     pub(crate) fn with_later_history(&self, files: Vec<Arc<HistoryFile>>) -> Self {
         let mut parts = self.parts().clone();

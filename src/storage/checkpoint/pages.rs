@@ -89,7 +89,7 @@ impl<T: Page> Pages<T> {
         self.charge(size_of::<Slot<T>>());
         let page = T::decode(bytes.to_vec());
         let kept = OnceLock::new();
-        if self.has_room_for(&page) {
+        if self.has_space_for(&page) {
             self.keep(&kept, page);
         }
         self.slots.push(Slot { range: CheckedRange::of(at, bytes), kept });
@@ -137,7 +137,7 @@ impl<T: Page> Pages<T> {
         let page = T::decode(self.source.read_again(slot.range)?);
         let found = search(&page);
         // A file that was closed since, such as the input of a merge, may have left room.
-        if self.has_room_for(&page) {
+        if self.has_space_for(&page) {
             self.keep(&slot.kept, page);
         } else {
             *self.last.lock() = Some((number, Arc::new(page)));
@@ -146,7 +146,7 @@ impl<T: Page> Pages<T> {
     }
 
     /// Threads that ask at the same time may exceed the budget by one page each.
-    fn has_room_for(&self, page: &T) -> bool {
+    fn has_space_for(&self, page: &T) -> bool {
         self.budget.used() + page.memory_bytes() <= self.used_max
     }
 

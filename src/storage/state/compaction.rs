@@ -19,7 +19,7 @@ use crate::checkpoint::{Applied, Checkpoint, Cursor, NextRow, Parts, RowsFile};
 use crate::limits::{
     GARBAGE_BYTES_MIN, GARBAGE_CHECK_EVERY, GARBAGE_CHECK_PER_GROUP, GARBAGE_PERCENT,
     GARBAGE_SHORT_PERCENT, INDEX_EMPTY_BYTES_MAX, MERGE_SHORT_BYTES, MERGE_SPACE_CHECK_BYTES,
-    MERGE_SPACE_RETRY, MERGE_TICK, SKIPPED_ROW_BYTES,
+    MERGE_SPACE_RETRY, MERGE_TICK, REFUSED_COPY_KEPT, SKIPPED_ROW_BYTES,
 };
 use crate::window::Window;
 use crate::{GroupId, StorageError};
@@ -42,6 +42,8 @@ pub(super) struct Compaction {
     refused_base: Option<u64>,
     /// Whether the last base ran out of space although it seemed to fit.
     has_base_failed: bool,
+    /// When a copy last lacked the space that the garbage takes.
+    refused_at: Option<Instant>,
     /// The estimated bytes of garbage in the files.
     pub(super) garbage: u64,
 }
@@ -99,6 +101,14 @@ impl Drop for MergedBytes<'_> {
 }
 
 impl State {
+    /// Removes the garbage of a group as on a short disk, for a while: a copy of it or of another group lacks space.
+    pub fn compact_for_copy(&self, group: GroupId) {
+        let inner = &*self.0.inner;
+        if let Some(group) = inner.find(group) {
+            group.compaction.lock().refused_at = Some(inner.env.clock.now());
+        }
+    }
+
     /// Does the background work of a state without threads: merges and indexes files, and removes garbage and
     /// expired history. With threads it returns at once.
     ///
@@ -199,8 +209,11 @@ impl Inner {
 
     /// Decides whether a group needs a new base, if that was not done lately.
     fn estimate(&self, group: &Group, groups: usize) -> Result<(), StorageError> {
+        let refused_at = group.compaction.lock().refused_at;
+        let is_refused =
+            refused_at.is_some_and(|at| self.env.clock.now().since(at) < REFUSED_COPY_KEPT);
         let (percent, least) = match self.pressure() {
-            DiskPressure::None => (GARBAGE_PERCENT, GARBAGE_BYTES_MIN),
+            DiskPressure::None if !is_refused => (GARBAGE_PERCENT, GARBAGE_BYTES_MIN),
             _ => (GARBAGE_SHORT_PERCENT, GARBAGE_BYTES_MIN.min(self.negligible_bytes())),
         };
         let (checkpoint, sizes, skipped) = {

@@ -120,7 +120,7 @@ fn copy_in_place_survives_crashes_of_the_receiver_and_the_leader() {
 }
 
 #[test]
-fn copy_that_cannot_fit_is_refused_until_there_is_room() {
+fn copy_that_cannot_fit_is_refused_until_there_is_space() {
     run_with(plan(), async |cluster| {
         let outage = leave_behind(cluster, KEYS / 10).await;
         let (away, disk) = (outage.node, cluster.world.disk(outage.node));
@@ -145,5 +145,27 @@ fn copy_that_cannot_fit_is_refused_until_there_is_room() {
 
         disk.set_capacity(None);
         assert_has_all_keys(cluster, away).await;
+    });
+}
+
+#[test]
+fn copy_leaves_out_a_history_that_does_not_fit() {
+    run_with(plan(), async |cluster| {
+        let outage = leave_behind(cluster, KEYS).await;
+        let (away, leader) = (outage.node, cluster.world.leader(GROUP.0).unwrap());
+        let settings = json!({"name": "busy", "history": "1h"});
+        cluster.decide_at(leader, &Call::post("/v1/namespaces", &settings)).await;
+        let overwrite = Call::put("/v1/ns/busy/keys/k", &"y".repeat(VALUE_BYTES));
+        let history_bytes = |node| groups(cluster, node).unwrap().state().disk_bytes(GROUP.0).1;
+        while history_bytes(leader) < 2 * FREE_BYTES {
+            assert!(cluster.decide_at(leader, &overwrite).await.status < 300);
+        }
+        cluster.end(outage);
+        assert_has_all_keys(cluster, away).await;
+        assert!(history_bytes(away) < FREE_BYTES && history_bytes(leader) >= 2 * FREE_BYTES);
+        // It must not take its history for complete.
+        let state = groups(cluster, away).unwrap().state().clone();
+        let before_absence = state.changes_within(GROUP.0, KEYS, (&[], None), 1);
+        assert!(before_absence.unwrap().is_err());
     });
 }

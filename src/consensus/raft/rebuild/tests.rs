@@ -45,7 +45,7 @@ async fn start_with_log(
 }
 
 #[tokio::test(start_paused = true)]
-async fn remaining_majority_recovers_although_the_sender_has_not_learnt_the_commit() {
+async fn majority_recovers_although_the_sender_has_not_learnt_the_commit() {
     let mut cluster = Cluster::new(HEARTBEAT);
     let sender = start_with_log(&mut cluster, 2, &[1; 5], 1).await;
     let behind = start_with_log(&mut cluster, 3, &[1; 3], 3).await;

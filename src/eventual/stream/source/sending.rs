@@ -40,7 +40,7 @@ impl StreamSource {
         if self.try_reserve(bytes) {
             return Ok(());
         }
-        let mut room = pin!(self.reservation.wait_for(bytes.min(PEER_UNCREDITED_BYTES_MAX)));
+        let mut reserved = pin!(self.reservation.wait_for(bytes.min(PEER_UNCREDITED_BYTES_MAX)));
         loop {
             // Otherwise the subscriber would take the wait for a stuck stream.
             if self.must_answer {
@@ -48,8 +48,8 @@ impl StreamSource {
             }
             tokio::select! {
                 biased;
-                room = &mut room => {
-                    self.reservation.add(room);
+                reserved = &mut reserved => {
+                    self.reservation.add(reserved);
                     return Ok(());
                 }
                 request = self.stream.recv.recv() => self.handle_message(request)?,

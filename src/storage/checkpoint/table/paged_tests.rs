@@ -124,7 +124,7 @@ fn long_blocks_shorten_the_file_and_have_their_own_version() {
 }
 
 #[test]
-fn pages_move_into_the_room_of_a_closed_file() {
+fn pages_move_into_the_space_of_a_closed_file() {
     let store = store(&SimDisk::new(), 512 << 10);
     let keys = long_keys(120, 0);
     let (first, second) = (write(&store, &keys), write(&store, &keys));

@@ -1,7 +1,7 @@
 //! Decides whether the disk has space for a checkpoint or the rows of another node, and keeps it during the transfer.
 //!
 //! Promises: reserved bytes count as used, for other transfers and for this node's own files. The log and the histories
-//! make space for a refused checkpoint if they have enough.
+//! make space for a refused checkpoint if they have enough, and the other groups are compacted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::file_bytes;
-use crate::budget::{CopyReservation, CopyRoom, DiskBudget, Purpose};
+use crate::budget::{CopyFit, CopyReservation, DiskBudget, Purpose};
 use crate::limits::{REFUSED_COPY_KEPT, REFUSED_ROWS_MEASURE_EVERY};
 use crate::log::Log;
 use crate::{GroupId, State, StorageError};
@@ -22,7 +22,7 @@ pub(super) struct CopySpace {
     /// The free bytes that the last refused one needs, and when it was refused.
     refused: Mutex<Option<(u64, Instant)>>,
     /// The last measurement that had no space for rows, and its time.
-    without_room: Mutex<Option<(DiskBudget, Instant)>>,
+    without_space: Mutex<Option<(DiskBudget, Instant)>>,
     /// Only simulations set it.
     prefers_in_place: AtomicBool,
 }
@@ -46,27 +46,30 @@ impl State {
     /// # Errors
     ///
     /// When the directory of the group cannot be read.
-    pub fn room_for_copy(
+    pub fn fit_of_copy(
         &self,
         group: GroupId,
         bytes: u64,
         may_replace: bool,
-    ) -> Result<CopyRoom, StorageError> {
+    ) -> Result<CopyFit, StorageError> {
         let inner = &*self.0.inner;
         let copies = &inner.space.copies;
         let old = if may_replace { self.receive(group)?.replaced_bytes()? } else { 0 };
         let budget = inner.measure();
-        match budget.room_for_copy(bytes, old, inner.spare_bytes().min(bytes)) {
-            CopyRoom::Beside if old > 0 && copies.prefers_in_place.load(Ordering::Relaxed) => {
-                Ok(CopyRoom::InPlace)
+        match budget.fit_of_copy(bytes, old, inner.spare_bytes().min(bytes)) {
+            CopyFit::Beside if old > 0 && copies.prefers_in_place.load(Ordering::Relaxed) => {
+                Ok(CopyFit::InPlace)
             }
-            room @ CopyRoom::Lacking { needed, available }
-                if needed - available <= budget.reclaimable =>
-            {
-                *copies.refused.lock() = Some((needed - old, inner.env.clock.now()));
-                Ok(room)
+            fit @ CopyFit::Lacking { needed, available } => {
+                if needed - available <= budget.reclaimable {
+                    *copies.refused.lock() = Some((needed - old, inner.env.clock.now()));
+                }
+                for other in self.groups().into_iter().filter(|other| *other != group) {
+                    self.compact_for_copy(other);
+                }
+                Ok(fit)
             }
-            room => Ok(room),
+            fit => Ok(fit),
         }
     }
 
@@ -80,7 +83,7 @@ impl State {
         }
         let (copies, now) = (&inner.space.copies, inner.env.clock.now());
         let bytes = file_bytes(row_bytes).max(row_bytes);
-        let recent = copies.without_room.lock().filter(|(budget, at)| {
+        let recent = copies.without_space.lock().filter(|(budget, at)| {
             now.since(*at) < REFUSED_ROWS_MEASURE_EVERY && budget.missing_for_copy(bytes) > 0
         });
         let (budget, measured_at) = recent.unwrap_or_else(|| (inner.measure(), now));
@@ -89,7 +92,7 @@ impl State {
             // A write may have failed although bytes are free.
             return if is_tight() { bytes } else { 0 };
         }
-        *copies.without_room.lock() = Some((budget, measured_at));
+        *copies.without_space.lock() = Some((budget, measured_at));
         if missing <= budget.reclaimable_for_copy() {
             *copies.refused.lock() = Some((budget.free + missing, now));
         }

@@ -236,7 +236,7 @@ fn clean_stop_keeps_flushed_history_or_leaves_it_to_the_log() {
 }
 
 #[test]
-fn full_disk_gives_up_flushed_history_and_stores_no_floor_above_the_checkpoint() {
+fn full_disk_drops_flushed_history_with_no_floor_above_the_checkpoint() {
     let (disk, bytes) = (SimDisk::new(), 400_000);
     let options = StateOptions { headroom_bytes: 64 << 20, ..options() };
     let state = open(&disk, options.clone());
