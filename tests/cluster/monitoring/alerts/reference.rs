@@ -59,6 +59,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
             "hand_overs",
             "takeovers",
             "checkpoints_",
+            "copies_",
             "quiet_",
             "verify_",
         ],
