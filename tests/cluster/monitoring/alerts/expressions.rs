@@ -59,6 +59,13 @@ fn end_of(tokens: &[String], open: usize) -> usize {
     panic!("a bracket is not closed: {tokens:?}")
 }
 
+/// Returns the places between the innermost parentheses around a place, or all places.
+fn enclosing(tokens: &[String], place: usize) -> (usize, usize) {
+    let opened = (0..place).rev().filter(|at| tokens[*at] == "(");
+    let mut pairs = opened.map(|open| (open, end_of(tokens, open)));
+    pairs.find(|(_, end)| *end > place).unwrap_or((0, usize::MAX))
+}
+
 fn names(tokens: &[String]) -> BTreeSet<String> {
     tokens.iter().filter(|token| is_name(token)).cloned().collect()
 }
@@ -88,7 +95,7 @@ pub(super) fn uses(expression: &str) -> Vec<Use> {
             let range = if GROUPING.contains(&word) {
                 (end, end_of(&tokens, end))
             } else {
-                (0, usize::MAX)
+                enclosing(&tokens, at)
             };
             if !JOINING.contains(&word) {
                 expected.push((range.0, range.1, labels));
