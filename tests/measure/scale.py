@@ -7,6 +7,7 @@
 The settings are the defaults. Each node and each command has 512 MiB, page cache included, and a client writes
 beside the steps. The export is compared with what was loaded. The test fails if a process is killed for memory, or
 if a step needs more than twice the CPU per byte, or three times the memory, that it needs at a tenth of the size.
+Each step begins with a cold page cache, and its CPU includes the compactions that it leaves behind.
 It needs Linux, five times the larger size in free disk space, and usually root. It deletes its data.
 """
 
@@ -22,7 +23,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -48,12 +49,16 @@ STEP_SECONDS_MAX = 3600
 DISK_PER_BYTE = 5
 # More than the log keeps for a node that is away, so that it needs copies of its groups.
 BYTES_DURING_ABSENCE = 768 * MIB
+BYTES_BEFORE_KILL = 24 * MIB
 WRITES_PER_SECOND = 50
-# Merges write a row once more when the data grows eightfold, and the tenth is partly in the page cache.
+# Merges write a row once more when the data grows eightfold.
 CPU_PER_BYTE_GROWTH_MAX = 2
 MEMORY_GROWTH_MAX = 3
 # Below this, a step's CPU is mostly that of the writes beside it.
 CPU_SECONDS_MIN = 2
+# A node has no work in the background if it uses less than this part of a core for so long.
+QUIET_CORES = 0.15
+QUIET_SECONDS = 3
 
 
 @dataclass
@@ -97,6 +102,13 @@ def disk_mib(directory: Path) -> float:
     # A file can vanish while `du` runs, which makes it fail although it prints the sum.
     printed = subprocess.run(["du", "-sm", directory], capture_output=True, text=True, check=False).stdout
     return float(printed.split()[0]) if printed else 0
+
+
+def evict_from_page_cache(directory: Path) -> None:
+    for path in directory.rglob("*"):
+        # A node may remove a file meanwhile.
+        with suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 class Run:
@@ -192,9 +204,17 @@ class Run:
                 count += 1
         expect("keys in the export", count, self.rows.count)
 
+    def is_quiet(self) -> bool:
+        self.check_nodes()
+        before = [cpu_seconds(process) for process in self.nodes.values()]
+        time.sleep(QUIET_SECONDS)
+        used = [cpu_seconds(process) - earlier for process, earlier in zip(self.nodes.values(), before, strict=True)]
+        return max(used) < QUIET_CORES * QUIET_SECONDS
+
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
         """Measures a step. No node may stop during it."""
+        evict_from_page_cache(self.servers.directory / "data")
         cpu_before = {node: cpu_seconds(process) for node, process in self.nodes.items()}
         for process in self.nodes.values():
             # Resets the peak of the resident memory.
@@ -214,10 +234,10 @@ class Run:
         threading.Thread(target=sample_until_end, daemon=True).start()
         try:
             yield
+            seconds = time.monotonic() - began
+            wait_for("the end of the compactions", self.is_quiet, STEP_SECONDS_MAX)
         finally:
             has_ended.set()
-        seconds = time.monotonic() - began
-        self.check_nodes()
         sample_disks()
         cpu = sum(cpu_seconds(process) - cpu_before.get(node, 0) for node, process in self.nodes.items())
         memory = max(memory_mib(process) for process in self.nodes.values())
@@ -271,6 +291,8 @@ def one_group(run: Run) -> None:
     run.run("ns", "create", "--ordered", NAMESPACE)
     with run.step("load"):
         run.load(range(run.rows.count))
+    # So that the log has entries after the last checkpoint.
+    run.load(range(min(BYTES_BEFORE_KILL // run.rows.value_bytes, run.rows.count)))
     run.kill(1)
     with run.step("restart"):
         run.start(1)

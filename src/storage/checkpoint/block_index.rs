@@ -267,7 +267,12 @@ impl IndexBuilder {
             return;
         }
         let bytes = self.pending.get(self.page.clone()).unwrap_or_default();
-        self.index.pages.push(self.page_at, bytes);
+        // A page of long keys leads to few blocks for its size.
+        if bytes.len() >= INDEX_PAGE_BYTES {
+            self.index.pages.push_unread(self.page_at, bytes);
+        } else {
+            self.index.pages.push(self.page_at, bytes);
+        }
         self.page_at += bytes.len() as u64;
         self.page.start = self.page.end;
         self.page_blocks = 0;

@@ -86,13 +86,17 @@ impl<T: Page> Pages<T> {
 
     /// Adds the next page, which the file has at this offset.
     pub(super) fn push(&mut self, at: u64, bytes: &[u8]) {
-        self.charge(size_of::<Slot<T>>());
+        self.push_unread(at, bytes);
         let page = T::decode(bytes.to_vec());
-        let kept = OnceLock::new();
-        if self.has_space_for(&page) {
-            self.keep(&kept, page);
+        if let Some(slot) = self.slots.last().filter(|_| self.has_space_for(&page)) {
+            self.keep(&slot.kept, page);
         }
-        self.slots.push(Slot { range: CheckedRange::of(at, bytes), kept });
+    }
+
+    /// Does the same for a page that takes no memory until it is needed.
+    pub(super) fn push_unread(&mut self, at: u64, bytes: &[u8]) {
+        self.charge(size_of::<Slot<T>>());
+        self.slots.push(Slot { range: CheckedRange::of(at, bytes), kept: OnceLock::new() });
     }
 
     /// Frees the room for further pages.

@@ -13,7 +13,8 @@ from .web import Response
 CATALOG = Stage("catalog")
 HOMES = Stage("homes")
 FOUNDED = Stage("founded", flags=lambda limits: [f"--groups={limits['groups_at_founding']}"])
-RESHARDED = Stage("resharded", flags=lambda limits: [f"--groups={limits['groups'] - 8}"])
+# One step of a resharding divides a group into up to 64, and takes seconds beside a thousand groups.
+RESHARDED = Stage("resharded", flags=lambda limits: [f"--groups={limits['groups'] // 64}"])
 
 
 def name_of(kind: str, number: int) -> str:
@@ -191,5 +192,5 @@ async def resharded(rig: Rig) -> StateCheck:
         status = (await rig.get("/v1/cluster")).json()
         return bool(namespace.get("groups") == groups and status.get("resharding_percent") is None)
 
-    await until("the resharding", is_done)
+    await until("the resharding", is_done, seconds=280)
     return await in_all_groups(rig, groups)

@@ -109,6 +109,17 @@ fn long_keys_stay_within_the_budget_wherever_they_differ() {
 }
 
 #[test]
+fn index_of_long_keys_takes_memory_only_where_it_is_used() {
+    let store = store(&SimDisk::new(), 32 << 20);
+    let keys = long_keys(600, 0);
+    let file = write(&store, &keys);
+    let unused = store.block_index_bytes();
+    assert!(unused < 600 * LONG_KEY_BYTES as u64 / 20, "{unused} bytes");
+    assert_eq!(file.table.get(&keys[300]).unwrap(), Some(value_of(&keys[300])));
+    assert!(store.block_index_bytes() > unused);
+}
+
+#[test]
 fn long_blocks_shorten_the_file_and_have_their_own_version() {
     let (disk, keys) = (SimDisk::new(), long_keys(200, LONG_KEY_BYTES - 4));
     let store = store(&disk, 1 << 20);
