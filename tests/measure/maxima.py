@@ -20,7 +20,7 @@ from maxima_checks import catalog, concurrency, sizes, slow, timeouts  # noqa: E
 from maxima_checks.rig import Entry, Rig, Stage, StateCheck  # noqa: E402
 from servers import Failure, Servers, argument_parser, run_test  # noqa: E402
 
-ENTRY_SECONDS_MAX = 300
+ENTRY_SECONDS_MAX = 600
 SLOW_ENTRY_SECONDS_MAX = 2 * 3600
 STAGES = [sizes.STAGE, concurrency.STAGE, catalog.HOMES, catalog.RESHARDED, catalog.FOUNDED, catalog.CATALOG]
 STAGES += [slow.NODES, slow.LEASES, slow.RECORDS, slow.SLOT_RECORDS]

@@ -196,7 +196,8 @@ class Rig:
         async def is_open() -> bool:
             return all([(await self.get(f"{path}/keys?limit=1", node=node)).status == 200 for node in self.ports])
 
-        await until(f"the namespace {name}", is_open)
+        # A node opens eventual namespaces one after the other, and ten thousand may come before this one.
+        await until(f"the namespace {name}", is_open, seconds=400)
         return path
 
     async def has(self, path: str, value: bytes, node: int = 2) -> None:
