@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
 
-use crate::AwaitedCopy;
 use crate::limits::{APPEND_SPACE_RETRY, DISK_REPORT_MAX, LEADER_BALANCE_TICK};
 use crate::membership::node_report;
 use crate::raft::group::Group;
@@ -116,21 +115,12 @@ impl Groups {
         self.disk_pressure().max(self.quorum_pressure(group)) < DiskPressure::Exhausted
     }
 
-    /// Returns the live bytes of the groups that this node serves or is to receive, and of its eventual namespaces.
+    /// Returns the live bytes of the groups that this node serves, and of its eventual namespaces.
     pub fn live_bytes(&self) -> u64 {
         let state = self.state();
         let mut sizes = BTreeMap::new();
         for id in state.groups() {
             sizes.insert(GroupId(id), state.live_bytes(id));
-        }
-        for (id, copy) in self.awaited_copies() {
-            let bytes = match copy {
-                AwaitedCopy::Requested => 0,
-                AwaitedCopy::Receiving { total, .. } => total,
-                AwaitedCopy::NoSpace { needed, .. } => needed,
-            };
-            let size = sizes.entry(id).or_default();
-            *size = bytes.max(*size);
         }
         let catalog = self.catalog().borrow().clone();
         if let Some(catalog) = catalog {

@@ -141,8 +141,9 @@ impl Lagging {
     const fn remedy(&self, kind: Kind) -> &'static str {
         match kind {
             Kind::NoSpace => {
-                "Enlarge its disk or remove other files from it; the copy then begins without a restart. Or let a \
-                 node with a larger disk join, and replace this one."
+                "Wait a minute: the copy is offered again, compacted and without its history. If it still does not fit, \
+                 enlarge the disk or remove other files from it; no restart is needed. Or let a node with a larger disk \
+                 join, and replace this one."
             }
             Kind::Unconfirmed => {
                 "Nothing, if it has just started. Otherwise check its links to the other nodes."

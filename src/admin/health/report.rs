@@ -128,7 +128,7 @@ pub struct MachineReport {
     /// Whether such a listener serves clients without a token. It follows that.
     #[serde(skip)]
     pub lacks_tokens: bool,
-    /// The bytes of the rows that it holds or is to receive, without obsolete ones. They follow that.
+    /// The bytes of the rows that it holds, without obsolete ones. They follow that.
     #[serde(skip)]
     pub live_bytes: Option<u64>,
 }

@@ -157,6 +157,12 @@ impl Followers {
         self.voter_sets().iter().any(|voters| voters.contains(&follower.0))
     }
 
+    /// Returns whether this node has no connection to one of the other voters.
+    pub(super) fn has_unconnected_voter(&self) -> bool {
+        let mut voters = self.voter_sets().into_iter().flatten().map(NodeId);
+        voters.any(|voter| voter != self.0.node && !self.0.transport.is_connected(voter))
+    }
+
     /// Waits until a follower votes.
     pub(super) async fn promoted(&self, follower: NodeId) {
         let mut metrics = self.0.replica.get().map(|(metrics, _)| metrics.clone());

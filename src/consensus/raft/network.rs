@@ -344,7 +344,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let group = self.factory.group;
-        let checkpoint = self.progress.offers.next(snapshot.snapshot);
+        let checkpoint = self.progress.offers.next(snapshot.snapshot, &self.factory.followers);
         if !self.lacks_space {
             let bytes = checkpoint.bytes();
             tracing::info!(%group, to = %self.target, bytes, "sending a snapshot");

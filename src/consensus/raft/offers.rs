@@ -3,10 +3,12 @@
 //! Why it exists: the files of a sender with a larger disk can be half garbage, and have a long history. The receiver
 //! needs neither to vote again.
 //!
-//! Promises: the history is left out only after several refusals, and only directly after one of the whole checkpoint.
+//! Promises: the history is left out only directly after a refusal of the whole checkpoint. That takes several
+//! refusals, unless a voter is missing, so that writes may be waiting for the receiver.
 
 use parking_lot::Mutex;
 
+use super::followers::Followers;
 use super::limits::REFUSALS_WITH_HISTORY;
 use super::receive;
 use tetrarch_peer::PeerError;
@@ -19,9 +21,10 @@ pub(super) struct Offers(Mutex<u32>);
 
 impl Offers {
     /// Returns what to offer next. The whole checkpoint keeps its turn, since the disk may have been enlarged.
-    pub(super) fn next(&self, checkpoint: Checkpoint) -> Checkpoint {
+    pub(super) fn next(&self, checkpoint: Checkpoint, followers: &Followers) -> Checkpoint {
         let refusals = *self.0.lock();
-        if refusals >= REFUSALS_WITH_HISTORY && refusals % 2 == 1 {
+        let has_waited = refusals >= REFUSALS_WITH_HISTORY || followers.has_unconnected_voter();
+        if has_waited && refusals % 2 == 1 {
             return checkpoint.with_history_given_up();
         }
         checkpoint

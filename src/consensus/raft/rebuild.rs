@@ -214,7 +214,7 @@ pub(crate) async fn answer(
         return Err(Rejected::new(format!("this replica of group {id} is too far behind")));
     }
     let progress = group.followers().progress(from);
-    let checkpoint = progress.offers.next(checkpoint);
+    let checkpoint = progress.offers.next(checkpoint, group.followers());
     let (tasks, pace) = (&groups.env().tasks, groups.pace.clone());
     let paced = chunks(&checkpoint, tasks).then(move |chunk| {
         let pace = pace.clone();

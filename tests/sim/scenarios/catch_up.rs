@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use tetrarch::consensus::{AwaitedCopy, GroupStatus, Groups};
 use tetrarch::model::{GroupId, NodeId};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::call::Call;
 use super::cluster::{Cluster, Failure, Outage, RETRY};
@@ -148,24 +148,49 @@ fn copy_that_cannot_fit_is_refused_until_there_is_space() {
     });
 }
 
+/// Leaves a follower behind, and writes more history than its disk can take.
+async fn leave_behind_long_history(cluster: &Cluster) -> Outage {
+    let outage = leave_behind(cluster, KEYS).await;
+    let leader = cluster.world.leader(GROUP.0).unwrap();
+    let settings = json!({"name": "busy", "history": "1h"});
+    cluster.decide_at(leader, &Call::post("/v1/namespaces", &settings)).await;
+    let overwrite = Call::put("/v1/ns/busy/keys/k", &"y".repeat(VALUE_BYTES));
+    let others = || cluster.nodes().filter(|node| *node != outage.node);
+    while others().any(|node| history_bytes(cluster, node) < 2 * FREE_BYTES) {
+        assert!(cluster.decide_at(leader, &overwrite).await.status < 300);
+    }
+    outage
+}
+
+fn history_bytes(cluster: &Cluster, node: u64) -> u64 {
+    groups(cluster, node).unwrap().state().disk_bytes(GROUP.0).1
+}
+
 #[test]
 fn copy_leaves_out_a_history_that_does_not_fit() {
     run_with(plan(), async |cluster| {
-        let outage = leave_behind(cluster, KEYS).await;
-        let (away, leader) = (outage.node, cluster.world.leader(GROUP.0).unwrap());
-        let settings = json!({"name": "busy", "history": "1h"});
-        cluster.decide_at(leader, &Call::post("/v1/namespaces", &settings)).await;
-        let overwrite = Call::put("/v1/ns/busy/keys/k", &"y".repeat(VALUE_BYTES));
-        let history_bytes = |node| groups(cluster, node).unwrap().state().disk_bytes(GROUP.0).1;
-        while history_bytes(leader) < 2 * FREE_BYTES {
-            assert!(cluster.decide_at(leader, &overwrite).await.status < 300);
-        }
+        let outage = leave_behind_long_history(cluster).await;
+        let away = outage.node;
         cluster.end(outage);
         assert_has_all_keys(cluster, away).await;
-        assert!(history_bytes(away) < FREE_BYTES && history_bytes(leader) >= 2 * FREE_BYTES);
+        assert!(history_bytes(cluster, away) < FREE_BYTES);
+        assert!(history_bytes(cluster, cluster.next_node(away)) >= 2 * FREE_BYTES);
         // It must not take its history for complete.
         let state = groups(cluster, away).unwrap().state().clone();
         let before_absence = state.changes_within(GROUP.0, KEYS, (&[], None), 1);
         assert!(before_absence.unwrap().is_err());
+    });
+}
+
+#[test]
+fn writes_do_not_wait_for_a_history_that_does_not_fit() {
+    run_with(plan(), async |cluster| {
+        let outage = leave_behind_long_history(cluster).await;
+        cluster.end(outage);
+        let _outage = cluster.fail(cluster.world.leader(GROUP.0).unwrap(), Failure::Crash);
+        let write = Call::put("/v1/ns/large/keys/new", "v");
+        // Ten refusals take longer.
+        let written = timeout(Duration::from_secs(20), cluster.expect(201, &write)).await;
+        assert!(written.is_ok(), "the write waits for the replica without space");
     });
 }
