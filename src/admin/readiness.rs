@@ -78,7 +78,8 @@ impl Admin {
         let groups = self.unserved(&catalog, &common);
         obstacles.extend(groups.describe(|silent| coordinator.describe_unreachable(silent)));
         let linearizable = obstacles.is_empty();
-        let shard_obstacle = coordinator.shards.obstacle();
+        let shard_obstacle =
+            coordinator.shards.obstacle().or_else(|| self.unopened_shards(&catalog));
         let eventual = is_healthy && shard_obstacle.is_none();
         obstacles.extend(shard_obstacle);
         let homes = self.unserved(&catalog, &home_groups(&catalog));
@@ -180,6 +181,17 @@ impl Admin {
             obstacles.push("the cluster does not require tokens yet (admin-token-file)".to_owned());
         }
         obstacles
+    }
+
+    /// Says how many eventual namespaces a starting node has yet to open. One that is created later opens in a moment.
+    fn unopened_shards(&self, catalog: &Catalog) -> Option<String> {
+        if self.state.first_ready.get().is_some() {
+            return None;
+        }
+        let eventual = catalog.entries().filter(|entry| entry.mode == Mode::Eventual);
+        let left =
+            eventual.filter(|entry| self.coordinator.shards.shard(entry.id).is_none()).count();
+        (left > 0).then(|| format!("this node is opening its eventual namespaces: {left} left"))
     }
 
     fn shard_obstacle(&self, entry: &NamespaceEntry) -> Option<String> {

@@ -46,11 +46,8 @@ async fn until<F: Future<Output = bool>>(what: &str, mut is_so: impl FnMut() -> 
     assert!(tokio::time::timeout(Duration::from_secs(60), wait).await.is_ok(), "timed out: {what}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn joining_and_leaving_nodes_refuse_clients() {
-    let (world, network) = (World::inline(), MemoryNetwork::new(7));
-    let members = [1, 2, 3].map(|node| admin(&world, world.service_of_both(node, &network)));
-    let request = NamespaceRequest {
+fn counter_namespace() -> NamespaceRequest {
+    NamespaceRequest {
         name: NAME.into(),
         mode: Mode::Eventual,
         layout: Layout::Spread,
@@ -60,8 +57,26 @@ async fn joining_and_leaving_nodes_refuse_clients() {
         data_type: Some(DataType::Counter),
         topology: Topology::Mesh,
         home: None,
-    };
-    Namespaces(&members[0]).create(request, within(&members[0], 5_000)).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn starting_node_is_not_ready_before_its_namespaces_are_open() {
+    let (world, network) = (World::inline(), MemoryNetwork::new(7));
+    let running = admin(&world, world.service_of_both(1, &network));
+    Namespaces(&running).create(counter_namespace(), within(&running, 5_000)).await.unwrap();
+    until("it has opened the namespace", || async { running.readiness().overall }).await;
+    // This one opens none.
+    let readiness = admin(&world, world.service(2, true)).readiness();
+    assert!(readiness.linearizable && !readiness.eventual && !readiness.overall, "{readiness:?}");
+    assert!(readiness.obstacles.concat().ends_with("eventual namespaces: 1 left"), "{readiness:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn joining_and_leaving_nodes_refuse_clients() {
+    let (world, network) = (World::inline(), MemoryNetwork::new(7));
+    let members = [1, 2, 3].map(|node| admin(&world, world.service_of_both(node, &network)));
+    Namespaces(&members[0]).create(counter_namespace(), within(&members[0], 5_000)).await.unwrap();
     add(&members[0]).await.unwrap();
     // Node 4 gets what any one of them has.
     until("all have the write", || async {
