@@ -95,10 +95,13 @@ impl Followers {
         }))
     }
 
-    /// Sets the replica; `appended` counts the bytes of the commands in its log.
-    pub(super) fn attach(&self, raft: &Arc<Raft>, appended: Arc<AtomicU64>) {
+    /// Sets the replica; `appended` counts the bytes of the commands in its log. The caller keeps the returned handle for
+    /// as long as the replica runs.
+    pub(super) fn attach(&self, raft: Raft, appended: Arc<AtomicU64>) -> Arc<Raft> {
+        let raft = Arc::new(raft);
         self.0.replica.get_or_init(|| (raft.server_metrics(), appended));
-        self.0.raft.get_or_init(|| Arc::downgrade(raft));
+        self.0.raft.get_or_init(|| Arc::downgrade(&raft));
+        raft
     }
 
     /// Sets whether the next conflict may show that a follower has lost entries that it had acknowledged; returns whether

@@ -193,8 +193,7 @@ impl Group {
         let (transactions, changed_rows) = (machine.transactions(), machine.changed_rows());
         machine.log = Some(log.clone());
         let raft = Raft::new(node.0, config, network, log, machine).await?;
-        let shared_raft = Arc::new(raft.clone());
-        followers.attach(&shared_raft, appended);
+        let shared_raft = followers.attach(raft.clone(), appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
         let closing = Arc::new(AtomicBool::new(false));
         let leader = watch_leader(id, node, &raft, env, &closing, &metrics);

@@ -284,12 +284,7 @@ fn counts(watches: u64) -> Vec<LimitEntry> {
             "units",
             "Bytes read and fields visited by the patches of one request; beyond: patch_invalid",
         ),
-        count(
-            "lock_queue",
-            LOCK_QUEUE_MAX,
-            "clients",
-            "Of one lock: its holder and those that wait",
-        ),
+        count("lock_queue", LOCK_QUEUE_MAX, "clients", "Of one lock, including its holder"),
         ("lease_keys", LEASE_KEYS_MAX, "keys", "Attached to one lease"),
         count("imports", limits::IMPORTS_MAX, "imports", "Of eventual namespaces, at a node"),
         count("lock_waits", limits::LOCK_WAITS_MAX, "requests", "Waiting for locks at a node"),

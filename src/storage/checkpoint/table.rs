@@ -82,6 +82,7 @@ impl Table {
     }
 
     /// Returns the number of blocks that hold rows.
+    #[allow(clippy::misnamed_getters, reason = "the index counts the blocks of the history too")]
     pub(crate) const fn blocks(&self) -> usize {
         self.index.row_blocks
     }

@@ -73,18 +73,13 @@ impl State {
     ) -> Result<Self, StorageError> {
         let started = env.clock.now();
         let marker = consume_clean_marker(&*disk)?;
-        let mut verification = Verification {
-            bytes_left: (real_root.is_some() && marker.is_err())
-                .then_some(options.verify_at_start_bytes),
-            later: Vec::new(),
-        };
+        let may_be_damaged = real_root.is_some() && marker.is_err();
+        let bytes_left = may_be_damaged.then_some(options.verify_at_start_bytes);
+        let mut verification = Verification { bytes_left, later: Vec::new() };
         let verifies = &mut |group, bytes| verification.takes(group, bytes);
-        let (checkpoints, mut damaged) = CheckpointStore::open(
-            disk.clone(),
-            options.copies_checkpoints,
-            options.block_index_bytes,
-            verifies,
-        )?;
+        let StateOptions { copies_checkpoints, block_index_bytes, .. } = options;
+        let (checkpoints, mut damaged) =
+            CheckpointStore::open(disk.clone(), copies_checkpoints, block_index_bytes, verifies)?;
         if !options.opens_without_damaged
             && let Some((_, error)) = damaged.pop_first()
         {

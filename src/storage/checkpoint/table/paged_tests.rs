@@ -76,7 +76,7 @@ fn reads_are_exact_with_any_budget() {
         let absent = keys.iter().step_by(2).filter(|key| !file.may_have(KeyHash::of(key)));
         assert!(absent.count() > written.len() * 9 / 10, "budget {budget}");
         assert_eq!(scan(&file, &Window::all()), written);
-        for pair in keys.chunks_exact(37) {
+        for pair in keys.as_chunks::<37>().0 {
             let (from, to) = (pair[0].clone(), Some(pair[36].clone()));
             let window = Window { from, to, reverse: rng.bool() };
             let mut expected = written.clone();
