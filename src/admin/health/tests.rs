@@ -489,8 +489,8 @@ fn report_decodes_with_appended_fields() {
     sent.lost_nodes.push((NodeId(2), Some(5)));
     let mut bytes = sent.encode().to_vec();
     assert_eq!(HealthReport::decode(&bytes.clone().into()).unwrap(), sent);
-    // Release 0.6.0 does not send the last part: a version byte, two flags and an option.
-    let without_exposure = bytes[..bytes.len() - 4].to_vec();
+    // Release 0.6.0 does not send the last part: a version byte, two flags, an option and an empty map.
+    let without_exposure = bytes[..bytes.len() - 5].to_vec();
     assert_eq!(HealthReport::decode(&without_exposure.into()).unwrap(), sent);
     bytes.push(7);
     assert_eq!(HealthReport::decode(&bytes.into()).unwrap(), sent);

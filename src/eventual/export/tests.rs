@@ -125,7 +125,8 @@ fn foreign_or_newer_export_is_reported() {
     later[7] = COPY_VERSION + 1;
     assert_eq!(read(&later, 4), Err(ExportFormatError::Version(COPY_VERSION + 1)));
     let mut long = copy().concat();
-    long[8] = 0xff;
+    // The highest byte that is no padding.
+    long[8] = 0xfe;
     assert_eq!(read(&long, 4), Err(ExportFormatError::Broken("a section of it is too long")));
 }
 

@@ -33,7 +33,7 @@ fn operations_wait_for_the_budget_of_their_peer() {
 #[test]
 fn operation_that_is_longer_than_a_batch_counts_whole() {
     for_seeds(0..1, |seed| async move {
-        let world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
+        let world = World::of_long_values(seed, 2, DataType::Lww).await;
         world.pass(Duration::from_secs(2)).await;
         let mut others = world.run(1).streams.budget_of(NodeId(2)).reservation();
         assert!(others.try_add(PEER_UNCREDITED_BYTES_MAX - STREAM_BATCH_BYTES));
