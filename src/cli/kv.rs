@@ -299,9 +299,10 @@ async fn delete_prefix(
     }
     let deleted = deleted.map_err(|error| CommandError::write(&error))?;
     if namespace.json {
-        print::json(&json!({"deleted": deleted}));
+        print::json(&json!({"deleted": deleted.keys, "exact": deleted.is_exact}));
     } else {
-        print::line(format!("{deleted} keys removed"));
+        let at_least = if deleted.is_exact { "" } else { "at least " };
+        print::line(format!("{at_least}{} keys removed", deleted.keys));
     }
     Ok(())
 }

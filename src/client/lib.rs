@@ -148,7 +148,7 @@ pub use patch::Patch;
 pub use retry::Answer;
 pub use rollback::*;
 pub use row::{Item, Row};
-pub use scan::{ItemExpiry, MapPage, Page, ScanRequest};
+pub use scan::{DeletedKeys, ItemExpiry, MapPage, Page, ScanRequest};
 pub use second_write::PossibleDuplicate;
 use session::Session;
 pub use trace::TraceRequest;

@@ -43,6 +43,16 @@ use tetrarch_wire::{
 
 pub use maps::MapPage;
 
+/// The result of deleting a prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeletedKeys {
+    /// The number of keys that were deleted at least.
+    pub keys: u64,
+    /// Whether that is their exact number. It lacks the keys of a try that has failed or lost its response.
+    pub is_exact: bool,
+}
+
 /// The range of a scan and the fields to return.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanRequest {
@@ -310,7 +320,8 @@ impl Client {
 
     /// Deletes all keys that begin with `prefix` and returns their number. Each group deletes its
     /// own keys: after an error some keys may be deleted and others not. Many keys take several requests, each
-    /// with the client's timeout. A request is retried, and the number then lacks the keys of its failed tries. In an
+    /// with the client's timeout. A request is retried, and the number is then only a lower bound;
+    /// [`Client::delete_prefix_with_progress`] says whether it is exact. In an
     /// eventual namespace, the retry of a first request without a response is executed only by a node that has
     /// received it; at other nodes the outcome is unknown.
     ///
@@ -332,7 +343,7 @@ impl Client {
         prefix: &[u8],
         idempotency_key: Option<String>,
     ) -> Result<u64, ClientError> {
-        self.delete_prefix_with_progress(ns, prefix, idempotency_key, |_| {}).await
+        Ok(self.delete_prefix_with_progress(ns, prefix, idempotency_key, |_| {}).await?.keys)
     }
 
     /// Does the same, and calls `progress` with the number so far before each further request.
@@ -346,7 +357,7 @@ impl Client {
         prefix: &[u8],
         idempotency_key: Option<String>,
         mut progress: impl FnMut(u64),
-    ) -> Result<u64, ClientError> {
+    ) -> Result<DeletedKeys, ClientError> {
         let mut query = Query::after(format!("{}/keys", space_path(ns)));
         query.add_bytes("prefix", prefix);
         let mut call = Call::administrative(Method::DELETE, query.path(), &self.inner.env)
@@ -355,23 +366,30 @@ impl Client {
             call.repeat = Repeat::Keyed(key);
         }
         let mut cursor = None;
+        let mut is_exact = true;
         loop {
             let answer = self.call(step(&call, cursor.as_deref())).await;
-            let result = answer.and_then(|answer| Ok((answer.json()?, answer.endpoint)));
-            let (PrefixDeleted { deleted, next, .. }, endpoint) = match result {
-                // Earlier steps have deleted keys, and others may be left.
-                Err(error) if cursor.is_some() && error.outcome() != Outcome::Unknown => {
-                    return Err(ClientError::Unsure { last: Box::new(error) });
-                }
-                result => result?,
-            };
-            let Some(next) = next else { return Ok(deleted) };
+            let result = answer.and_then(|answer| Ok((answer.json()?, answer)));
+            let (PrefixDeleted { deleted, next, .. }, answer) =
+                result.map_err(|error| deletion_error(error, cursor.is_some()))?;
+            is_exact &= !answer.is_after_unknown;
+            let Some(next) = next else { return Ok(DeletedKeys { keys: deleted, is_exact }) };
             progress(deleted);
             cursor = Some(next);
             // In an eventual namespace, another node would first wait for the writes of this one.
-            call.first_endpoint = Some(endpoint);
+            call.first_endpoint = Some(answer.endpoint);
         }
     }
+}
+
+/// Returns the error of a deletion for that of a step. Once a step has deleted keys, others may be left.
+fn deletion_error(error: ClientError, has_earlier_steps: bool) -> ClientError {
+    let is_partial = match error.outcome() {
+        Outcome::Applied => true,
+        Outcome::NotApplied => has_earlier_steps,
+        Outcome::Unknown => false,
+    };
+    if is_partial { ClientError::Unsure { last: Box::new(error) } } else { error }
 }
 
 /// Returns the call for one step of a count or a deletion. A node that knows no steps does all the work.

@@ -29,6 +29,7 @@ mod patches;
 mod proxies;
 mod retries;
 mod routes;
+mod steps;
 mod streams;
 mod tls;
 mod tokens;

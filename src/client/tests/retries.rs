@@ -462,22 +462,6 @@ async fn prefix_deletion_is_retried_and_says_whether_a_try_is_open() {
 }
 
 #[tokio::test]
-async fn prefix_deletion_goes_on_in_steps_and_never_ends_as_not_applied() {
-    let first = || Step::Answer(200, r#"{"deleted":7,"next":"c"}"#);
-    let refusal = Step::Problem(403, "forbidden", "not_applied");
-    let steps = vec![first(), Step::Answer(200, r#"{"deleted":9}"#), first(), refusal];
-    let (url, script) = serve(steps).await;
-    let (client, mut shown) = (client(&[&url], 20_000), Vec::new());
-    let deleted =
-        client.delete_prefix_with_progress("default", b"a/", None, |keys| shown.push(keys));
-    assert_eq!((deleted.await.unwrap(), shown), (9, vec![7]));
-    let keys = script.keys.lock().clone();
-    assert!(keys[0].is_some() && keys[0] == keys[1], "{keys:?}");
-    let error = client.delete_prefix("default", b"a/").await.unwrap_err();
-    assert_eq!((error.outcome(), error.code()), (Outcome::Unknown, Some("forbidden")));
-}
-
-#[tokio::test]
 async fn transaction_that_took_effect_stays_applied_at_the_timeout() {
     let mut steps = vec![Step::Problem(504, "unacknowledged", "applied"), Step::Answer(404, "")];
     steps.extend((0..100).map(|_| Step::Problem(503, "unavailable", "not_applied")));

@@ -151,7 +151,7 @@ class Retries(Case):
         self.assertEqual(len(set(node.header("Idempotency-Key"))), 1)
         await self.fails(kv.delete_prefix("p"), "undetermined", "unknown")
         self.assertEqual(node.header("KV-Tried-Elsewhere"), [None, "?1", None, "?1"])
-        await self.fails(kv.delete_prefix("p"), "bad_response", "applied")
+        await self.fails(kv.delete_prefix("p"), "bad_response", "unknown")
 
     @simulated
     async def test_count_and_prefix_deletion_go_on_in_steps(self) -> None:

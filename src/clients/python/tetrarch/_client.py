@@ -89,7 +89,7 @@ class Client(BaseClient):
         return await Write(self._view, key_bytes(key), None, if_match, ack, idempotency_key, context).delete()
 
     async def delete_prefix(self, prefix: Key) -> int:
-        """Deletes all keys with a prefix, not atomically, and returns their number."""
+        """Deletes all keys with a prefix, not atomically, and returns their number: a lower bound after a retry."""
         if not to_bytes(prefix):
             raise ValueError("an empty prefix would delete every key")
         path = self._view.path("keys", prefix=to_bytes(prefix))

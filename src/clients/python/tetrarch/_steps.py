@@ -22,9 +22,9 @@ async def run_steps(view: View, call: Call, field: str) -> int:
         try:
             number, cursor = (await send(view, replace(call, headers=headers, unknown_at=[]))).parse(read)
         except TetrarchError as error:
-            if cursor is None or call.kind == "read":
+            if call.kind == "read" or (cursor is None and error.outcome != "applied"):
                 raise
-            # Earlier steps have deleted keys, and others may be left.
+            # A step has deleted keys, and others may be left.
             raise with_outcome(error, "unknown", call.idempotency_key) from error
         if cursor is None:
             return number

@@ -88,7 +88,10 @@ export class Client implements AsyncDisposable {
     return deleteKey(this.#view, key, options);
   }
 
-  /** Deletes the keys with a prefix, which must not be empty, and returns their number. It is not atomic. */
+  /**
+   * Deletes the keys with a prefix, which must not be empty. It is not atomic. Returns their number, which is only a
+   * lower bound after a retry.
+   */
   async deletePrefix(prefix: Key, options: CallOptions = {}): Promise<number> {
     checkOptions(options, OPTIONS.call);
     return deletePrefix(this.#view, prefix, options);

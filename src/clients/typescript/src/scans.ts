@@ -80,8 +80,9 @@ async function runSteps(view: View, call: Call, field: "count" | "deleted"): Pro
     try {
       [keys, cursor] = (await send(view, { ...call, headers: { ...call.headers, ...headers } })).parse(read);
     } catch (error) {
-      if (!cursor || !call.isWrite) throw error;
-      // Earlier steps have deleted keys, and others may be left.
+      const isApplied = error instanceof TetrarchError && error.outcome === "applied";
+      if (!call.isWrite || !(cursor || isApplied)) throw error;
+      // A step has deleted keys, and others may be left.
       const failure = error instanceof TetrarchError ? error : abortedWrite(error);
       throw amend(failure, { outcome: "unknown", idempotencyKey: call.idempotencyKey });
     }

@@ -39,8 +39,10 @@ for (const [name, answers, expected] of OUTCOMES) {
 }
 
 test("a failed read is not applied, and a strange 200 is applied", async (t) => {
-  const { kv } = await simulate(t, inTurn({ json: {} }, "lost"));
-  await assert.rejects(kv.deletePrefix("k"), { code: "bad_response", outcome: "applied" });
+  const { kv } = await simulate(t, inTurn({ json: {} }, { json: {} }, "lost"));
+  await assert.rejects(kv.txn({ then: [op.delete("k")] }), { code: "bad_response", outcome: "applied" });
+  // The response may be that of a step.
+  await assert.rejects(kv.deletePrefix("k"), { code: "bad_response", outcome: "unknown" });
   await assert.rejects(kv.get("k"), { name: "UnavailableError", idempotencyKey: null });
 });
 
