@@ -16,7 +16,10 @@ pub const HTTP_SPARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections of other nodes that are served while clients hold all spare ones. Each counts only until its upgrade.
 pub const HTTP_PEER_RESERVE: usize = 8;
 
-/// Connections beyond the spare ones that wait for their first bytes, which tell whether they come from a node.
+/// The spare connections that only health checks get.
+pub const HTTP_PROBE_RESERVE: usize = 4;
+
+/// Connections beyond the spare ones that wait for their first bytes, which tell a node or a probe from a client.
 pub const HTTP_UNKNOWN_CONNECTIONS_MAX: usize = 8;
 
 /// The bytes that are looked at for that: more than the first TLS message of a node.

@@ -6,7 +6,7 @@
 //!                 '-- no: the connections idle for longest are closed, and it is tried again.
 //!                     If none is idle, the connection gets a spare permit: for other nodes,
 //!                     probes, and a refusal (`limited`). When these are taken too, only
-//!                     other nodes get one (`peer_reserve`)
+//!                     other nodes and health checks get one (`reserve`)
 //! ```
 //!
 //! Promises: the number of connections is limited, and idle clients cannot keep other clients out.
@@ -23,8 +23,8 @@ mod http2;
 mod http2_socket;
 mod linger;
 mod paced_listener;
-mod peer_reserve;
 mod pings;
+mod reserve;
 mod stream_set;
 mod tls;
 mod waiting_connections;
@@ -55,14 +55,14 @@ use super::dispatch::HttpService;
 use crate::connection::limited::without_permit;
 use crate::limits::{
     HTTP_ACCEPT_PAUSE, HTTP_BACKLOG_MAX, HTTP_DRAIN_MAX, HTTP_EVICT_AGAIN, HTTP_EVICT_AT_ONCE,
-    HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_SPARE_TIMEOUT, TCP_KEEPALIVE_AFTER,
-    TCP_KEEPALIVE_EVERY,
+    HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_PROBE_RESERVE, HTTP_SPARE_TIMEOUT,
+    TCP_KEEPALIVE_AFTER, TCP_KEEPALIVE_EVERY,
 };
 use crate::request::client_certificate::ClientIdentity;
 use connection_limits::ConnectionLimits;
 use linger::linger;
 use paced_listener::PacedListener;
-use peer_reserve::PeerReserve;
+use reserve::Reserve;
 use tetrarch_admin::Admin;
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
 use tetrarch_runtime::{Env, Tasks, WhenWoken, boxed};
@@ -132,7 +132,7 @@ pub struct ClientConnections {
     limits: ConnectionLimits,
     permits: Arc<Semaphore>,
     spare_permits: Arc<Semaphore>,
-    peer_reserve: Arc<PeerReserve>,
+    reserve: Arc<Reserve>,
     tracker: ConnectionTracker,
 }
 
@@ -149,8 +149,10 @@ impl ClientConnections {
         Self {
             limits,
             permits: Arc::new(Semaphore::new(limits.connections)),
-            spare_permits: Arc::new(Semaphore::new(HTTP_SPARE_CONNECTIONS_MAX)),
-            peer_reserve: Arc::default(),
+            spare_permits: Arc::new(Semaphore::new(
+                HTTP_SPARE_CONNECTIONS_MAX - HTTP_PROBE_RESERVE,
+            )),
+            reserve: Arc::default(),
             tracker: ConnectionTracker::default(),
         }
     }
@@ -172,7 +174,7 @@ pub async fn serve_sharing(
     connections: ClientConnections,
     tls: Option<ServerTls>,
 ) {
-    let ClientConnections { limits, permits, spare_permits, peer_reserve, tracker } = connections;
+    let ClientConnections { limits, permits, spare_permits, reserve, tracker } = connections;
     let tls = tls.map(|tls| TlsListener::new(tls, env));
     let handshake = if tls.is_some() { Handshake::Tls } else { Handshake::Tcp };
     let paced_service = service.clone();
@@ -205,7 +207,7 @@ pub async fn serve_sharing(
                 };
                 let permit = permit.or_else(|| Arc::clone(&spare_permits).try_acquire_owned().ok());
                 let has_permit = permit.is_some();
-                let (tls, reserve) = (tls.clone(), Arc::clone(&peer_reserve));
+                let (tls, reserve) = (tls.clone(), Arc::clone(&reserve));
                 let connection = async move {
                     let permit = match permit {
                         Some(permit) => permit,

@@ -26,7 +26,10 @@ use tetrarch_runtime::Env;
 use tetrarch_service::{ErrorCode, Outcome};
 use tetrarch_wire::{self as wire, PROBLEM_JSON, Problem, Readiness, Serves};
 
-const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
+/// Returns whether a path is that of a health check, of the native API or of etcd's.
+pub(crate) fn is_health_check(path: &str) -> bool {
+    matches!(path.split('/').nth(1), Some("livez" | "readyz" | "health"))
+}
 
 /// The HTTP service of a node that is starting.
 #[derive(Clone, Debug)]
@@ -111,7 +114,9 @@ pub(crate) fn without_permit(service: &HttpService, env: &Env) -> HttpService {
             if request.uri().path() == PEER_PATH {
                 return service.handle(request).await;
             }
-            let mut response = if PROBES.contains(&request.uri().path()) {
+            let is_probe =
+                is_health_check(request.uri().path()) || request.uri().path() == "/metrics";
+            let mut response = if is_probe {
                 service.handle(request).await
             } else {
                 service.refused_connection();
@@ -186,7 +191,7 @@ mod tests {
     async fn without_a_permit_only_probes_and_nodes_are_served() {
         let inner: HttpService = Router::new().fallback(|| async { "7" }).into();
         let service = without_permit(&inner, &Env::tokio());
-        for path in [PEER_PATH, "/livez", "/readyz", "/metrics"] {
+        for path in [PEER_PATH, "/livez", "/readyz", "/health", "/metrics"] {
             assert_eq!(get(&service, path).await, (200, Value::from(7)), "{path}");
         }
         let (status, body) = get(&service, "/v1/ns/default/watch").await;

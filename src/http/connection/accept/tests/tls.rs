@@ -321,9 +321,9 @@ async fn an_open_connection_ends_with_the_certificate_of_its_client() {
 }
 
 #[tokio::test]
-async fn node_connects_while_silent_clients_hold_all_spare_connections() {
+async fn nodes_and_probes_connect_while_silent_clients_hold_all_spare_connections() {
     let certificates = Certificates::new();
-    let router = Router::new().route(PEER_PATH, any(|| async { "done" }));
+    let router = Router::new().fallback(|| async { "done" });
     let limits = ConnectionLimits { connections: 0, ..high_limits() };
     let server = certificates.server(router, limits, true).await;
     let mut silent = Vec::new();
@@ -337,6 +337,19 @@ async fn node_connects_while_silent_clients_hold_all_spare_connections() {
     let connector = TlsConnector::from(certificates.node.peer());
     let mut stream = connector.connect(name, server.connect().await).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
+    stream.flush().await.unwrap();
+    assert!(until_closed(stream).await.ends_with(b"done"));
+
+    let probe = b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n";
+    assert!(server.send_until_closed(probe).await.ends_with("done"));
+
+    // A client that connects to an IP address sends no server name.
+    let mut config = certificates.nobody.config(&["http/1.1"]);
+    config.enable_sni = false;
+    let name = ServerName::try_from("localhost").unwrap();
+    let connector = TlsConnector::from(Arc::new(config));
+    let mut stream = connector.connect(name, server.connect().await).await.unwrap();
+    stream.write_all(probe).await.unwrap();
     stream.flush().await.unwrap();
     assert!(until_closed(stream).await.ends_with(b"done"));
 }
