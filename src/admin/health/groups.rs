@@ -42,6 +42,8 @@ pub(super) struct Assessed<'a> {
     pub(super) running: usize,
     /// How long it has had no leader, if this is known.
     leaderless_ms: Option<u64>,
+    /// How long its leader has completed none of its waiting writes, if that is too long.
+    stalled_ms: Option<u64>,
 }
 
 impl Assessed<'_> {
@@ -96,7 +98,9 @@ impl<'a> Assessment<'a> {
                 (_, Confirmation::Recent | Confirmation::Never) => None,
             };
             let home = facts.view.home_of_group(info.id);
-            Assessed { info, home, availability, voters, running: count, leaderless_ms }
+            let stalled_ms =
+                stalled_ms(facts, info).filter(|_| availability == Availability::Served);
+            Assessed { info, home, availability, voters, running: count, leaderless_ms, stalled_ms }
         };
         Self { groups: facts.view.groups.iter().map(assess).collect() }
     }
@@ -111,7 +115,10 @@ impl<'a> Assessment<'a> {
     pub(super) fn describe_unserved(&self, facts: &Facts) -> String {
         let stopped = self.groups.iter().filter(|group| group.is_stopped() && !group.is_deleted());
         let (homes, common): (Vec<_>, Vec<_>) = stopped.partition(|group| group.home.is_some());
+        let has_stall =
+            self.groups.iter().any(|group| group.stalled_ms.is_some() && !group.is_deleted());
         let keys = match slots(common.into_iter()) {
+            0 if has_stall => "Some writes time out or are refused.".to_owned(),
             0 if homes.is_empty() => "All keys can be read and written.".to_owned(),
             0 => "All other keys can be read and written.".to_owned(),
             slots => unserved_keys(slots, facts),
@@ -122,6 +129,13 @@ impl<'a> Assessment<'a> {
         let is = if homes.len() == 1 { "is" } else { "are" };
         format!("{} {is} unavailable. {keys}", count(homes.len(), "home"))
     }
+}
+
+/// Returns for how long the leader of a group has completed no writes, if it reports that.
+fn stalled_ms(facts: &Facts, info: &GroupInfo) -> Option<u64> {
+    let report = facts.reports.get(&info.leader?)?;
+    let (_, age_ms) = report.stalled_groups.iter().find(|(id, _)| *id == info.id)?;
+    Some(*age_ms)
 }
 
 /// Returns how long ago a group lost its majority: with the loss of the voter that left too few.
@@ -277,13 +291,8 @@ fn no_leader(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
 
 /// Returns the problem of the groups whose leaders report that they complete no writes.
 fn stalled(facts: &Facts, led: &[&Assessed<'_>]) -> Option<Problem> {
-    let stalled_ms = |group: &Assessed<'_>| {
-        let report = facts.reports.get(&group.info.leader?)?;
-        let (_, age_ms) = report.stalled_groups.iter().find(|(id, _)| *id == group.info.id)?;
-        Some(*age_ms)
-    };
-    let age_ms = led.iter().filter_map(|group| stalled_ms(group)).max()?;
-    let groups: Vec<_> = led.iter().copied().filter(|group| stalled_ms(group).is_some()).collect();
+    let age_ms = led.iter().filter_map(|group| group.stalled_ms).max()?;
+    let groups: Vec<_> = led.iter().copied().filter(|group| group.stalled_ms.is_some()).collect();
     let voters: BTreeSet<NodeId> =
         groups.iter().flat_map(|group| group.voters).copied().collect_btree();
     Some(Problem {

@@ -101,3 +101,14 @@ fn disk_is_too_small_long_before_it_is_full() {
     assert_eq!(problems(&with(400, 700, 300)), [], "obsolete values are part of the formula");
     assert_eq!(problems(&with(5, 10, 120)), [], "other programs use most of the disk");
 }
+
+#[test]
+fn no_problem_says_that_all_keys_can_be_written_while_a_group_completes_no_writes() {
+    let mut facts = healthy();
+    kill(&mut facts, 3, 60_000);
+    elect(&mut facts, 1);
+    report(&mut facts, 1).stalled_groups = vec![(GroupId(1), 6_000)];
+    assert_eq!(codes(&facts), ["writes_stalled", "node_unreachable"]);
+    let effect = problems(&facts).remove(1).effect;
+    assert!(effect.starts_with("Some writes time out"), "{effect}");
+}
