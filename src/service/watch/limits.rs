@@ -15,6 +15,12 @@ pub(super) const WATCH_LAG_MAX: Duration = Duration::from_secs(1);
 /// The time for which a slow client may hold memory that another watch waits for.
 pub(super) const WATCH_HOLD_MAX: Duration = Duration::from_secs(2);
 
+/// How often a watch renews its hold on the history. An initial state that takes less time needs none.
+pub(super) const WATCH_HOLD_RENEW_EVERY: Duration = Duration::from_secs(10);
+
+/// The time after which a watch ends that hold if it has found all its changes in the local history.
+pub(super) const WATCH_HOLD_UNUSED_MAX: Duration = Duration::from_secs(60);
+
 /// The number of parts of the memory budget in which the shares of watches are measured.
 pub(super) const WATCH_MEMORY_PARTS: usize = 32;
 

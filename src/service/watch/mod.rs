@@ -19,6 +19,7 @@ mod follower;
 mod handover;
 mod hub;
 mod index;
+mod initial_hold;
 pub(crate) mod limits;
 mod memory;
 mod pace;
@@ -106,14 +107,18 @@ impl Service {
         context: Context,
     ) -> Result<Watch, ServiceError> {
         self.coordinator.catch_up_with_session(|routes| routes.is_home(name), &context).await?;
-        across_resharding!(
+        let mut watch = across_resharding!(
             self.coordinator,
             &context,
             match request.units {
                 true => Box::pin(self.begin_unit_watch(name, &request, &context)).await,
                 false => self.begin_watch(name, request.clone(), context.clone()).await,
             }
-        )
+        )?;
+        if request.initial && request.since == Since::Now {
+            watch.begin_hold(&context);
+        }
+        Ok(watch)
     }
 
     async fn begin_watch(
@@ -275,6 +280,7 @@ fn start_watch(
         pace: pace::Pace::default(),
         position,
         initial,
+        hold: None,
         queue: VecDeque::new(),
         read: None,
         reserved: None,

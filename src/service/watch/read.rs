@@ -89,7 +89,12 @@ impl Watch {
         let now = hub.env.clock.now();
         let since = *self.seeking_since.get_or_insert(now);
         let deadline = now + WATCH_SEEK_ATTEMPT_MAX;
-        let found = read_changes(hub.reader.as_ref(), group, query, deadline).await;
+        let found = if let Some(hold) = &mut self.hold {
+            hold.extend(now);
+            self.query_context.read_held_changes(group, query, deadline).await
+        } else {
+            read_changes(hub.reader.as_ref(), group, query, deadline).await
+        };
         found.map_err(|error| match error {
             ReplicaReadError::Gone { all: false, .. } | ReplicaReadError::Unavailable { .. }
                 if hub.env.clock.now().since(since) < WATCH_SEEK_MAX =>

@@ -22,6 +22,7 @@ use super::change_notifier::{ChangeNotifier, EntryRange};
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
 use super::handover::Handover;
 use super::hub::{IdleBookmark, WatchRegistration};
+use super::initial_hold::InitialHold;
 use super::limits::WATCH_HOLD_MAX;
 use super::memory::{WatchReservation, WatchShare};
 use super::pace::Pace;
@@ -66,6 +67,8 @@ pub struct Watch {
     pub(super) position: Position,
     /// The scan of the initial state, until that is delivered.
     pub(super) initial: Option<MergeScan>,
+    /// Set while the watch may need the expired changes since its initial state.
+    pub(super) hold: Option<Box<InitialHold>>,
     /// The changes that were read and not delivered yet.
     pub(super) queue: VecDeque<Queued>,
     /// The group and the index up to which everything is delivered once the queue is empty.
@@ -128,6 +131,7 @@ impl Watch {
             if self.registration.hub.closing.is_cancelled() {
                 return Some(self.end(EndReason::NodeStopping));
             }
+            self.keep_hold();
             if self.ticks.has_changed().unwrap_or(false) {
                 return Some(self.advance_cursor());
             }

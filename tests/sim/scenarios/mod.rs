@@ -58,6 +58,7 @@ mod rollback;
 mod round_trip_table;
 mod round_trips;
 mod slow_quorums;
+mod slow_watches;
 mod snapshots;
 mod stream_shares;
 mod timeline;
