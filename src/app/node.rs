@@ -156,6 +156,11 @@ impl Node {
         &self.etcd
     }
 
+    /// Returns the administration of the cluster.
+    pub fn admin(&self) -> &Admin {
+        &self.admin
+    }
+
     /// Returns the groups that run here.
     pub fn groups(&self) -> &Arc<Groups> {
         &self.groups

@@ -196,6 +196,11 @@ impl MemoryNetwork {
         other.inner.lock().neighbour = Arc::downgrade(&self.inner);
     }
 
+    /// Returns whether one node has a connection to another. Unlike a transport, it does not connect.
+    pub fn has_connection(&self, from: NodeId, to: NodeId) -> bool {
+        self.inner.lock().connections.contains_key(&(from, to))
+    }
+
     /// Returns whether a node has made a connection to the neighbouring network.
     pub fn has_foreign_connection(&self) -> bool {
         self.inner.lock().connections.values().any(|open| open.is_foreign)

@@ -23,6 +23,7 @@ use super::invariants::homes::Homes;
 use super::invariants::{self, Invariant};
 use super::mirror::{Fingerprint, Mirror, entries_from};
 use super::swarm::lost_disks;
+use super::tolerance;
 use super::voters::Voters;
 use super::world::World;
 
@@ -144,9 +145,16 @@ impl Observer {
             })
         });
         let violation = violation.or_else(|| self.homes.check(&world).err());
+        let violation = violation.or_else(|| self.check_tolerance());
         if let Some(what) = violation.or_else(|| alarm(&world)) {
             self.world.fail(what);
         }
+    }
+
+    /// Checks the fault tolerance in random runs. In a scenario, a copy of a node may answer in its place.
+    fn check_tolerance(&self) -> Option<String> {
+        let is_due = !self.world.plan.faults.is_empty() && self.checks.is_multiple_of(DIGEST_EVERY);
+        if is_due { tolerance::counts_dead_voter(&self.world) } else { None }
     }
 
     fn replicas(&mut self) -> Vec<Replica> {

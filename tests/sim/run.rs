@@ -31,6 +31,7 @@ use super::plan::{FaultKind, Mix, Plan};
 use super::rest::work_left;
 use super::swarm::coverage::Pair;
 use super::swarm::{self, Swarm};
+use super::tolerance;
 use super::trace::Trace;
 use super::world::World;
 
@@ -200,8 +201,16 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
     }
     let mut reader = client(0);
     match timeout(LIVENESS_MAX, read_all(world, oracle, &mut reader)).await {
-        Ok(()) => repeat_gray_failure(world).await?.err(),
+        Ok(()) => check_availability(world).await,
         Err(_elapsed) => Some("keys cannot be read at every node".to_owned()),
+    }
+}
+
+/// Checks that the cluster can do without a node: under the gray failure of the plan, or else by what its nodes say.
+async fn check_availability(world: &Arc<World>) -> Option<String> {
+    match repeat_gray_failure(world).await {
+        Some(result) => result.err(),
+        None => tolerance::check_at_rest(world).await,
     }
 }
 

@@ -46,6 +46,7 @@ pub mod sites;
 pub mod swarm;
 pub mod sweep;
 pub mod timeline;
+pub mod tolerance;
 pub mod trace;
 pub mod voters;
 pub mod world;
