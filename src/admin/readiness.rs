@@ -146,7 +146,8 @@ impl Admin {
         let node = self.coordinator.node;
         let lags = self.coordinator.groups.lags(node);
         let is_behind = |group: &GroupId| {
-            let votes = catalog.groups.get(group).is_some_and(|it| it.replicas.contains(&node));
+            let votes =
+                catalog.groups.get(group).is_some_and(|entry| entry.replicas.contains(&node));
             (votes || catalog.is_reader_of(*group, node))
                 && lags.get(group).is_some_and(|lag| lag.cause.is_far_behind())
         };

@@ -127,7 +127,7 @@ impl Groups {
             // A resharding has the same rows a second time, and gives them up when space is short.
             let operation = catalog.resharding.operation.as_ref();
             sizes.retain(|id, _| {
-                let is_child = operation.is_some_and(|it| it.children.contains_key(id));
+                let is_child = operation.is_some_and(|running| running.children.contains_key(id));
                 !is_child && catalog.retired(*id).is_none() && !catalog.is_dropped(*id)
             });
         }

@@ -155,6 +155,8 @@ pub(crate) const OUTDATE_COPIES: CallChannel<(), u64> = CallChannel::postcard(65
 /// The holds of long readers on the histories of groups, and the outcome of each.
 pub(crate) const HISTORY_HOLDS: CallChannel<Vec<GroupHold>, Vec<HoldOutcome>> =
     CallChannel::postcard(70, Data);
+/// Those of these holds that are on retired groups, and that a replica has taken.
+pub(crate) const RETIRED_HOLDS: CallChannel<Vec<GroupHold>, ()> = CallChannel::postcard(71, Data);
 /// The first request for a digest of a range of rows.
 pub(crate) const DIGEST_BEGIN: CallChannel<Begin, Result<Begun, NoDigest>> =
     CallChannel::new(31, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);

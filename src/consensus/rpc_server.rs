@@ -29,7 +29,7 @@ use super::rpc_channels::{
     NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE,
     RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
     REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS,
-    RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
+    RESHARD_PROPOSE, RETIRED_HOLDS, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
 use super::{detour, disk_space, follower_commit, quiesce, resharding, takeover};
 use crate::membership::gate;
@@ -240,6 +240,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             PLACEMENT_VIEW(()) => placement_view::answer(groups()?)?,
             WRITE_HOLD(request) => groups()?.hold_own_writes(request),
             HISTORY_HOLDS(holds) => groups()?.hold_own_history(holds).await,
+            RETIRED_HOLDS(holds) => resharding::keep_parents(groups()?, &holds),
             PURGED_NAMESPACES(()) => namespace_purge::local_purged(groups()?),
             REMOTE_LEASES((id, leases)) => remote_leases::expired_locally(groups()?, id, &leases).await,
             NAMESPACE_USAGE(wanted) => usage_reports::answer(groups()?, &wanted),

@@ -93,7 +93,7 @@ impl Catalog {
                 match spare {
                     None => critical_nodes.extend(set.intersection(&group.answering)),
                     Some(0) => {
-                        critical_nodes.extend(set.iter().filter(|it| group.can_rely_on(**it)));
+                        critical_nodes.extend(set.iter().filter(|node| group.can_rely_on(**node)));
                     }
                     Some(_) => {}
                 }

@@ -50,7 +50,8 @@ impl Admin {
                 LagCause::Copy(_) => "copy",
                 _ => continue,
             };
-            let votes = catalog.groups.get(&group).is_some_and(|it| it.replicas.contains(&node));
+            let votes =
+                catalog.groups.get(&group).is_some_and(|entry| entry.replicas.contains(&node));
             *counts.entry(label).or_default() += u64::from(votes || lag.is_stuck);
         }
         counts

@@ -28,12 +28,21 @@ struct Indexes {
     needed: BTreeMap<u64, u64>,
     /// Without these, the next restore point of an archive is a full backup.
     wanted: BTreeMap<u64, u64>,
+    /// The rows that were requested are at least this new. The index can be long past, so it need not be held.
+    expected: BTreeMap<u64, u64>,
 }
 
 impl Holds {
+    /// Holds the changes that a group still has after an index, until the index of its rows is known.
+    pub(crate) fn expect_rows(&self, group: u64, after: u64) {
+        self.0.lock().expected.insert(group, after);
+    }
+
     /// Holds the changes since the rows of a group.
     pub(crate) fn need(&self, group: u64, after: u64) {
-        self.0.lock().needed.insert(group, after);
+        let mut indexes = self.0.lock();
+        indexes.expected.remove(&group);
+        indexes.needed.insert(group, after);
     }
 
     /// Releases the needed changes of a group that have been read.
@@ -43,7 +52,9 @@ impl Holds {
 
     /// Releases a group without which the backup goes on.
     pub(crate) fn release(&self, group: u64) {
-        self.0.lock().needed.remove(&group);
+        let mut indexes = self.0.lock();
+        indexes.expected.remove(&group);
+        indexes.needed.remove(&group);
     }
 
     /// Holds the changes since the last restore point.
@@ -53,7 +64,7 @@ impl Holds {
 
     /// Notes that all needed changes have been read. The later ones stay held for the next restore point.
     pub(crate) fn complete(&self) {
-        let Indexes { needed, wanted } = &mut *self.0.lock();
+        let Indexes { needed, wanted, .. } = &mut *self.0.lock();
         for (group, after) in std::mem::take(needed) {
             wanted.entry(group).or_insert(after);
         }
@@ -95,11 +106,26 @@ impl Holds {
 
     fn all(&self) -> Vec<GroupIndex> {
         let indexes = self.0.lock();
-        let all = indexes.needed.iter().chain(&indexes.wanted);
+        let all = indexes.needed.iter().chain(&indexes.wanted).chain(&indexes.expected);
         all.map(|(&group, &index)| GroupIndex { group, index }).collect()
     }
 
     fn needs(&self, hold: GroupIndex) -> bool {
         self.0.lock().needed.get(&hold.group) == Some(&hold.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_needs_no_changes_from_before_its_rows() {
+        let holds = Holds::default();
+        let [old, of_rows] = [5, 9].map(|index| GroupIndex { group: 1, index });
+        holds.expect_rows(1, old.index);
+        assert!(holds.all() == [old] && !holds.needs(old));
+        holds.need(1, of_rows.index);
+        assert!(holds.all() == [of_rows] && holds.needs(of_rows));
     }
 }

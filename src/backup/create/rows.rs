@@ -24,7 +24,7 @@ impl BackupReader<'_> {
         let mut budget = RetryBudget::for_read(self.env);
         // The index of the rows is known only after their checkpoint is written, which may take long.
         if let Some(view) = self.nodes.view.groups.iter().find(|view| view.id == group) {
-            self.holds.need(group, view.committed);
+            self.holds.expect_rows(group, view.committed);
         }
         loop {
             let (mut errors, mut has_broken) = (Vec::new(), false);

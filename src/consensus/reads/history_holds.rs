@@ -6,14 +6,14 @@
 //! Promises: a replica that does not respond, or runs release 0.6.0, only lacks the hold. A hold counts as given up
 //! only if no replica that may be running can have it. Relies on: the reader to send its holds again and again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 
 use crate::limits::HISTORY_HOLD_CALL_MAX;
 use crate::raft::groups::Groups;
 use crate::resharding;
-use crate::rpc_channels::HISTORY_HOLDS;
+use crate::rpc_channels::{HISTORY_HOLDS, RETIRED_HOLDS};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
@@ -30,7 +30,7 @@ impl Groups {
         let Some(catalog) = self.catalog().borrow().clone() else { return Vec::new() };
         let mut by_node = BTreeMap::<NodeId, Vec<GroupHold>>::new();
         for hold in holds {
-            for node in receivers(&catalog, hold.0) {
+            for node in replicas(&catalog, hold.0) {
                 by_node.entry(node).or_default().push(hold.clone());
             }
         }
@@ -45,8 +45,44 @@ impl Groups {
                 outcomes.entry(hold).or_default().push(reply.get(position).copied());
             }
         }
+        // A backup begins again with the new groups.
+        let needs_parent = |hold: &GroupHold, of_replicas: &[Option<HoldOutcome>]| {
+            let (group, request) = hold;
+            catalog.retired(*group).is_some()
+                && request.partition.is_some()
+                && may_be_held(of_replicas)
+        };
+        let in_parents =
+            outcomes.iter().filter(|(hold, of_replicas)| needs_parent(hold, of_replicas));
+        let in_parents = in_parents.map(|(hold, _)| (*hold).clone()).collect();
+        self.keep_retired_groups(&catalog, in_parents).await;
         outcomes.retain(|_, of_replicas| is_given_up(of_replicas));
         outcomes.into_keys().cloned().collect()
+    }
+
+    /// Tells the holds on retired groups to the nodes that could purge or drop them: their replicas, and the voters of
+    /// the system group.
+    async fn keep_retired_groups(&self, catalog: &Catalog, holds: Vec<GroupHold>) {
+        let mut nodes = BTreeSet::new();
+        for (group, _) in &holds {
+            nodes.extend(replicas(catalog, *group));
+            nodes.extend(replicas(catalog, GroupId::SYSTEM));
+        }
+        if nodes.remove(&self.node()) {
+            resharding::keep_parents(self, &holds);
+        }
+        let mut calls = Vec::with_capacity(nodes.len());
+        for node in nodes {
+            calls.push(RETIRED_HOLDS.call_at_any_distance(
+                self.detours(),
+                node,
+                &holds,
+                HISTORY_HOLD_CALL_MAX,
+            ));
+        }
+        for error in join_all(calls).await.into_iter().filter_map(Result::err) {
+            tracing::debug!(%error, "cannot renew holds on retired groups, retrying");
+        }
     }
 
     /// Returns the outcome of each hold at a node; none if these are unknown.
@@ -67,9 +103,6 @@ impl Groups {
 
     /// Takes or renews holds at the replicas of this node, and returns the outcome of each.
     pub(crate) async fn hold_own_history(&self, holds: Vec<GroupHold>) -> Vec<HoldOutcome> {
-        for (group, hold) in &holds {
-            resharding::note_hold(self, *group, hold);
-        }
         let state = self.state().clone();
         let take = move |(group, hold): GroupHold| {
             state.hold_history(group.0, &hold).unwrap_or_else(|error| {
@@ -81,22 +114,18 @@ impl Groups {
     }
 }
 
-/// Returns the nodes that get the holds of a group. The leader of the system group drops retired groups.
-fn receivers(catalog: &Catalog, group: GroupId) -> Vec<NodeId> {
-    let system = catalog.retired(group).map(|_| GroupId::SYSTEM);
-    let mut nodes = Vec::new();
-    for entry in [group].into_iter().chain(system).filter_map(|id| catalog.hosted_group(id)) {
-        nodes.extend(&entry.replicas);
-    }
-    nodes.sort_unstable();
-    nodes.dedup();
-    nodes
+fn replicas(catalog: &Catalog, group: GroupId) -> Vec<NodeId> {
+    catalog.hosted_group(group).map(|entry| entry.replicas.clone()).unwrap_or_default()
 }
 
-/// Returns whether a replica lacks the space for a hold, and no other can have it. `None` is an unknown outcome.
+/// Returns whether a replica has a hold, or its outcome is unknown (`None`).
+fn may_be_held(outcomes: &[Option<HoldOutcome>]) -> bool {
+    outcomes.iter().any(|outcome| matches!(outcome, None | Some(HoldOutcome::Held)))
+}
+
+/// Returns whether a replica lacks the space for a hold, and no other can have it.
 fn is_given_up(outcomes: &[Option<HoldOutcome>]) -> bool {
-    outcomes.contains(&Some(HoldOutcome::NoSpace))
-        && outcomes.iter().all(|outcome| outcome.is_some_and(|known| known != HoldOutcome::Held))
+    outcomes.contains(&Some(HoldOutcome::NoSpace)) && !may_be_held(outcomes)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(crate) use messages::{
     ProposalResult, progress_here, propose as propose_at_leader, propose_here,
 };
 pub use messages::{ReshardProgress, ReshardStage, progress};
-pub(crate) use retired::{note_hold, unwanted_parent};
+pub(crate) use retired::{keep_parents, unwanted_parent};
 
 /// What this node does for reshardings.
 #[derive(Debug, Default)]

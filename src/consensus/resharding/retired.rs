@@ -21,13 +21,13 @@ use crate::membership::node_report::prepared_replica;
 use crate::raft::groups::Groups;
 use crate::raft::rebuild;
 use crate::raft::state_machine::StoredRows;
+use crate::reads::history_holds::GroupHold;
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{GroupId, NamespaceId, NodeId, View, rows};
 use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, SHORT_HISTORY_MS_MAX};
 use tetrarch_placement::{Catalog, ClusterFacts, Lineage};
 use tetrarch_runtime::{CollectBTree, Instant};
 use tetrarch_storage::budget::DiskPressure;
-use tetrarch_storage::state::HistoryHold;
 
 /// What a node knows of the retired parents. Every node keeps it, so that it outlasts a change of a leader.
 #[derive(Debug, Default)]
@@ -40,14 +40,13 @@ pub(super) struct Retired {
     held_until: BTreeMap<GroupId, Instant>,
 }
 
-/// Keeps a retired parent for as long as the hold of a scan lasts. A backup begins again with the new groups.
-pub(crate) fn note_hold(groups: &Groups, group: GroupId, hold: &HistoryHold) {
-    let is_retired =
-        groups.catalog().borrow().as_ref().is_some_and(|it| it.retired(group).is_some());
-    if is_retired && hold.partition.is_some() {
-        let until = groups.env().clock.now() + hold.duration();
-        let mut known = groups.reshard_tasks.retired.lock();
-        let latest = known.held_until.entry(group).or_insert(until);
+/// Keeps retired parents for as long as the holds of scans on them last.
+pub(crate) fn keep_parents(groups: &Groups, holds: &[GroupHold]) {
+    let now = groups.env().clock.now();
+    let mut known = groups.reshard_tasks.retired.lock();
+    for (parent, hold) in holds {
+        let until = now + hold.duration();
+        let latest = known.held_until.entry(*parent).or_insert(until);
         *latest = until.max(*latest);
     }
 }

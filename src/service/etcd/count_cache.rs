@@ -145,7 +145,8 @@ mod tests {
     #[test]
     fn full_cache_keeps_the_latest_runs() {
         let mut counts = Counts::default();
-        let runs: Vec<_> = (0..ETCD_COUNT_CACHE_BYTES / 2_000).map(|it| run(it, 1)).collect();
+        let runs: Vec<_> =
+            (0..ETCD_COUNT_CACHE_BYTES / 2_000).map(|number| run(number, 1)).collect();
         counts.accept(scope(1), offer_of(runs.clone()));
         let kept = counts.within(scope(1), &Span::default());
         assert!((runs.len() / 2..runs.len()).contains(&kept.len()) && runs.ends_with(&kept));

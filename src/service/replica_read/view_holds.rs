@@ -47,7 +47,8 @@ pub struct HeldView<'a> {
 
 impl HeldView<'_> {
     fn holds(&self, catalog: &Catalog) -> Vec<GroupHold> {
-        let history_ms = catalog.namespace(&self.namespace.name).map_or(0, |it| it.history_ms);
+        let history_ms =
+            catalog.namespace(&self.namespace.name).map_or(0, |entry| entry.history_ms);
         let lease_log = self.needs_lease_log.then_some(LEASE_LOG);
         let position = with_children(catalog, self.view);
         let mut holds = Vec::new();

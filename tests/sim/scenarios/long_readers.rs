@@ -111,6 +111,26 @@ fn scan_without_a_history_outlasts_a_transaction_and_a_resharding() {
 }
 
 #[test]
+fn expired_cursor_keeps_no_retired_group() {
+    run_with(plan(1), async |cluster| {
+        shorten_history(cluster, "0s").await;
+        put_all(cluster, "old").await;
+        let page = cluster.expect(200, &Call::get(SCAN)).await.json();
+        put_all(cluster, "new").await;
+        sleep(4 * PAUSE).await;
+        order(cluster, 2).await;
+        wait_for_groups(cluster, 2).await;
+        let has_retired_group = || !cluster.world.catalog().unwrap().resharding.lineage.is_empty();
+        assert!(has_retired_group());
+        for _ in 0..16 {
+            assert_eq!(next_page(cluster, &page).await["code"], "view_gone");
+            sleep(seconds(5)).await;
+        }
+        assert!(!has_retired_group());
+    });
+}
+
+#[test]
 fn client_keeps_the_view_while_its_caller_reads_nothing() {
     run_with(plan(1), async |cluster| {
         shorten_history(cluster, "0s").await;

@@ -99,7 +99,7 @@ fn hold_serves_only_its_view_and_ends_without_renewals() {
 }
 
 /// The history was turned on again, which has erased all changes so far.
-struct Erased;
+struct Erased(ServedHistory);
 
 impl Retention for Erased {
     fn promised_ms(&self, partition: &[u8]) -> Option<u64> {
@@ -111,21 +111,27 @@ impl Retention for Erased {
     }
 
     fn served(&self, group: u64, partition: &[u8]) -> Option<ServedHistory> {
-        Some(ServedHistory { recorded_since: Some(9), ..ServedTimes.served(group, partition)? })
+        Some(ServedHistory { age_ms: ServedTimes.served(group, partition)?.age_ms, ..self.0 })
     }
 }
 
 #[test]
 fn hold_neither_serves_nor_keeps_erased_changes() {
-    let (state, _clock) = open(&SimDisk::new());
-    (0..4).for_each(|_| _ = write(&state, SHORT, 1));
-    age(&state, HISTORY_HOLD_AFTER_MS);
-    assert_eq!(hold(&state, Some(SHORT), 2, 0), Held);
-    age(&state, u64::MAX);
-    assert!(has_view(&state, 2));
-    state.set_retention(Arc::new(Erased));
-    assert!(!has_view(&state, 2));
-    assert_eq!(hold(&state, Some(SHORT), 2, 0), Refused);
+    let since_the_hold = ServedHistory { recorded_since: Some(9), ..ServedHistory::default() };
+    // A forged cursor can take a hold within the minute after the erasure.
+    let before_the_hold = ServedHistory { start_ms: 1, start_index: 5, ..ServedHistory::default() };
+    for erased in [since_the_hold, before_the_hold] {
+        let (state, clock) = open(&SimDisk::new());
+        clock.advance(Duration::from_millis(2 * HISTORY_CURSOR_GRACE_MS));
+        (0..4).for_each(|_| _ = write(&state, SHORT, 1));
+        age(&state, HISTORY_HOLD_AFTER_MS);
+        assert_eq!(hold(&state, Some(SHORT), 2, 0), Held);
+        age(&state, u64::MAX);
+        assert!(has_view(&state, 2));
+        state.set_retention(Arc::new(Erased(erased)));
+        assert!(!has_view(&state, 2));
+        assert_eq!(hold(&state, Some(SHORT), 2, 0), Refused);
+    }
 }
 
 #[test]

@@ -50,7 +50,10 @@ impl<'a> KeysAt<'a> {
         }
         let chunk = self.reader.first_keys(span, self.revision, ETCD_CHUNK_ROWS)?;
         self.work += 1 + chunk.work;
-        Ok((chunk.keys.into_iter().map(|it| it.key).collect(), chunk.rest.map(|rest| rest.from)))
+        Ok((
+            chunk.keys.into_iter().map(|stored| stored.key).collect(),
+            chunk.rest.map(|rest| rest.from),
+        ))
     }
 
     /// Returns the first keys that a span has now, and the start of its rest.
