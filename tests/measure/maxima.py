@@ -40,6 +40,13 @@ class Report:
     peak_mib: dict[str, int] = field(default_factory=dict)
 
 
+def described(error: Exception) -> str:
+    """Returns an error with the lines of the checks that it has passed through."""
+    frames = traceback.extract_tb(error.__traceback__)
+    places = [f"{Path(at.filename).name}:{at.lineno}" for at in frames if "maxima_checks" in at.filename]
+    return f"{error!r} at {' '.join(places)}"
+
+
 class Maxima:
     def __init__(self, servers: Servers, arguments: argparse.Namespace) -> None:
         self.servers = servers
@@ -59,7 +66,7 @@ class Maxima:
         reported = (await rig.get("/v1/limits")).ok().json()["limits"]
         self.report.limits.update({name: limit["value"] for name, limit in reported.items()})
         rig.stop()
-        rig.delete()
+        await rig.delete()
 
     def check_names(self) -> None:
         entries = [names for stage in WAITING_STAGES + STAGES for names, _ in stage.entries]
@@ -80,10 +87,8 @@ class Maxima:
             check = await asyncio.wait_for(entry(rig), seconds_max)
             rig.check_nodes()
         except Exception as error:
-            frames = traceback.extract_tb(error.__traceback__)
-            places = [f"{Path(at.filename).name}:{at.lineno}" for at in frames if "maxima_checks" in at.filename]
             self.report.failed.update(dict.fromkeys(names, f"{step}: {error!r}"))
-            self.say(f"FAILED {title} {step}: {error!r} at {' '.join(places)}")
+            self.say(f"FAILED {title} {step}: {described(error)}")
             rig.check_nodes()
             return None
         finally:
@@ -127,12 +132,12 @@ class Maxima:
         try:
             await rig.start()
             await self.run_entries(rig)
-        except Failure as failure:
-            self.report.failed[f"the cluster {stage.name}"] = str(failure)
-            self.say(f"FAILED the cluster {stage.name}: {failure}")
+        except Exception as error:
+            self.report.failed[f"the cluster {stage.name}"] = repr(error)
+            self.say(f"FAILED the cluster {stage.name}: {described(error)}")
         finally:
             rig.stop()
-            rig.delete()
+            await rig.delete()
         self.report.peak_mib[stage.name] = round(rig.peak_mib)
         self.say(f"the largest node of the cluster {stage.name} had at most {rig.peak_mib:.0f} MiB")
 

@@ -3,11 +3,11 @@
 import subprocess
 from typing import Any
 
-from servers import expect
+from servers import Failure, expect
 
 from .rig import Rig, Stage, StateCheck, each, until
-from .sizes import DEFAULT, boundary, puts, within
-from .web import Response
+from .sizes import DEFAULT, boundary, within
+from .web import Response, encoded
 
 # One catalog has all of these at once. The namespaces come last, since each change writes the whole catalog.
 CATALOG = Stage("catalog")
@@ -145,14 +145,29 @@ async def homes(rig: Rig) -> StateCheck:
     return rewriter(rig, [f"/v1/ns/home-{number}" for number in range(rig.limits["homes"])])
 
 
+async def key_of_each_group(rig: Rig, groups: int) -> list[str]:
+    keys: dict[int, str] = {}
+
+    async def look_up(number: int) -> None:
+        route = (await rig.get(f"/v1/route?ns=default&key=k{number}")).ok().json()
+        keys.setdefault(route["group"], f"k{number}")
+
+    for first in range(0, 32 * groups, groups):
+        await each(range(first, first + groups), look_up)
+        if len(keys) == groups:
+            return list(keys.values())
+    raise Failure(f"the keys are in {len(keys)} groups, not {groups}")
+
+
 async def in_all_groups(rig: Rig, groups: int) -> StateCheck:
     """Returns a check that writes to all groups, and uses the session and the cursors, which name each of them."""
     longest_keys = [letter * rig.limits["key_bytes"] for letter in "ab"]
     for key in longest_keys:
         (await rig.send("PUT", f"{DEFAULT}/keys/{key}", b"v")).ok()
+    lines = [encoded({"put": key, "value": "v"}) for key in await key_of_each_group(rig, groups)]
 
     async def check() -> None:
-        summary = (await rig.batch("default", puts(16 * groups, "v")))[-1]
+        summary = (await rig.batch("default", lines))[-1]
         expect("the groups", (await rig.get("/v1/namespaces/default")).ok().json()["groups"], groups)
         # A position takes at least two bytes, in base64.
         within("the length of the session", len(summary["session"]), 2.6 * groups, rig.limits["session_bytes"])

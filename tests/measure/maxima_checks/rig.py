@@ -124,8 +124,9 @@ class Rig:
         while self.processes:
             kill(self.processes.popitem()[1])
 
-    def delete(self) -> None:
-        shutil.rmtree(self.directory)
+    async def delete(self) -> None:
+        """Thousands of groups take half a minute, in which the entries that wait beside them must keep their times."""
+        await asyncio.to_thread(shutil.rmtree, self.directory)
 
     async def restart(self) -> None:
         self.check_nodes()
@@ -196,8 +197,7 @@ class Rig:
         async def is_open() -> bool:
             return all([(await self.get(f"{path}/keys?limit=1", node=node)).status == 200 for node in self.ports])
 
-        # A node opens eventual namespaces one after the other, and ten thousand may come before this one.
-        await until(f"the namespace {name}", is_open, seconds=400)
+        await until(f"the namespace {name}", is_open)
         return path
 
     async def has(self, path: str, value: bytes, node: int = 2) -> None:

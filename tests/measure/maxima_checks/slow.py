@@ -2,6 +2,7 @@
 
 import asyncio
 import glob
+import json
 import subprocess
 import time
 from datetime import datetime, timezone
@@ -9,7 +10,7 @@ from datetime import datetime, timezone
 from servers import BASE_PORT, Failure, expect
 
 from .catalog import rewriter
-from .rig import NDJSON, Rig, Stage, StateCheck, each, until
+from .rig import NDJSON, PATIENT, Rig, Stage, StateCheck, each, until
 from .sizes import DEFAULT, puts, within
 from .web import Response
 
@@ -41,10 +42,11 @@ async def leases(rig: Rig) -> StateCheck:
         connection, granted = await rig.connect(), 0
         while True:
             for _ in range(PIPELINED):
-                connection.ask(*grant)
+                connection.ask(*grant, PATIENT)
             for _ in range(PIPELINED):
                 response = await connection.response()
                 if response.status == 409:
+                    response.refused(409, "leases_exceeded")
                     return granted
                 # Backpressure may refuse a grant.
                 if response.status != 503:
@@ -75,7 +77,7 @@ async def fill_records(rig: Rig, lowest: int, highest: int) -> StateCheck:
         response = await rig.send("POST", f"{DEFAULT}/batch", lines, {**NDJSON, "Idempotency-Key": f"batch-{number}"})
         if response.status == 503:
             return 0
-        summary = response.ok().lines()[-1]
+        summary = json.loads(response.ok().body.splitlines()[-1])
         return int(summary["ops"] - summary["failed"])
 
     (await put("first")).ok()
