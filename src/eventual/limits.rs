@@ -18,6 +18,9 @@ pub const EVENTUAL_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// The precision of the ages of log entries: an entry counts as younger by up to this time.
 pub const EVENTUAL_LOG_AGE_STEP: Duration = Duration::from_secs(60 * 60);
 
+/// How often the logs that are not too long are read for entries that are too old.
+pub const EVENTUAL_LOG_AGE_CHECK_EVERY: Duration = Duration::from_secs(10 * 60);
+
 /// How long a shard must be open before timestamps tell the age of its older log entries. A machine
 /// may start with a wrong clock, which its time server corrects meanwhile.
 pub const EVENTUAL_LOG_DATES_AFTER: Duration = Duration::from_secs(15 * 60);
@@ -55,6 +58,9 @@ pub const SHARD_TICK: Duration = Duration::from_millis(250);
 
 /// How often each shard's log and checkpoint are checked.
 pub const SHARD_UPKEEP_TICK: Duration = Duration::from_secs(5);
+
+/// Shards that are being opened or deleted at the same time. Each takes a thread, and a few MiB while it reads its log.
+pub const SHARDS_CHANGING_MAX: usize = 32;
 
 /// Lost writes that one log entry records as final.
 pub const STABILITY_MAX: usize = 256;

@@ -6,10 +6,13 @@
 //! next start drops the data of each known id without a catalog entry. Relies on the catalog, on
 //! log and on state.
 
+mod upkeep;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::RwLock;
 use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::Xxh3;
@@ -22,16 +25,13 @@ use super::shard::types::ReadError;
 use super::shard::write_fence::AccessMode;
 use super::shard::{Shard, ShardSettings};
 use super::{member_in, short_incarnation, storage_group_id};
-use crate::limits::{
-    AUDIT_EVERY, EVENTUAL_LOG_BYTES_MIN, EVENTUAL_LOGS_BYTES, SHARD_TICK, SHARD_UPKEEP_TICK,
-};
+use crate::limits::SHARDS_CHANGING_MAX;
 use tetrarch_model::eventual::{DataType, Member, Members};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
 use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeState};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::{CollectBTree, Env, Instant, boxed};
-use tetrarch_storage::budget::DiskPressure;
 use tetrarch_storage::log::Log;
 use tetrarch_storage::{GroupId, State};
 
@@ -142,6 +142,13 @@ pub(crate) fn shard_settings(
         syncs_requests: catalog.allows(Feature::SyncedRequests),
         epoch: catalog.epoch,
     }
+}
+
+/// Opens or deletes shards, several at a time: each step mostly waits, for a thread or for the disk.
+async fn run_concurrently(
+    steps: Vec<impl Future<Output = Result<(), ReadError>>>,
+) -> Result<(), ReadError> {
+    futures_util::stream::iter(steps).buffer_unordered(SHARDS_CHANGING_MAX).try_collect().await
 }
 
 impl Shards {
@@ -274,13 +281,16 @@ impl Shards {
             self.fail(&error);
             return;
         }
+        let mut openings = Vec::new();
         for (namespace, (data_type, settings)) in wanted {
-            if let Some(shard) = self.get(namespace) {
-                shard.set_settings(settings);
-            } else if let Err(error) = self.open(catalog, namespace, data_type, settings).await {
-                self.fail(&error);
-                return;
+            match self.get(namespace) {
+                Some(shard) => shard.set_settings(settings),
+                None => openings.push(self.open(catalog, namespace, data_type, settings)),
             }
+        }
+        if let Err(error) = run_concurrently(openings).await {
+            self.fail(&error);
+            return;
         }
         self.first_syncs.opened(catalog, self.config.node);
         self.changed.send_modify(|count| *count = count.wrapping_add(1));
@@ -352,119 +362,34 @@ impl Shards {
         groups.extend(self.open.read().keys().copied().map(storage_group_id));
         // Group 0 belongs to no namespace: `first_sync` uses it.
         let known = storage_group_id(NamespaceId(1))..storage_group_id(catalog.next_namespace);
+        let mut deletions = Vec::new();
         for group in groups.into_iter().filter(|group| known.contains(group)) {
             let namespace = NamespaceId(group - EVENTUAL_GROUP_BASE);
-            if wanted.contains_key(&namespace) {
-                continue;
+            if !wanted.contains_key(&namespace) {
+                deletions.push(self.delete(namespace));
             }
-            let shard = self.open.write().remove(&namespace);
-            if let Some(shard) = shard {
-                shard.close(false).await;
-            }
-            let (done, dropped) = oneshot::channel();
-            log.drop_group(group, Box::new(move |result| drop(done.send(result))));
-            match dropped.await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => return Err(ReadError { reason: error.to_string() }),
-                Err(_gone) => return Ok(()),
-            }
-            let state = state.clone();
-            self.config.env.tasks.blocking(move || state.drop_group(group)).await?;
-            tracing::info!(%namespace, "deleted the data of an eventual namespace");
         }
+        run_concurrently(deletions).await
+    }
+
+    /// Closes the shard of a namespace if it is open, and deletes its log and its rows.
+    async fn delete(&self, namespace: NamespaceId) -> Result<(), ReadError> {
+        let shard = self.open.write().remove(&namespace);
+        if let Some(shard) = shard {
+            shard.close(false).await;
+        }
+        let group = storage_group_id(namespace);
+        let (done, dropped) = oneshot::channel();
+        self.config.log.drop_group(group, Box::new(move |result| drop(done.send(result))));
+        match dropped.await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => return Err(ReadError { reason: error.to_string() }),
+            Err(_gone) => return Ok(()),
+        }
+        let state = self.config.state.clone();
+        self.config.env.tasks.blocking(move || state.drop_group(group)).await?;
+        tracing::info!(%namespace, "deleted the data of an eventual namespace");
         Ok(())
-    }
-
-    async fn tick(&self) {
-        let mut tick = tokio::time::interval(SHARD_TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tick.tick().await;
-            self.clocks.follow_own(&*self.config.env.clock);
-            for shard in self.all() {
-                shard.tick();
-            }
-        }
-    }
-
-    async fn maintain_shards(&self) {
-        // A log with a low limit is checked more often.
-        let is_short = self.config.log_bytes < EVENTUAL_LOG_BYTES_MIN;
-        let every = if is_short { SHARD_UPKEEP_TICK / 5 } else { SHARD_UPKEEP_TICK };
-        let mut tick = tokio::time::interval(every);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tick.tick().await;
-            self.maintain().await;
-        }
-    }
-
-    /// Compares the digests in memory with the rows periodically. At open they were computed from
-    /// the rows.
-    async fn audits(&self) {
-        let mut tick = tokio::time::interval(AUDIT_EVERY);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        tick.tick().await;
-        loop {
-            tick.tick().await;
-            self.audit().await;
-        }
-    }
-
-    /// Audits all shards, one after the other.
-    pub(super) async fn audit(&self) {
-        for shard in self.all() {
-            if let Err(error) = shard.audit().await
-                && !self.config.env.tasks.is_stopping()
-            {
-                let namespace = shard.namespace();
-                tracing::error!(%namespace, %error, "cannot read an eventual namespace's rows");
-            }
-        }
-    }
-
-    /// Writes the checkpoints that are due, and trims logs that are too long.
-    pub(super) async fn maintain(&self) {
-        let shards = self.all();
-        if shards.is_empty() {
-            return;
-        }
-        let live = self.config.log.stats().live_bytes;
-        let due: BTreeSet<GroupId> =
-            self.config.state.checkpoints_due().into_iter().collect_btree();
-        let each = EVENTUAL_LOGS_BYTES / u64::try_from(shards.len()).unwrap_or(u64::MAX);
-        let mut each = each.max(EVENTUAL_LOG_BYTES_MIN).min(self.config.log_bytes);
-        let log_bytes = |shard: &Shard| live.get(&storage_group_id(shard.namespace()));
-        let all_log_bytes: u64 = shards.iter().filter_map(log_bytes).sum();
-        let mut missing = shards.iter().filter_map(Shard::missing_sync_bytes);
-        let is_scarce = self.config.state.disk_pressure(&self.config.log) >= DiskPressure::Scarce;
-        if is_scarce || missing.any(|bytes| bytes <= all_log_bytes) {
-            // Nodes that are away then get rows instead.
-            each = each.min(self.config.state.negligible_bytes() / shards.len() as u64);
-        }
-        for shard in shards {
-            // The lock keeps the group from being dropped meanwhile: it would have no state for a
-            // checkpoint.
-            let _following = self.following.lock().await;
-            if self.get(shard.namespace()).is_none() {
-                continue;
-            }
-            let group = storage_group_id(shard.namespace());
-            let bytes = live.get(&group).copied().unwrap_or(0);
-            shard.inner.counts.log_bytes.store(bytes, Ordering::Relaxed);
-            let is_due = due.contains(&group);
-            let kept = self.config.env.tasks.blocking(move || {
-                if is_due {
-                    shard.checkpoint_if_space()?;
-                }
-                shard.trim(bytes, each)
-            });
-            if let Err(error) = kept.await
-                && !self.config.env.tasks.is_stopping()
-            {
-                tracing::error!(group, %error, "cannot trim an eventual log");
-            }
-        }
     }
 
     /// Closes all shards cleanly; commands that still wait are dropped.

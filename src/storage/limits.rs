@@ -39,6 +39,9 @@ pub const IDLE_APPLIED_BYTES: usize = 64 * 1024;
 /// An idle node keeps changes of this part of the memtables' limit in memory, and as many bytes of log entries.
 pub const IDLE_KEPT_PART: usize = 16;
 
+/// An idle node also keeps the changes of a group below this part, 4 KiB: a checkpoint of them would free no memory.
+pub const IDLE_GROUP_KEPT_PART: usize = 8 * 1024;
+
 /// Most checkpoints that an idle node writes in one tick, which has other work.
 pub const IDLE_CHECKPOINTS_MAX: usize = 16;
 

@@ -6,11 +6,13 @@
 //! each change of a row once.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
 
 use tetrarch_model::codec;
-use tetrarch_model::eventual::digest::{BUCKETS, bucket_of, cell_digest, loss_digest};
+use tetrarch_model::eventual::digest::{BUCKETS, bucket_of, cell_digest, loss_digest, root};
 use tetrarch_model::eventual::{Cell, Dot, Field, FieldKind, RemovedUnseen};
 use tetrarch_model::limits::ROW_OVERHEAD_BYTES;
 
@@ -180,9 +182,22 @@ pub(crate) struct ShardDigests {
     pub(crate) losses: BucketSums,
     /// The statistics.
     pub(crate) stats: ShardStats,
+    /// The result of [`Self::roots`] until a bucket changes. Every stream reports it, also an idle one.
+    roots: OnceLock<(u128, u128)>,
 }
 
 impl ShardDigests {
+    /// Returns one digest of the live versions, and one of the losses.
+    pub(crate) fn roots(&self) -> (u128, u128) {
+        *self.roots.get_or_init(|| {
+            let mut losses = Vec::with_capacity(BUCKETS * size_of::<u128>());
+            for sum in self.losses.to_vec() {
+                losses.extend_from_slice(&sum.to_be_bytes());
+            }
+            (root(&self.buckets.to_vec()), xxh3_128(&losses))
+        })
+    }
+
     /// Applies a change.
     pub(crate) fn add(&mut self, delta: &DigestDelta) {
         let cells = self.stats.cells;
@@ -195,6 +210,7 @@ impl ShardDigests {
         for (bucket, (live, lost)) in &delta.buckets {
             self.buckets.add(*bucket, *live);
             self.losses.add(*bucket, *lost);
+            self.roots = OnceLock::new();
         }
     }
 
@@ -247,6 +263,21 @@ impl BucketSums {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn roots_are_kept_until_a_bucket_changes() {
+        let change = |sums| DigestDelta { buckets: [(7, sums)].into(), ..DigestDelta::default() };
+        let mut digests = ShardDigests::default();
+        let empty = digests.roots();
+        digests.add(&DigestDelta::default());
+        assert_eq!(digests.roots.get(), Some(&empty));
+        digests.add(&change((1, 0)));
+        let with_row = digests.roots();
+        assert!(with_row.0 != empty.0 && with_row.1 == empty.1);
+        digests.add(&change((0, 1)));
+        let with_loss = digests.roots();
+        assert!(with_loss.0 == with_row.0 && with_loss.1 != with_row.1);
+    }
 
     #[test]
     #[should_panic(expected = "the digests count 0 cells, and change by -1")]

@@ -61,7 +61,7 @@ use log_positions::LogPositions;
 use replica_state::ReplicaState;
 use rows::LocalHead;
 use tetrarch_model::eventual::{
-    Actor, DataType, Dot, Head, Member, Members, Op, StateSyncDone, Vector, digest,
+    Actor, DataType, Dot, Head, Member, Members, Op, StateSyncDone, Vector,
 };
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
@@ -328,14 +328,20 @@ impl Shard {
     /// Returns the digest of all that is visible.
     pub fn digest(&self) -> Digest {
         let live = self.inner.live.read();
-        let buckets = live.digests.buckets.to_vec();
         Digest {
             vector: Arc::clone(&live.vector),
             settled: live.local_head.partial_sync.0.is_empty(),
-            root: digest::root(&buckets),
-            buckets,
+            root: live.digests.roots().0,
+            buckets: live.digests.buckets.to_vec(),
             losses: live.digests.losses.to_vec(),
         }
+    }
+
+    /// Returns the vector, with the digests of the rows and of the losses at that moment; none during a state sync.
+    pub(crate) fn vector_and_roots(&self) -> (Arc<Vector>, Option<(u128, u128)>) {
+        let live = self.inner.live.read();
+        let is_settled = live.local_head.partial_sync.0.is_empty();
+        (Arc::clone(&live.vector), is_settled.then(|| live.digests.roots()))
     }
 
     /// Returns the shard's statistics.
@@ -421,7 +427,9 @@ impl Shard {
         }
         let is_due = {
             let live = self.inner.live.read();
-            live.needs_ack || live.check_stability || self.needs_ack(&live.head)
+            // A shard without operations never writes an ack.
+            let has_news = live.needs_ack && !live.vector.0.is_empty();
+            has_news || live.check_stability || self.needs_ack(&live.head)
         };
         if is_due {
             // A full queue has other work; the next tick comes soon.

@@ -25,7 +25,7 @@ use super::sites::Sites;
 use crate::export::MergedSources;
 use crate::legacy::loss_repair::LossRepair;
 use crate::shard::Shard;
-use crate::shard::types::{Digest, ShardStopped};
+use crate::shard::types::ShardStopped;
 use crate::stream::limits::STATE_SYNC_WAIT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Actor, Dot, Member, Op, Vector};
@@ -405,8 +405,8 @@ impl NamespaceSync {
 
     /// Returns this node's vector and digests.
     pub(super) fn state(&self) -> ReplicaDigest {
-        let digest = self.shard.digest();
-        ReplicaDigest { root: root(&digest), vector: (*digest.vector).clone() }
+        let (vector, root) = self.shard.vector_and_roots();
+        ReplicaDigest { root, vector: (*vector).clone() }
     }
 
     /// Returns how many operations each peer with a link lacks, and since when it has lacked the oldest of
@@ -484,13 +484,4 @@ impl Drop for StateSyncGuard<'_> {
 
 fn covered_by_state_sync(sync_to: Option<&Vector>, op: &Op) -> bool {
     sync_to.is_some_and(|vector| vector.covers(op.dot))
-}
-
-/// Returns one digest of the rows and one of the losses; `None` during a state sync.
-pub(super) fn root(digest: &Digest) -> Option<(u128, u128)> {
-    digest.settled.then(|| {
-        let mut losses = Vec::with_capacity(digest.losses.len() * size_of::<u128>());
-        digest.losses.iter().for_each(|sum| losses.extend_from_slice(&sum.to_be_bytes()));
-        (digest.root, xxhash_rust::xxh3::xxh3_128(&losses))
-    })
 }

@@ -20,6 +20,7 @@ use super::namespace_sync::NamespaceSync;
 use super::peer_budget::PeerBudget;
 use super::reorder_buffer::ReorderBudget;
 use super::subscriber::Subscriber;
+use crate::shard::Shard;
 use crate::shards::Shards;
 use crate::stream::limits::LAG_TICK;
 use tetrarch_model::{NamespaceId, NodeId};
@@ -107,7 +108,7 @@ impl Streams {
         loop {
             catalog.borrow_and_update();
             changed.borrow_and_update();
-            self.adjust();
+            self.adjust_all();
             let gone = tokio::select! {
                 changed = catalog.changed() => changed.is_err(),
                 changed = changed.changed() => changed.is_err(),
@@ -120,13 +121,12 @@ impl Streams {
 
     /// Returns the replication state of a namespace, if its shard is open here.
     pub fn namespace_sync(&self, namespace: NamespaceId) -> Option<Arc<NamespaceSync>> {
-        if let Some(running) = self.running.lock().get(&namespace) {
-            return Some(Arc::clone(&running.sync));
+        let mut running = self.running.lock();
+        if !running.contains_key(&namespace) {
+            // A peer may ask while further shards are being opened. It does so for each, so the others are left alone.
+            self.adjust(&mut running, vec![self.shards.get(namespace)?]);
         }
-        // A peer may know a change of the catalog before this node has adjusted to it.
-        self.shards.get(namespace)?;
-        self.adjust();
-        self.running.lock().get(&namespace).map(|running| Arc::clone(&running.sync))
+        running.get(&namespace).map(|streams| Arc::clone(&streams.sync))
     }
 
     /// Requests one pass over the link from a node, if the link's mode is `manual`; other modes
@@ -162,6 +162,12 @@ impl Streams {
     #[cfg(test)]
     pub(crate) const fn metrics(&self) -> &StreamMetrics {
         &self.metrics
+    }
+
+    /// Returns the namespaces that have streams.
+    #[cfg(test)]
+    pub(super) fn namespaces(&self) -> Vec<NamespaceId> {
+        self.running.lock().keys().copied().collect()
     }
 
     pub(super) const fn me(&self) -> NodeId {
@@ -202,20 +208,23 @@ impl Streams {
         others
     }
 
-    /// Starts and stops subscribers to match the catalog.
-    fn adjust(&self) {
-        // Lock first: the caller that reads the catalog later must also decide later.
+    /// Starts and stops subscribers to match the catalog and the open shards.
+    fn adjust_all(&self) {
         let mut running = self.running.lock();
-        let catalog = self.catalog.borrow().clone();
-        let Some(catalog) = catalog else { return };
+        running.retain(|namespace, _| self.shards.get(*namespace).is_some());
+        self.adjust(&mut running, self.shards.all());
+    }
+
+    /// Starts and stops the subscribers of some shards to match the catalog.
+    fn adjust(&self, running: &mut BTreeMap<NamespaceId, NamespaceStreams>, shards: Vec<Shard>) {
+        // Read under the lock of `running`: the caller that reads the catalog later must also decide later.
+        let Some(catalog) = self.catalog() else { return };
         let nodes = holders(&catalog.nodes);
+        let ids: BTreeSet<NamespaceId> = shards.iter().map(Shard::namespace).collect_btree();
+        let entries = catalog.entries().filter(|entry| ids.contains(&entry.id)).take(ids.len());
         let topologies: BTreeMap<NamespaceId, _> =
-            catalog.entries().map(|entry| (entry.id, catalog.topology_of(entry))).collect_btree();
+            entries.map(|entry| (entry.id, catalog.topology_of(entry))).collect_btree();
         let (all_sites, no_sites) = (sites(&catalog), BTreeMap::new());
-        let shards = self.shards.all();
-        let here: BTreeSet<NamespaceId> =
-            shards.iter().map(|shard| shard.namespace()).collect_btree();
-        running.retain(|namespace, _| here.contains(namespace));
         // The links of a mesh grow with the square of the nodes, and most namespaces have the same.
         let mut last: Option<(&Topology, BTreeMap<_, _>, BTreeSet<_>)> = None;
         for shard in shards {

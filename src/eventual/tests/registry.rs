@@ -3,6 +3,7 @@
 use tokio::sync::watch;
 
 use super::*;
+use crate::limits::SHARDS_CHANGING_MAX;
 use crate::metrics::ShardCollector;
 use crate::shards::shard_settings;
 use crate::{ReplicaState, Shards, ShardsConfig, storage_group_id};
@@ -95,7 +96,7 @@ async fn shard_survives_restarts_until_dropped() {
     assert_eq!(*shard.members(), [NodeId(1), NodeId(2)]);
     assert_eq!(shard.actor().short_incarnation, 7);
     run.add(&host).await;
-    run.shards.maintain().await;
+    run.shards.maintain(true).await;
     run.shards.close().await;
     run.driver.cancel();
 
@@ -123,6 +124,25 @@ async fn namespace_deleted_before_its_first_write_leaves_no_series() {
     run.shards.reconcile(&catalog(false)).await;
     assert!(!has_series() && run.holds_nothing());
     assert!(shard.inner.ended.is_cancelled(), "the worker still runs");
+    run.driver.cancel();
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_of_many_namespaces_share_their_flushes() {
+    let host = TestNode::new(1, DataType::Counter, 2);
+    let run = start(&host);
+    let count = 2 * SHARDS_CHANGING_MAX as u64;
+    let none = Catalog { next_namespace: NamespaceId(count + 1), ..catalog(false) };
+    let (mut many, like) = (none.clone(), catalog(true).namespaces["n"].clone());
+    for id in (1..=count).map(NamespaceId) {
+        many.namespaces.insert(format!("n{id}"), NamespaceEntry { id, ..like.clone() });
+    }
+    run.shards.reconcile(&many).await;
+    assert_eq!(run.shards.all().len() as u64, count);
+    let before = run.log.stats().batches;
+    run.shards.reconcile(&none).await;
+    let batches = run.log.stats().batches - before;
+    assert!(run.shards.all().is_empty() && batches < count / 4, "{batches} batches");
     run.driver.cancel();
 }
 

@@ -20,6 +20,15 @@ async fn answered_write_is_visible_and_in_vector() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ticks_do_not_wake_the_worker_of_an_empty_shard() {
+    let replica = TestNode::new(1, DataType::Lww, 3).open();
+    replica.tick().await;
+    replica.shard.tick();
+    let queue = &replica.shard.inner.queue;
+    assert_eq!(queue.capacity(), queue.max_capacity());
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_of_one_batch_see_each_other() {
     let replica = TestNode::new(1, DataType::Counter, 1).open();
     let all = (0..50).map(|_| replica.write("n", add(2)));

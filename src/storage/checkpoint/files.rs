@@ -3,7 +3,7 @@
 //! Promises: a directory is removed only while it is empty and has no [`DirectoryGuard`]. One directory always stays,
 //! also after a power cut, because [`has_checkpoints`](super::has_checkpoints) detects a lost log by it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -20,6 +20,7 @@ use super::stored_file::{StoredFile, remove_quietly};
 use super::{Applied, Parts, RowsFile, Table};
 use crate::limits::{FILTERS_PER_INDEX_BYTE, HISTORY_TABLE_BUDGET_PART};
 use crate::{Disk, GroupId, StorageError};
+use tetrarch_runtime::CollectBTree;
 
 /// Keeps the directory of a group from being removed.
 #[derive(Debug)]
@@ -84,6 +85,7 @@ impl Files {
     /// Removes the directories that have no guard, and no file but `dropped`. Those of the groups in `skipped` are not
     /// examined. A power cut may bring a directory back, and the next start then removes it.
     pub(super) fn remove_empty_directories(&self, skipped: &[GroupId]) -> Result<(), StorageError> {
+        let skipped: BTreeSet<GroupId> = skipped.iter().copied().collect_btree();
         let mut guards = self.guards.lock();
         guards.retain(|_, guard| guard.strong_count() > 0);
         let names = list(&*self.disk, Path::new(ROOT))?;

@@ -4,7 +4,8 @@
 //! such writes, a node would keep the memory of its last burst for ever.
 //!
 //! Promises: an idle node writes checkpoints, of the largest groups first, until few changes are left in memory and in
-//! the working index. It writes none while its disk is short of space, which has rules of its own.
+//! the working index. It writes none of a group with hardly any changes, and none while its disk is short of space,
+//! which has rules of its own.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -16,7 +17,9 @@ use super::Inner;
 use super::group::Group;
 use crate::StorageError;
 use crate::budget::DiskPressure;
-use crate::limits::{IDLE_AFTER, IDLE_APPLIED_BYTES, IDLE_CHECKPOINTS_MAX, IDLE_KEPT_PART};
+use crate::limits::{
+    IDLE_AFTER, IDLE_APPLIED_BYTES, IDLE_CHECKPOINTS_MAX, IDLE_GROUP_KEPT_PART, IDLE_KEPT_PART,
+};
 use tetrarch_runtime::Instant;
 
 /// Tells from the applied bytes whether a node is idle.
@@ -61,6 +64,8 @@ impl Inner {
         }
         let incremental = groups.iter().filter(|group| self.checkpoints.is_incremental(group.id));
         let mut sizes: Vec<_> = incremental.map(|group| (unwritten_bytes(group), group)).collect();
+        let group_kept_bytes = (self.options.memtable_bytes / IDLE_GROUP_KEPT_PART) as u64;
+        sizes.retain(|(bytes, _)| *bytes >= group_kept_bytes);
         sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
         let mut remaining: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         for (bytes, group) in sizes.into_iter().take(IDLE_CHECKPOINTS_MAX) {

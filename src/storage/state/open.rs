@@ -259,8 +259,14 @@ fn open_groups(
         done.groups += 1;
         done.rows += checkpoint.rows();
         done.bytes += checkpoint.bytes();
-        groups.insert(checkpoint.group(), from_checkpoint(checkpoint, options.history_bytes)?);
-        attach_histories(&mut groups, options.history_bytes);
+        let group = checkpoint.group();
+        let layers = from_checkpoint(checkpoint, options.history_bytes)?;
+        let has_history = layers.history.bytes() > 0;
+        groups.insert(group, layers);
+        // That passes over all groups, and thousands of them may be shards, which have no history.
+        if has_history {
+            attach_histories(&mut groups, options.history_bytes);
+        }
         progress(done);
     }
     let reusable = !group_totals.is_empty();

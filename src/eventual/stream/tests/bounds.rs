@@ -1,5 +1,6 @@
 //! Long values, slow links and cancelled calls cost time, and nothing else.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,9 +13,10 @@ use crate::decode_op;
 use crate::export::{self, ImportErrorKind, ImportOptions, NamespaceExport};
 use crate::limits::SESSION_ACTORS_UNTRIMMED_MAX;
 use crate::shard::worker::ShardCommand;
-use tetrarch_model::NodeId;
+use crate::stream::Streams;
 use tetrarch_model::eventual::DataType;
-use tetrarch_placement::{LinkMode, SiteLink, Topology};
+use tetrarch_model::{NamespaceId, NodeId};
+use tetrarch_placement::{LinkMode, NamespaceEntry, SiteLink, Topology};
 
 fn paced(rate: u64, hours: Option<(u8, u8)>) -> Topology {
     let (from, to, mode) = (NodeId(1), NodeId(2), LinkMode::Push);
@@ -239,5 +241,25 @@ fn sessions_omit_earlier_actors_once_all_nodes_have_them() {
         until("only the present actors are named", || named() == 2).await;
         world.relink(paced(1 << 20, None));
         until("a read replica may lack them", || shard.omitted_from_sessions().is_none()).await;
+    });
+}
+
+#[test]
+fn request_for_one_namespace_adjusts_no_other() {
+    for_seeds(0..1, |seed| async move {
+        let world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
+        let other = NamespaceId(SPACE.0 + 1);
+        world.change(|catalog| {
+            let entry = NamespaceEntry { id: other, ..catalog.namespaces["space"].clone() };
+            catalog.namespaces.insert("other".to_owned(), entry);
+            catalog.next_namespace = NamespaceId(other.0 + 1);
+        });
+        let run = world.run(1);
+        until("the shard is open", || run.shards.get(other).is_some()).await;
+        // These streams do not follow the catalog, like those of a node that is still opening its shards.
+        let (transport, metrics) = (Arc::clone(run.streams.transport()), run.streams.metrics());
+        let streams = Streams::new(Arc::clone(&run.shards), transport, metrics.clone());
+        assert_eq!(streams.ask_pass(SPACE, NodeId(2)), Some(LinkMode::Push));
+        assert_eq!(streams.namespaces(), [SPACE]);
     });
 }

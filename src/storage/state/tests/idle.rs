@@ -44,3 +44,19 @@ fn idle_node_frees_its_memtables_histories_and_log_cache() {
     assert!(log.stats().cached_bytes <= memtable_bytes / IDLE_KEPT_PART);
     assert!(state.current_checkpoint(2).is_none(), "few changes are not worth a checkpoint");
 }
+
+#[test]
+fn idle_node_writes_no_checkpoints_of_many_tiny_groups() {
+    let (disk, memtable_bytes) = (SimDisk::new(), 1 << 20);
+    let (state, clock) = open_with_clock(&disk, StateOptions { memtable_bytes, ..options() });
+    for group in 1..=1_500 {
+        put(&state, group, 1, "k", Some("v"));
+    }
+    for _ in 0..2 {
+        clock.advance(IDLE_AFTER);
+        state.compact().unwrap();
+    }
+    let stats = state.stats();
+    assert!(stats.memtable_bytes > (memtable_bytes / IDLE_KEPT_PART) as u64, "{stats:?}");
+    assert_eq!(stats.rows_files, 0);
+}
