@@ -4,11 +4,11 @@
     one-group    9 GiB in one group of one node: load, kill -9, backup, restore, export
     three-nodes  3 GiB on three nodes: load, an absence, a replacement, a resharding, export
 
-The settings are the defaults. Each node and each command has 512 MiB, page cache included, and a client writes
-beside the steps. The export is compared with what was loaded. The test fails if a process is killed for memory, or
-if a step needs more than twice the CPU per byte, or three times the memory, that it needs at a tenth of the size.
-Each step begins with a cold page cache, and its CPU includes the compactions that it leaves behind.
-It needs Linux, five times the larger size in free disk space, and usually root. It deletes its data.
+The settings are the defaults, but for the number of groups. Each node and each command has 512 MiB, page cache
+included, and a client writes beside the steps. The export is compared with what was loaded. The test fails if a
+process is killed for memory, or if a step needs more than twice the CPU per byte, or three times the memory, that it
+needs at a tenth of the size. Each step begins with a cold page cache, and its CPU includes the compactions that it
+leaves behind. It needs Linux, five times the larger size in free disk space, and usually root. It deletes its data.
 """
 
 import argparse
@@ -45,6 +45,8 @@ from servers import (  # noqa: E402
 MIB = 1 << 20
 GIB = 1 << 30
 NAMESPACE = "data"
+# By default the cluster splits its group at 8 GiB, which a tenth of the size never reaches.
+ONE_GROUP = "--groups=1"
 STEP_SECONDS_MAX = 3600
 DISK_PER_BYTE = 5
 # More than the log keeps for a node that is away, so that it needs copies of its groups.
@@ -286,7 +288,7 @@ def write_until(has_ended: threading.Event, acknowledged: list[str]) -> None:
 
 def one_group(run: Run) -> None:
     backup = str(run.servers.directory / "data" / "backup")
-    run.start(1)
+    run.start(1, ONE_GROUP)
     run.wait_until_ready(1)
     run.run("ns", "create", "--ordered", NAMESPACE)
     with run.step("load"):
@@ -295,13 +297,13 @@ def one_group(run: Run) -> None:
     run.load(range(min(BYTES_BEFORE_KILL // run.rows.value_bytes, run.rows.count)))
     run.kill(1)
     with run.step("restart"):
-        run.start(1)
+        run.start(1, ONE_GROUP)
         run.wait_until_ready(1)
     with run.writes_beside(), run.step("backup"):
         run.run("backup", "create", backup)
     run.kill(1)
     shutil.rmtree(run.data_directory(1))
-    run.start(1)
+    run.start(1, ONE_GROUP)
     run.wait_until_ready(1)
     with run.step("restore"):
         run.run("backup", "restore", backup, f"--ns={NAMESPACE}")
