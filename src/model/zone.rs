@@ -5,6 +5,8 @@
 
 use crate::limits::ZONE_BYTES_MAX;
 
+pub use tetrarch_types::zone::{is_in_zone, leading_parts, nearness, region};
+
 /// The word in the place of a leader zone that stands for the zone from which most writes of a group
 /// come.
 pub const WRITERS: &str = "writers";
@@ -36,11 +38,6 @@ pub fn check_zone(zone: &str) -> Result<(), String> {
     ))
 }
 
-/// Returns whether a zone is another one or lies in it.
-pub fn is_in_zone(zone: &str, outer: &str) -> bool {
-    zone.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,12 +50,6 @@ mod tests {
         for bad in ["/", "north/", "/north", "a//b", "a b", "ä", &"z".repeat(ZONE_BYTES_MAX + 1)] {
             assert!(check_zone(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn zones_contain_each_other_by_whole_parts() {
-        assert!(is_in_zone("north/1", "north") && is_in_zone("north", "north"));
-        assert!(!is_in_zone("northwest", "north") && !is_in_zone("north", "north/1"));
     }
 
     #[test]

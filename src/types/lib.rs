@@ -9,6 +9,7 @@ pub mod layout;
 pub mod limits;
 pub mod sealed_text;
 pub mod text;
+pub mod zone;
 
 pub use dot::{Actor, Vector};
 pub use id::{NamespaceId, NodeId};
