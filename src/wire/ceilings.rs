@@ -36,8 +36,12 @@ pub struct CeilingView {
     pub pattern: String,
     /// The most bytes of these namespaces together.
     pub bytes: u64,
-    /// The bytes of their keys, values and history, about a second ago. Groups that do not respond are left out.
+    /// The bytes of their keys, values and history, about a second ago. A group that does not respond counts with
+    /// its last known usage.
     pub used_bytes: u64,
     /// The bytes of their overhead: the metadata of keys, locks, and the records of lost writes.
     pub overhead_bytes: u64,
+    /// The namespaces with a group that does not respond. They may store more or less than is counted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreported: Vec<String>,
 }

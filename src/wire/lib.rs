@@ -81,7 +81,7 @@ pub use leases::{
     LockView,
 };
 pub use limits::{LimitView, LimitsView};
-pub use lists::{LeaseKey, LeaseKeys, LeaseList, ListedLease, LockList};
+pub use lists::{LeaseKey, LeaseKeys, LeaseList, ListedLease, LockList, MissingPart};
 pub use members::{KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{

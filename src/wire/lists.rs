@@ -25,6 +25,22 @@ pub struct ListedLease {
     pub etcd_ns: Option<String>,
 }
 
+/// A part of a list that could not be read, because its group did not respond.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct MissingPart {
+    /// The group; 0 is the system group. One entry without it stands for all homes that the user may not see.
+    pub group: Option<u64>,
+    /// The namespace, if the group is that of a home.
+    pub ns: Option<String>,
+    /// The zone of that home.
+    pub zone: Option<String>,
+    /// What is missing, as a sentence for people.
+    pub detail: String,
+}
+
 /// The response to `GET /v1/leases`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -34,6 +50,9 @@ pub struct LeaseList {
     pub leases: Vec<ListedLease>,
     /// The cursor of the next page; `null` after the last one.
     pub next: Option<String>,
+    /// With `partial=1`: what the listing leaves out. Each page repeats the entries of the earlier ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<MissingPart>,
 }
 
 /// A key or a lock that depends on a lease: it has one of `key`, `key64` and `lock`.
@@ -66,9 +85,13 @@ pub struct LeaseKeys {
 /// The response to `GET /v1/ns/{ns}/locks`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct LockList {
     /// Held locks, in the order of their names.
     pub locks: Vec<LockView>,
     /// The cursor of the next page; `null` after the last one.
     pub next: Option<String>,
+    /// With `partial=1`: what the listing leaves out. Each page repeats the entries of the earlier ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<MissingPart>,
 }

@@ -107,12 +107,10 @@ pub(crate) async fn locks(
     let from = from.ok_or_else(invalid_cursor)?;
     let (found, next) =
         state.service.lock_list(&namespace, &prefix, &from, limit, &context).await?;
-    let locks = found.iter().map(|(name, row)| view(name, row)).collect();
-    Ok(answer(
-        state,
-        request_ctx,
-        LockList { locks, next: next.map(|it| URL_SAFE_NO_PAD.encode(it)) },
-    ))
+    let mut list = LockList::default();
+    list.locks = found.iter().map(|(name, row)| view(name, row)).collect();
+    list.next = next.map(|name| URL_SAFE_NO_PAD.encode(name));
+    Ok(answer(state, request_ctx, list))
 }
 
 fn view(name: &Bytes, row: &LockRow) -> LockView {
