@@ -36,6 +36,7 @@ pub mod limits;
 pub mod links;
 pub mod mode_switch;
 mod namespaces;
+mod nearness;
 mod node_checks;
 pub mod placement_state;
 pub mod planner;

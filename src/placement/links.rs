@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::catalog::{Catalog, NodeEntry, NodeState};
 use super::topology::{LinkMode, Topology};
 use tetrarch_model::NodeId;
+use tetrarch_model::zone::region;
 use tetrarch_runtime::CollectBTree;
 
 /// A directed link: one node reads another one's writes.
@@ -56,9 +57,9 @@ pub fn holders(nodes: &BTreeMap<NodeId, NodeEntry>) -> BTreeSet<NodeId> {
 /// first part. A node without a zone is a site of its own.
 pub fn sites(catalog: &Catalog) -> BTreeMap<NodeId, NodeId> {
     let mut lowest = BTreeMap::new();
-    let with_site = |node: NodeId| match catalog.zone(node).split('/').next() {
-        None | Some("") => (node, node),
-        Some(name) => (node, *lowest.entry(name).or_insert(node)),
+    let with_site = |node: NodeId| match region(catalog.zone(node)) {
+        "" => (node, node),
+        name => (node, *lowest.entry(name).or_insert(node)),
     };
     holders(&catalog.nodes).into_iter().map(with_site).collect_btree()
 }

@@ -256,6 +256,8 @@ pub enum Bug {
     BatchDeadlineIgnored,
     /// A replica that gives up its rows for a copy deletes its log too.
     LogGivenUpWithRows,
+    /// A node is near another one only if their zones are equal.
+    ZonesComparedWhole,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

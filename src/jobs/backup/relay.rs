@@ -9,6 +9,7 @@
 //! The buffers of a relay are reserved in the memory budget. A piece is passed on only when this node's
 //! catalog is as new as the group demands, so that a revoked token reads nothing newer.
 
+use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
@@ -217,7 +218,7 @@ impl Jobs {
         Ok(others)
     }
 
-    /// Returns the other nodes that can relay a group, the likeliest first; `None` if there is none.
+    /// Returns the other nodes that can relay a group, the nearest first; `None` if there is none.
     fn remote_replicas(&self, group: GroupId) -> Option<Vec<NodeId>> {
         let transport = &self.coordinator.transport;
         let catalog = self.service.catalog()?;
@@ -225,6 +226,7 @@ impl Jobs {
         let others = likeliest_first([None; 2], entry).filter(|node| *node != self.service.node());
         let (mut others, unconnected): (Vec<_>, Vec<_>) =
             others.partition(|node| transport.is_connected(*node));
+        others.sort_by_key(|node| Reverse(catalog.nearness(self.service.node(), *node)));
         others.extend(unconnected);
         (!others.is_empty()).then_some(others)
     }

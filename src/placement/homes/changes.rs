@@ -16,7 +16,7 @@ use crate::namespaces::{check_epoch, unknown};
 use crate::resharding::policy::spread;
 use crate::restore::RestoreCommand;
 use crate::waits::listed;
-use tetrarch_model::zone::is_in_zone;
+use tetrarch_model::zone::{is_in_zone, region};
 use tetrarch_model::{GroupId, NamespaceId, NodeId, Slot, SlotRange};
 use tetrarch_runtime::CollectBTree;
 
@@ -134,7 +134,7 @@ impl Catalog {
             return Ok(());
         }
         let voters = self.staying_voters().into_iter();
-        let regions = voters.filter_map(|node| self.zone(node).split('/').next());
+        let regions = voters.map(|node| region(self.zone(node)));
         let regions: BTreeSet<&str> = regions.filter(|region| !region.is_empty()).collect_btree();
         refuse(
             RejectionCode::TooFewNodes,

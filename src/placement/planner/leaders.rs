@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Action, Planner, WRITE_COST_US};
 use crate::catalog::GroupEntry;
-use tetrarch_model::zone::{WRITERS, is_in_zone};
+use tetrarch_model::zone::{WRITERS, is_in_zone, leading_parts};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::CollectBTree;
 
@@ -108,20 +108,40 @@ impl Planner<'_> {
         if near.is_empty() { far } else { near }
     }
 
-    /// Returns the zone with a replica from which clearly most writes of a group come.
+    /// Returns the narrowest zone with a replica from which clearly most writes of a group come: first the region,
+    /// then a zone in it, and so on.
     fn writers_zone(&self, group: GroupId, entry: &GroupEntry) -> Option<&str> {
         let writers = self.facts.writers.get(&group)?;
+        let mut chosen = None;
+        for parts in 1.. {
+            match self.writers_zone_within(writers, entry, chosen, parts) {
+                Some(zone) if chosen != Some(zone) => chosen = Some(zone),
+                _ => break,
+            }
+        }
+        chosen
+    }
+
+    /// Makes that choice among the zones of so many parts that lie in `outer`.
+    fn writers_zone_within(
+        &self,
+        writers: &BTreeMap<NodeId, u64>,
+        entry: &GroupEntry,
+        outer: Option<&str>,
+        parts: usize,
+    ) -> Option<&str> {
+        let zone_of = |node: NodeId| leading_parts(self.catalog.zone(node), parts);
         let mut zones: BTreeMap<&str, u64> = BTreeMap::new();
         for (node, writes) in writers {
-            *zones.entry(self.catalog.zone(*node)).or_default() += writes;
+            *zones.entry(zone_of(*node)).or_default() += writes;
         }
-        let has_replica =
-            |zone: &str| entry.replicas.iter().any(|node| self.catalog.zone(*node) == zone);
+        zones.retain(|zone, _| outer.is_none_or(|outer| is_in_zone(zone, outer)));
+        let has_replica = |zone: &str| entry.replicas.iter().any(|node| zone_of(*node) == zone);
         let (zone, writes) = zones
             .iter()
             .filter(|(zone, _)| has_replica(zone))
             .max_by_key(|(zone, writes)| (**writes, Reverse(**zone)))?;
-        let now = self.catalog.zone(entry.preferred);
+        let now = zone_of(entry.preferred);
         let near = zones.get(now).copied().unwrap_or(0);
         // A leader moves only for many more writes, and stays until there are hardly any near it.
         if *writes >= WRITES_MIN.max(2 * near) {

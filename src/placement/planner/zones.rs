@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Catalog;
 use tetrarch_model::NodeId;
+use tetrarch_model::zone::leading_parts;
 use tetrarch_runtime::CollectBTree;
 
 /// The failure domain of each node, for each level from the widest to the narrowest.
@@ -34,18 +35,13 @@ pub(super) const fn losses_max(voters: usize) -> usize {
     voters.saturating_sub(1) / 2
 }
 
-/// Returns the first parts of a zone, or all if it has fewer.
-fn domain(zone: &str, parts: usize) -> &str {
-    let end = zone.match_indices('/').nth(parts - 1).map_or(zone.len(), |(at, _)| at);
-    zone.get(..end).unwrap_or(zone)
-}
-
 impl<'a> Zones<'a> {
     pub(super) fn new(catalog: &'a Catalog) -> Self {
         let voters = catalog.present_nodes().filter(|(node, _)| !catalog.is_reader(*node));
         let zones: Vec<_> = voters.map(|(node, _)| (node, catalog.zone(node))).collect();
         let depth = zones.iter().map(|(_, zone)| zone.split('/').count()).max().unwrap_or(0);
-        let level = |parts| zones.iter().map(|(n, zone)| (*n, domain(zone, parts))).collect_btree();
+        let level =
+            |parts| zones.iter().map(|(n, zone)| (*n, leading_parts(zone, parts))).collect_btree();
         let is_divided =
             |level: &BTreeMap<NodeId, &str>| level.values().min() != level.values().max();
         Self { levels: (1..=depth).map(level).filter(is_divided).collect() }

@@ -17,7 +17,7 @@ use crate::limits::{
 };
 use crate::planner::{self, ClusterFacts};
 use crate::slots::{SlotTable, ranges};
-use tetrarch_model::zone::is_in_zone;
+use tetrarch_model::zone::{is_in_zone, region};
 use tetrarch_model::{GroupId, NodeId, Slot, SlotRange};
 use tetrarch_runtime::CollectBTree;
 
@@ -229,6 +229,7 @@ pub(super) fn assign(catalog: &Catalog, facts: &ClusterFacts) -> BTreeMap<GroupI
 }
 
 /// Returns nodes from `first` on in the order, as far as no other node shares fewer regions and zones with them.
+/// The replicated creation of a home uses this, so its result must never change. The planner evens out deeper zones.
 pub(crate) fn spread(
     catalog: &Catalog,
     order: &[NodeId],
@@ -239,11 +240,10 @@ pub(crate) fn spread(
     while chosen.len() < count {
         let shared = |node: &NodeId| {
             let zone = catalog.zone(*node);
-            let region = |zone: &'_ str| zone.split('/').next().map(str::to_owned);
             let others = || chosen.iter().map(|other| catalog.zone(*other));
             (
-                others().filter(|it| region(it) == region(zone)).count(),
-                others().filter(|it| *it == zone).count(),
+                others().filter(|other| region(other) == region(zone)).count(),
+                others().filter(|other| *other == zone).count(),
             )
         };
         let ring = order.iter().cycle().skip_while(|node| **node != first).take(order.len());

@@ -7,6 +7,7 @@
 //! the latter. The pages have at most [`FIRST_PAGES_BYTES_MAX`] together. Makes one attempt, and leaves out a group
 //! that fails for any reason. Relies on the caller to ask a `ReplicaReader` for those, which retries and reports errors.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +77,7 @@ impl Coordinator {
         let (groups, remote): (Vec<_>, Vec<_>) =
             groups.into_iter().partition(|(group, _)| self.groups.hosts(*group));
         let local = FirstPagesRequest { groups, query, is_linearizable, timeout };
-        let calls = self.nodes_for(remote).into_iter().map(|(node, groups)| {
+        let calls = self.nodes_for(remote, is_linearizable).into_iter().map(|(node, groups)| {
             self.request_pages(
                 node,
                 FirstPagesRequest { groups, query: local.query.clone(), ..local },
@@ -87,8 +88,13 @@ impl Coordinator {
         pages
     }
 
-    /// Assigns groups to few reachable nodes. A group with a near replica is not read at a distant one.
-    fn nodes_for(&self, groups: Vec<GroupAt>) -> Vec<(NodeId, Vec<GroupAt>)> {
+    /// Assigns groups to few reachable nodes. A group with a near replica is not read at a distant one. A read
+    /// replica gets no linearizable read, since its read index needs a further round trip.
+    fn nodes_for(
+        &self,
+        groups: Vec<GroupAt>,
+        is_linearizable: bool,
+    ) -> Vec<(NodeId, Vec<GroupAt>)> {
         let routes = self.routing_table();
         let Some(catalog) = routes.as_ref().map(|it| &it.catalog) else { return Vec::new() };
         let mut known = BTreeMap::new();
@@ -97,13 +103,16 @@ impl Coordinator {
                 let is_reachable = node != self.node
                     && self.transport.is_connected(node)
                     && !self.leaders.is_avoided(node);
-                let is_in_other_zone = catalog.zone(node) != catalog.zone(self.node);
-                is_reachable.then(|| (self.transport.distance(node).is_some(), is_in_other_zone))
+                let nearness = catalog.nearness(self.node, node);
+                is_reachable.then(|| (self.transport.distance(node).is_some(), Reverse(nearness)))
             })
         };
         let with_candidates = |(group, index): GroupAt| {
             let entry = catalog.hosted_group(group)?;
             let mut nodes = entry.replicas.clone();
+            if !is_linearizable {
+                nodes.extend(catalog.near_read_replicas(group, self.node));
+            }
             let nearest = nodes.iter().filter_map(|node| remoteness(*node)).min()?;
             nodes.retain(|node| remoteness(*node) == Some(nearest));
             // The preferred leader is least likely to lag.
@@ -141,6 +150,9 @@ impl Coordinator {
     ) -> Bytes {
         // The limits of another node are not trusted.
         request.query.shorten(request.groups.len());
+        if !request.is_linearizable {
+            request.groups.retain(|(group, _)| !self.is_unready_read_replica(*group));
+        }
         let bytes = request.groups.len() * request.query.bytes_max;
         let mut memory = PeerMemory::new(&self.memory);
         let pages = match memory.reserve(bytes, request.timeout).await {

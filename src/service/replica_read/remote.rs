@@ -1,10 +1,12 @@
 //! Executes a query on some replica of its group.
 //!
-//! Promises: the local replica is tried first, then those of connected nodes, and suspected nodes last.
+//! Promises: the local replica is tried first, then those of connected nodes, the nearest first, and suspected nodes
+//! last. The read replicas of this node's region count too. A near replica that lags loses its precedence for a while.
 //! The history counts as trimmed when every replica has responded so, or had a moment to respond. A query whose
 //! deadline comes earlier disregards only nodes that have failed. Replicas that did not respond are tried again until
 //! the deadline. Relies on `serve_query` on both nodes; queries have no effect, so repeating them is harmless.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,8 +96,18 @@ impl RoutedReplicaReader {
             _ => 2,
         };
         let mut order = Vec::from_iter(likeliest_first(first, entry));
+        if !needs_leader {
+            let read_replicas = catalog.near_read_replicas(group, self.node);
+            order.extend(read_replicas.filter(|node| self.transport.is_connected(*node)));
+        }
+        let nearness = |node: NodeId| match catalog.nearness(self.node, node) {
+            0 => 0,
+            _ if needs_leader || self.leaders.lagging.contains(node, self.env.clock.now()) => 0,
+            parts => parts,
+        };
         order.sort_by_cached_key(|node| {
-            (*node != self.node && self.leaders.is_last_resort(*node, leader), rank(*node))
+            let is_last = *node != self.node && self.leaders.is_last_resort(*node, leader);
+            (is_last, rank(*node), Reverse(nearness(*node)))
         });
         order
     }
@@ -122,7 +134,11 @@ impl RoutedReplicaReader {
             return serve_query(&self.local_groups, &self.env, group, query.clone(), deadline)
                 .await;
         }
-        joined(query, |query| self.call(node, group, query, timeout)).await
+        let response = joined(query, |query| self.call(node, group, query, timeout)).await;
+        if matches!(response, ReplicaResponse::Rejected(ReplicaRejection::Behind(_))) {
+            self.leaders.lagging.add(node, self.env.clock.now());
+        }
+        response
     }
 
     async fn call(

@@ -73,7 +73,9 @@ impl Attempt {
     ) -> bool {
         let leader = || self.leader.or_else(|| Some(catalog.groups.get(&self.group)?.preferred));
         let is_near = matches!(routed.request, GroupRequest::Etcd(_))
-            && leader().is_some_and(|it| coordinator.is_zone_of_followers(catalog, self.node, it));
+            && leader().is_some_and(|leader| {
+                coordinator.is_nearer_than_leader(catalog, self.node, leader)
+            });
         if is_near && !has_succeeded {
             coordinator.skipped_followers.add(self.node, coordinator.env.clock.now());
         }

@@ -28,6 +28,7 @@ use tetrarch_runtime::{Env, Instant};
 
 use super::forward::Forwarded;
 use super::retry::wait_until;
+use super::skipped_followers::SkippedFollowers;
 use crate::limits::{
     DEPOSED_WAIT_MAX, DEPOSED_WRITE_WAIT_MAX, FORWARD_MARGIN, FORWARD_WATCH_AFTER,
     LEADER_SEARCH_EVERY, READ_INDEX_WAIT_MAX,
@@ -57,6 +58,8 @@ pub struct Leaders {
     assessment: watch::Receiver<Assessment>,
     /// The groups without a replica here. Each new one displaces the dropped ones.
     remembered: RwLock<BTreeMap<GroupId, Remembered>>,
+    /// The nodes whose replica was behind the query of a scan or watch. Each further query would wait there first.
+    pub(crate) lagging: SkippedFollowers,
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +80,16 @@ impl Leaders {
         let assessment = groups.assessment();
         let remembered = RwLock::default();
         let detours = Detours::new(Arc::clone(&transport), assessment.clone());
-        Arc::new(Self { env: env.clone(), groups, transport, detours, assessment, remembered })
+        let lagging = SkippedFollowers::default();
+        Arc::new(Self {
+            env: env.clone(),
+            groups,
+            transport,
+            detours,
+            assessment,
+            remembered,
+            lagging,
+        })
     }
 
     /// Returns the leader of a group, as far as this node knows.

@@ -1,11 +1,15 @@
-//! Lets a follower serve the reads of a node in its zone that has no replica.
+//! Lets the nearest replica serve a read that this node cannot serve itself.
 //!
-//! Why it exists: at a distant leader such a read takes two round trips, one to the leader and one from there to a
-//! quorum. At a near follower, only the request for the read index leaves the zone.
+//! The nearest node is the one whose zone shares most leading parts with this node's. A *weak* read, which needs no
+//! leader, goes to a voter or a read replica. A linearizable one goes to a voter: at a distant leader it takes two round
+//! trips, one to the leader and one from there to a quorum, but a near follower only asks for the read index. A read
+//! replica would save nothing, since it is no part of a quorum.
 //!
-//! Promises: a follower that lags delays a read of etcd's API by at most [`FOLLOWER_LAG_WAIT_MAX`] and its read index,
-//! and is then skipped for a while. Relies on `read_index`.
+//! Promises: a weak read tries every connected replica of the region, unless one of them or a farther one has served it.
+//! A follower that lags delays a read of etcd's API by at most [`FOLLOWER_LAG_WAIT_MAX`] and its read index, and is then
+//! skipped for a while. Relies on `read_index`.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
@@ -18,41 +22,79 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::Instant;
 
 impl Coordinator {
-    /// Returns whether another node of this zone and this one leave etcd's reads to a follower: the leader is in
-    /// another zone.
-    pub(super) fn is_zone_of_followers(
+    /// Returns whether this node and another one leave etcd's reads to a follower: they are nearer to each other than to
+    /// the leader.
+    pub(super) fn is_nearer_than_leader(
         &self,
         catalog: &Catalog,
         other: NodeId,
         leader: NodeId,
     ) -> bool {
-        let zone = catalog.zone(self.node);
-        !zone.is_empty()
-            && other != self.node
-            && catalog.zone(other) == zone
-            && catalog.zone(leader) != zone
+        other != self.node
+            && catalog.nearness(self.node, other) > catalog.nearness(self.node, leader)
     }
 
-    /// Returns a node in this node's zone that can execute a read.
+    /// Returns the nearest other node of this region that can execute a read, and is not among those `tried`. Of equally
+    /// near nodes it is the leader.
     pub(super) fn near_reader(
         &self,
         catalog: &Catalog,
         request: &GroupRequest,
         group: GroupId,
         leader: Option<NodeId>,
+        tried: &[NodeId],
     ) -> Option<NodeId> {
-        let zone = catalog.zone(self.node);
-        let entry = catalog.groups.get(&group).filter(|_| !zone.is_empty())?;
-        let serves = |node| match request {
-            GroupRequest::Read(_) => catalog.zone(node) == zone,
-            GroupRequest::Etcd(_) => {
-                self.is_zone_of_followers(catalog, node, leader.unwrap_or(entry.preferred))
-                    && !self.skipped_followers.contains(node, self.env.clock.now())
-            }
-            _ => false,
+        let is_etcd = match request {
+            GroupRequest::Read(_) => false,
+            GroupRequest::Etcd(_) => true,
+            _ => return None,
         };
-        let works = |node| self.transport.is_connected(node) && !self.leaders.is_avoided(node);
-        entry.replicas.iter().copied().find(|node| serves(*node) && works(*node))
+        if catalog.zone(self.node).is_empty() {
+            return None;
+        }
+        let entry = catalog.groups.get(&group)?;
+        let (is_weak, leader) = (request.is_local(), leader.unwrap_or(entry.preferred));
+        if !is_weak && (leader == self.node || !tried.is_empty()) {
+            return None;
+        }
+        let is_doubtful = |node: NodeId| {
+            let is_skipped = is_etcd && self.skipped_followers.contains(node, self.env.clock.now());
+            is_skipped || self.leaders.is_avoided(node)
+        };
+        let is_candidate = |node: &NodeId| {
+            *node != self.node
+                && catalog.nearness(self.node, *node) > 0
+                && (is_weak || !is_etcd || self.is_nearer_than_leader(catalog, *node, leader))
+                && !tried.contains(node)
+                && self.transport.is_connected(*node)
+                // A doubtful node gets its turn after a failure: it may have the only copy that this region reaches.
+                && !(tried.is_empty() && is_doubtful(*node))
+        };
+        let read_replicas = is_weak.then(|| catalog.near_read_replicas(group, self.node));
+        let replicas = entry.replicas.iter().copied().chain(read_replicas.into_iter().flatten());
+        replicas.filter(is_candidate).min_by_key(|node| {
+            (is_doubtful(*node), Reverse(catalog.nearness(self.node, *node)), *node != leader)
+        })
+    }
+
+    /// Returns whether this node has a replica of a group that should serve weak reads.
+    pub(super) fn has_readable_replica(&self, catalog: &Catalog, group: GroupId) -> bool {
+        let voters = catalog.hosted_group(group).map_or(&[][..], |entry| &entry.replicas);
+        if voters.contains(&self.node) {
+            return true;
+        }
+        let is_reached = |voter: &NodeId| !self.leaders.has_failed(*voter);
+        // The age of a read replica is unknown while it receives its rows, and after a restart without the voters.
+        catalog.is_reader_of(group, self.node)
+            && (self.groups.staleness(group).is_some() || !voters.iter().any(is_reached))
+    }
+
+    /// Returns whether this node is a read replica that leaves the weak reads of other nodes to the voters for now.
+    pub(crate) fn is_unready_read_replica(&self, group: GroupId) -> bool {
+        self.routing_table().is_some_and(|routes| {
+            routes.catalog.is_reader(self.node)
+                && !self.has_readable_replica(&routes.catalog, group)
+        })
     }
 }
 
@@ -64,10 +106,14 @@ pub(super) async fn serve(
     deadline: Instant,
 ) -> Result<Option<GroupResponse>, ForwardError> {
     let Forwarded { group, epoch, .. } = *forwarded;
+    if forwarded.request.is_local() && coordinator.is_unready_read_replica(group) {
+        return Err(ForwardError::NotHere);
+    }
     let is_near = || {
         let known = coordinator.routing_table().zip(coordinator.groups.leader(group));
-        known
-            .is_some_and(|(it, leader)| coordinator.is_zone_of_followers(&it.catalog, from, leader))
+        known.is_some_and(|(routes, leader)| {
+            coordinator.is_nearer_than_leader(&routes.catalog, from, leader)
+        })
     };
     let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
     Ok(match &forwarded.request {

@@ -239,8 +239,7 @@ impl<'a> RetryLoop<'a> {
             AttemptResult::Next(rejection) => rejection,
         };
         self.note_missing_answer(&attempt, &rejection);
-        // Other replicas would reject the request too: the catalog of this node is too old.
-        let needs_newer_catalog = matches!(rejection, ForwardError::NotOwner { .. });
+        let needs_newer_catalog = self.needs_newer_catalog(routes, routed, node, &rejection);
         self.record_rejection(group, node, rejection);
         if needs_newer_catalog {
             if self.is_first_refusal {
@@ -252,6 +251,22 @@ impl<'a> RetryLoop<'a> {
             self.rotation = ReplicaRotation::default();
         }
         Ok(None)
+    }
+
+    /// Returns whether other replicas would reject the request too, because the catalog of this node is too old. A near
+    /// replica may instead lack the entry that gives its group the slot, and would be chosen again in each round.
+    fn needs_newer_catalog(
+        &self,
+        routes: &RoutingTable,
+        routed: &RoutedRequest,
+        node: NodeId,
+        rejection: &ForwardError,
+    ) -> bool {
+        let ForwardError::NotOwner { epoch } = *rejection else { return false };
+        let here = self.coordinator.node;
+        let is_near_copy =
+            routed.request.is_local() && node != here && routes.catalog.nearness(here, node) > 0;
+        epoch > self.epoch_seen || !is_near_copy
     }
 
     /// Counts a write that was lost at a relay, and gives the next attempt more time if this one has run out of it.
@@ -309,28 +324,19 @@ impl<'a> RetryLoop<'a> {
         group: GroupId,
         leader: Option<NodeId>,
     ) -> Option<NodeId> {
-        let here = self.coordinator.node;
-        let waits_in_vain = matches!(routed.request, GroupRequest::LockWait(_))
-            && self.coordinator.leaders.is_cut_off(here, group);
-        if !self.rotation.is_fresh() {
-            return leader;
-        }
-        if routed.request.is_local() && self.has_replica(routes, group) && !waits_in_vain {
+        let (coordinator, request) = (self.coordinator, &routed.request);
+        let here = coordinator.node;
+        let waits_in_vain = matches!(request, GroupRequest::LockWait(_))
+            && coordinator.leaders.is_cut_off(here, group);
+        if self.rotation.is_fresh()
+            && request.is_local()
+            && coordinator.has_readable_replica(&routes.catalog, group)
+            && !waits_in_vain
+        {
             return Some(here);
         }
-        self.coordinator.near_reader(&routes.catalog, &routed.request, group, leader).or(leader)
-    }
-
-    /// Returns whether this node has a replica of a group that can serve reads.
-    fn has_replica(&self, routes: &RoutingTable, group: GroupId) -> bool {
-        let here = self.coordinator.node;
-        let entry = routes.catalog.groups.get(&group);
-        if entry.is_some_and(|entry| entry.replicas.contains(&here)) {
-            return true;
-        }
-        // The replica of a reader may only just be receiving its rows; then its age is unknown.
-        routes.catalog.is_reader_of(group, here)
-            && self.coordinator.groups.staleness(group).is_some()
+        let tried = self.rotation.tried();
+        coordinator.near_reader(&routes.catalog, request, group, leader, tried).or(leader)
     }
 
     /// Records the known leader, and waits for a running election before other nodes are tried.

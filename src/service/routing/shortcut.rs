@@ -7,6 +7,7 @@
 //! node that the sender has named. A relay without memory for the write refuses it at once, and the sender calls
 //! the leader. Relies on `consensus::follower_commit`.
 
+use std::cmp::Reverse;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -143,10 +144,11 @@ impl Coordinator {
             return None;
         }
         let limit = self.transport.distance(attempt.node)? / RELAY_DISTANCE_DIVISOR;
-        voters.iter().copied().find(|voter| {
+        let near_voters = voters.iter().copied().filter(|voter| {
             self.transport.shortest_round_trip(*voter).is_some_and(|time| time <= limit)
                 && !self.leaders.is_avoided(*voter)
                 && !self.skipped_followers.contains(*voter, self.env.clock.now())
-        })
+        });
+        near_voters.min_by_key(|voter| Reverse(routes.catalog.nearness(self.node, *voter)))
     }
 }

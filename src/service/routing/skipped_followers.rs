@@ -1,6 +1,6 @@
 //! Remembers the near followers that were slower than the direct way to the leader.
 //!
-//! Why it exists: a node without a replica saves a round trip by a follower in its zone. The follower's pings say
+//! Why it exists: a node without a replica saves a round trip by a follower in its region. The follower's pings say
 //! nothing about its own link to the leader, so only requests show whether that works.
 //!
 //! Promises: a follower that fails again soon after it was tried is skipped for twice as long.
@@ -19,7 +19,7 @@ use tetrarch_runtime::Instant;
 pub(crate) struct SkippedFollowers(Mutex<BTreeMap<NodeId, (Instant, Duration)>>);
 
 impl SkippedFollowers {
-    pub(super) fn add(&self, node: NodeId, now: Instant) {
+    pub(crate) fn add(&self, node: NodeId, now: Instant) {
         let mut skipped = self.0.lock();
         skipped.retain(|_, (until, time)| now < *until + *time);
         let time = match skipped.get(&node) {
@@ -30,7 +30,7 @@ impl SkippedFollowers {
         skipped.insert(node, (now + time, time));
     }
 
-    pub(super) fn contains(&self, node: NodeId, now: Instant) -> bool {
+    pub(crate) fn contains(&self, node: NodeId, now: Instant) -> bool {
         self.0.lock().get(&node).is_some_and(|(until, _)| now < *until)
     }
 }

@@ -69,3 +69,27 @@ fn explanation_names_the_zone_that_a_group_needs() {
     let next = cluster.next(GroupId(1));
     assert!(next.ends_with("it has no majority without zone a"), "{next}");
 }
+
+#[test]
+fn leaders_follow_the_writers_of_a_region_in_which_another_zone_has_the_replica() {
+    let mut cluster = Cluster::in_zones("eu/a eu/b eu/c us/a us/b us/c ap/a ap/b ap/c", 9, 3);
+    cluster.set_leader_zone(tetrarch_model::zone::WRITERS);
+    cluster.settle();
+    let groups = cluster.catalog.shared_groups();
+    let mut regions_after = |writes: &[(u64, u64)]| {
+        let writers: BTreeMap<_, _> =
+            writes.iter().map(|(node, count)| (NodeId(*node), *count)).collect();
+        cluster.facts.writers = groups.iter().map(|group| (*group, writers.clone())).collect();
+        cluster.settle();
+        let zone_of =
+            |group: &GroupId| cluster.catalog.zone(cluster.catalog.groups[group].preferred);
+        let regions = groups.iter().map(zone_of).map(tetrarch_model::zone::region);
+        let mut regions: Vec<String> = regions.map(str::to_owned).collect();
+        regions.dedup();
+        regions
+    };
+    assert_eq!(regions_after(&[(1, 1_000_000)]), ["eu"]);
+    assert_eq!(regions_after(&[(1, 1_000_000), (4, 1_500_000)]), ["eu"], "too few for a move");
+    let spread_over_us = [(1, 1_000_000), (4, 800_000), (5, 800_000), (6, 800_000)];
+    assert_eq!(regions_after(&spread_over_us), ["us"]);
+}
