@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tetrarch_config::Config;
 use tetrarch_config::limits::SEGMENT_MIB_MIN;
 use tetrarch_consensus::limits::{COMMAND_BYTES_MAX, ENTRY_HEAD_BYTES_MAX};
+use tetrarch_consensus::membership::catalog_file;
 use tetrarch_consensus::membership::identity::Identity;
 use tetrarch_consensus::membership::own_cluster::{Standing, examine};
 use tetrarch_consensus::raft::state_machine::CatalogSender;
@@ -81,7 +82,14 @@ impl NodeStorage {
             tasks.fail(format!("the log failed: {}", causes(error)));
         }));
         let stored = state.get(GroupId::SYSTEM.0, model::CATALOG_KEY)?.value;
-        let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok()).map(Arc::new);
+        let applied = stored.and_then(|bytes| Catalog::decode(&bytes).ok());
+        let catalog = match catalog_file::newest(&*disk, identity.incarnation, applied) {
+            Ok(newest) => newest.map(Arc::new),
+            Err(error) => {
+                close_files(log, state, env).await?;
+                return Err(damage::with_remedy(error));
+            }
+        };
         if catalog.as_deref().is_some_and(Catalog::has_serving_format) {
             state.allow_current_formats();
         }

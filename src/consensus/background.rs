@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::maintenance::{self, RemoteLeaseOwners, log_gc};
 use crate::membership::identity::BootstrapRecord;
 use crate::membership::{
-    first_catalog, gate, leader_balancer, learners, local_replicas, placement_driver,
+    catalog_copies, first_catalog, gate, leader_balancer, learners, local_replicas,
+    placement_driver,
 };
 use crate::raft::{check_quorum, rebuild};
 use crate::reads::commit_reports;
@@ -52,6 +53,7 @@ pub fn spawn_all(groups: &Arc<Groups>, options: BackgroundOptions) {
     gate::spawn_after(groups, "learners", learners::run(Arc::clone(groups)));
     gate::spawn_after(groups, "placement", placement_driver::drive(Arc::clone(groups)));
     gate::spawn_after(groups, "resharding", resharding::run(Arc::clone(groups)));
+    gate::spawn_after(groups, "catalog copies", catalog_copies::run(Arc::clone(groups)));
     gate::spawn_after(groups, "quiesce", quiesce::driver::run(Arc::clone(groups)));
 }
 

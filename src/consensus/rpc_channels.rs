@@ -12,6 +12,7 @@ use crate::divergence::{NoDigest, Verdict};
 use crate::follower_commit::NoticeHeader;
 use crate::maintenance::namespace_purge::PurgedNamespaces;
 use crate::maintenance::usage_reports::{self, GroupUsage};
+use crate::membership::catalog_copies::transfer::Part;
 use crate::membership::identity::BootstrapRecord;
 use crate::membership::member_list::MemberList;
 use crate::membership::node_report::NodeReport;
@@ -157,6 +158,8 @@ pub(crate) const HISTORY_HOLDS: CallChannel<Vec<GroupHold>, Vec<HoldOutcome>> =
     CallChannel::postcard(70, Data);
 /// Those of these holds that are on retired groups, and that a replica has taken.
 pub(crate) const RETIRED_HOLDS: CallChannel<Vec<GroupHold>, ()> = CallChannel::postcard(71, Data);
+/// The part of a node's encoded catalog that begins at this offset.
+pub(crate) const CATALOG_PART: CallChannel<usize, Part> = CallChannel::postcard(74, Data);
 /// The first request for a digest of a range of rows.
 pub(crate) const DIGEST_BEGIN: CallChannel<Begin, Result<Begun, NoDigest>> =
     CallChannel::new(31, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);
@@ -270,7 +273,7 @@ mod tests {
             AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let expected = to_7(1, &codec::encode_append(&append));
         assert_eq!(request(&RAFT_APPEND, &(group, append)), expected);
-        let relayed = ReportsRequest { fitness: None };
+        let relayed = ReportsRequest { fitness: None, epoch: None };
         assert_eq!(request(&COMMIT_REPORTS, &relayed), (4, vec![1, 0, 0, 1]));
         assert_eq!(request(&REFUSE_LEADERSHIP, &true), (4, vec![1, 1]));
         assert_eq!(request(&PURGED_NAMESPACES, &()), (7, vec![1]));

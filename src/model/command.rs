@@ -242,6 +242,16 @@ impl Command {
         codec::encode_transient(self, self.bytes())
     }
 
+    /// Returns the epoch of an encoded [`Self::SetOwnership`]. Of any other command it reads only two bytes.
+    pub fn fence_epoch(bytes: &Bytes) -> Option<u64> {
+        const FIRST_VARIANT: [u8; 2] = [codec::VERSION, 0];
+        if !bytes.starts_with(&FIRST_VARIANT) {
+            return None;
+        }
+        let Ok(Self::SetOwnership { epoch, .. }) = Self::decode(bytes) else { return None };
+        Some(epoch)
+    }
+
     /// Returns the client's request, of either version.
     pub const fn request(&self) -> Option<&Request> {
         match self {

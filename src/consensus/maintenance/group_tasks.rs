@@ -243,7 +243,7 @@ impl GroupMaintenance {
 
     /// Returns what the group does next for the deleted namespaces.
     fn next_deletion_step(&mut self, facts: &dyn ReplicaFacts, catalog: &Catalog) -> DeletionStep {
-        // A higher epoch would stop a home whose region is cut off before it has that catalog.
+        // A home has no rows of other namespaces, so their deletion need not wake it.
         let home = catalog.home_of_group(facts.group());
         let deletion_epoch = match home {
             Some(home) => catalog.deleted_namespaces.get(&home.namespace).copied().unwrap_or(0),

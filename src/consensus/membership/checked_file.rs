@@ -14,6 +14,15 @@ use tetrarch_storage::{Disk, OpenMode, StorageError};
 
 /// Returns the bytes of a file; `None` if it does not exist.
 pub(crate) fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+    read_up_to(disk, name, SMALL_FILE_BYTES_MAX)
+}
+
+/// Does the same for a file that may be larger.
+pub(crate) fn read_up_to(
+    disk: &dyn Disk,
+    name: &str,
+    bytes_max: u64,
+) -> Result<Option<Vec<u8>>, StorageError> {
     let path = Path::new(name);
     let io = |action| move |source| StorageError::io(action, name, source);
     if !disk.exists(path).map_err(io("look for"))? {
@@ -21,7 +30,7 @@ pub(crate) fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, Stora
     }
     let file = disk.open(path, OpenMode::Read).map_err(io("open"))?;
     let len = file.len().map_err(io("measure"))?;
-    let len = whole_file::check_length(len, SMALL_FILE_BYTES_MAX).map_err(io("read"))?;
+    let len = whole_file::check_length(len, bytes_max).map_err(io("read"))?;
     let mut bytes = vec![0; len];
     let read = file.read_at(0, &mut bytes).map_err(io("read"))?;
     bytes.truncate(read);

@@ -1,6 +1,8 @@
 //! Which nodes belong to the cluster, and which groups have a replica on this node.
 
 pub mod bootstrap;
+pub(crate) mod catalog_copies;
+pub mod catalog_file;
 pub(crate) mod catalog_proposal;
 pub(crate) mod checked_file;
 pub mod finalization;

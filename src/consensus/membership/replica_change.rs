@@ -218,7 +218,12 @@ async fn prepare(
     let held = group.match_index(node);
     let is_caught_up = held >= Some(counts_from) && group.is_within(node, MOVE_LAG_MAX);
     if is_caught_up || planted::active(Bug::LearnerCounted) {
-        return None;
+        // A replica votes only by a catalog that says so, and the region of a home may be cut off before that comes.
+        let lacks_catalog = groups.catalog_copies.protects(group.id())
+            && node_report::prepared_replica(groups, node, group.id(), catalog.epoch)
+                .await
+                .is_none();
+        return lacks_catalog.then(|| not_prepared(node));
     }
     if let Some(reason) = group.catch_up_obstacle(node) {
         return Some(pending(format!("{BLOCKED_STEP}{reason}")));

@@ -12,6 +12,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -37,6 +38,7 @@ use crate::divergence::leader_changes::LeaderChanges;
 use crate::follower_commit::replies::LocalReplies;
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::maintenance::lease_table::LeaseTable;
+use crate::membership::catalog_copies;
 use crate::resharding::changed_rows::ChangedRows;
 use tetrarch_model::{self as model, Command, GroupId, LeaseEvent, MetadataCache, Reply, View};
 use tetrarch_placement::Catalog;
@@ -55,6 +57,16 @@ struct AppliedCatalog {
     sender: CatalogSender,
     /// As of the last applied entry; `None` before the first catalog.
     current: Option<Arc<Catalog>>,
+    /// The epoch of the last applied catalog. The node may have a later one from another node.
+    epoch: Arc<AtomicU64>,
+}
+
+impl AppliedCatalog {
+    fn publish(&self, catalog: Option<&Arc<Catalog>>) {
+        let Some(catalog) = catalog else { return };
+        self.epoch.store(catalog.epoch, Ordering::SeqCst);
+        catalog_copies::publish(&self.sender, catalog);
+    }
 }
 
 /// What the entries of a batch have changed so far, apart from the rows.
@@ -112,7 +124,11 @@ impl StateMachine {
             tasks,
             log_id: None,
             membership: EncodedMembership::new(StoredMembership::default()),
-            catalog: catalog.map(|sender| AppliedCatalog { sender, current: None }),
+            catalog: catalog.map(|sender| AppliedCatalog {
+                sender,
+                current: None,
+                epoch: Arc::default(),
+            }),
             leases,
             in_use: TaskTracker::new().token(),
             requests: Arc::default(),
@@ -128,6 +144,14 @@ impl StateMachine {
         };
         machine.load()?;
         Ok(machine)
+    }
+
+    /// Lets the state machine of the system group keep the epoch of its catalog in `epoch`.
+    pub(super) fn report_epoch_to(&mut self, epoch: &Arc<AtomicU64>) {
+        if let Some(applied) = &mut self.catalog {
+            applied.epoch = Arc::clone(epoch);
+            applied.publish(applied.current.as_ref());
+        }
     }
 
     /// Returns what counts the tasks that use the state through this state machine.
@@ -161,15 +185,13 @@ impl StateMachine {
             self.log_id = None;
             self.membership = EncodedMembership::new(StoredMembership::default());
         }
-        if let Some(AppliedCatalog { sender, current }) = &mut self.catalog {
+        if let Some(applied) = &mut self.catalog {
             let stored = self.state.get(self.group.0, model::CATALOG_KEY)?.value;
-            *current = match stored {
+            applied.current = match stored {
                 Some(bytes) => Some(Arc::new(Catalog::decode(&bytes).map_err(invalid)?)),
                 None => None,
             };
-            if current.is_some() {
-                sender.send_replace(current.clone());
-            }
+            applied.publish(applied.current.as_ref());
         }
         let rows = StoredRows { state: &self.state, group: self.group };
         self.leases.load(model::leases(&rows).map_err(invalid)?);
@@ -313,7 +335,7 @@ impl StateMachine {
         let old_epoch = applied.current.as_ref().map(|catalog| catalog.epoch);
         let new_epoch = batch.catalog.as_ref().map(|catalog| catalog.epoch);
         if new_epoch != old_epoch {
-            applied.sender.send_replace(batch.catalog.clone());
+            applied.publish(batch.catalog.as_ref());
         }
     }
 

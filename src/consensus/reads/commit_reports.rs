@@ -4,6 +4,7 @@
 //! Twice a second, each node requests from each other node the commit reports of all groups that
 //! the other node leads: one small call per pair of nodes, whatever the number of groups. Request and reply also
 //! carry the reports of `fitness`, so that these arrive as long as one of the two nodes can connect to the other.
+//! The request also announces the epoch of the sender's catalog, for `catalog_copies`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,15 +51,21 @@ const WHAT: &str = "commit reports";
 pub(crate) struct ReportsRequest {
     /// The sender's report; `None` through a relay, which the receiver takes for the sender.
     pub(crate) fitness: Option<FitnessReport>,
+    /// The epoch of the sender's catalog, if the receiver may fetch that; `None` through a relay.
+    pub(crate) epoch: Option<u64>,
 }
 
 impl ReportsRequest {
-    /// A flag that no node reads, the report, and whether the request is relayed.
+    /// A flag that no node reads, the report, and whether the request is relayed. The epoch may follow.
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
-        |request| codec::encode(&(false, &request.fitness, request.fitness.is_none()), &[]),
+        |request| {
+            let epoch = request.epoch.map(|epoch| codec::encode(&epoch, &[])).unwrap_or_default();
+            codec::encode(&(false, &request.fitness, request.fitness.is_none()), &[&epoch])
+        },
         |bytes| {
-            let (_, fitness, _): (bool, _, bool) = codec::decode(WHAT, bytes)?.0;
-            Ok(Self { fitness })
+            let ((_, fitness, _), rest): ((bool, _, bool), _) = codec::decode(WHAT, bytes)?;
+            let epoch = if rest.is_empty() { None } else { Some(codec::decode(WHAT, &rest)?.0) };
+            Ok(Self { fitness, epoch })
         },
     );
 }
@@ -101,6 +108,9 @@ impl ReportsReply {
 /// Answers the request of another node.
 pub(crate) async fn answer(groups: &Groups, from: NodeId, request: ReportsRequest) -> ReportsReply {
     let asked = groups.env().clock.now();
+    if let Some(epoch) = request.epoch {
+        groups.catalog_copies.record_epoch(from, epoch);
+    }
     let has_fitness = request.fitness.is_some();
     if let Some(report) = request.fitness {
         groups.fitness().disks.record_request(asked, from, report.is_disk_in_trouble);
@@ -194,7 +204,7 @@ async fn fetch_through_relay(groups: &Groups, peer: NodeId, requested_at: Instan
 
 /// Requests the reports of a peer on any way, without an effect on the fitness.
 async fn fetch_unmeasured(groups: &Groups, peer: NodeId, requested_at: Instant, timeout: Duration) {
-    let request = ReportsRequest { fitness: None };
+    let request = ReportsRequest { fitness: None, epoch: None };
     if let Ok(reply) = COMMIT_REPORTS.call(groups.detours(), peer, &request, timeout).await {
         record(groups, &reply.reports, requested_at);
     }
@@ -203,7 +213,8 @@ async fn fetch_unmeasured(groups: &Groups, peer: NodeId, requested_at: Instant, 
 async fn fetch_directly(groups: &Groups, peer: NodeId, requested_at: Instant) {
     let timeout = timeout(groups, peer);
     let fitness = groups.fitness();
-    let request = ReportsRequest { fitness: Some(groups.fitness_report()) };
+    let epoch = groups.catalog_copies.announcement();
+    let request = ReportsRequest { fitness: Some(groups.fitness_report()), epoch };
     fitness.meter.lock().call_began(requested_at, peer);
     let result = COMMIT_REPORTS.call(groups.transport().as_ref(), peer, &request, timeout).await;
     let now = groups.env().clock.now();

@@ -111,7 +111,8 @@ impl Need {
 ///
 /// A node that was stopped or cut off knows an old catalog for a moment. So it asks for the newest one
 /// before its first decision, before each refusal, and before each change of the cluster. If the cluster
-/// does not answer, the catalog that it knows decides, except about changes of the cluster.
+/// does not answer, the catalog that it knows decides, except about changes of the cluster and about credentials
+/// that are not valid by it: those may be newer.
 pub(crate) async fn authorize(
     state: &ApiState,
     entry: Option<&RouteEntry>,
@@ -126,8 +127,7 @@ pub(crate) async fn authorize(
     if need != Need::Metrics && !is_finalization(entry) {
         check_gate(state, ErrorCode::Unavailable)?;
     }
-    let is_change = need.is_admin() && !request.method.is_safe();
-    admit(state, (need, is_change), request_ctx, || decide(state, entry, need, request)).await
+    admit(state, need, request, request_ctx, || decide(state, entry, need, request)).await
 }
 
 /// Does that for a request of another API, which needs a user. `lacks` names a right that it needs and the client
@@ -146,7 +146,7 @@ pub(crate) async fn authorize_by(
     };
     // etcd's API replaces the text of `Unavailable` with that of etcd.
     check_gate(state, ErrorCode::NotReady)?;
-    admit(state, (Need::User, false), request_ctx, decide).await
+    admit(state, Need::User, request, request_ctx, decide).await
 }
 
 /// Refuses a request while the catalog has the format of a release that this one only upgrades.
@@ -154,13 +154,15 @@ fn check_gate(state: &ApiState, code: ErrorCode) -> Result<(), HttpError> {
     state.admin.gate_refusal().map_or(Ok(()), |reason| Err(HttpError::refused(code, reason)))
 }
 
-/// Decides by the catalog that [`authorize`] describes. `is_change` says whether the request changes the cluster.
+/// Decides by the catalog that [`authorize`] describes.
 async fn admit(
     state: &ApiState,
-    (need, is_change): (Need, bool),
+    need: Need,
+    request: RequestHead<'_>,
     request_ctx: &mut RequestContext,
     decide: impl Fn() -> Option<Decision>,
 ) -> Result<(), HttpError> {
+    let is_change = need.is_admin() && !request.method.is_safe();
     let mut decided = decide();
     if decided.is_none() {
         if matches!(need, Need::Metrics | Need::Status) {
@@ -185,6 +187,9 @@ async fn admit(
             Err(error) if !service.has_confirmed_access() && !is_allowed(&decided) => {
                 return Err(error.into());
             }
+            Err(_cut_off) if !is_allowed(&decided) && is_unknown(state, request) => {
+                return Err(unavailable(CREDENTIALS_UNCONFIRMED));
+            }
             Err(_cut_off) => {}
         }
     }
@@ -193,6 +198,16 @@ async fn admit(
     // Set for a refusal too, so that the audit log has the user.
     (request_ctx.access, request_ctx.admission) = (admission.access(), admission);
     verdict
+}
+
+/// The same for all credentials that are not valid by the catalog of a node that is cut off.
+const CREDENTIALS_UNCONFIRMED: &str = "this node cannot reach the system group, and by its own copy of the users and \
+    tokens the credentials are not valid: if they are new, ask a node of another region, or retry later";
+
+/// Returns whether the client presents credentials that a newer catalog may know.
+fn is_unknown(state: &ApiState, request: RequestHead<'_>) -> bool {
+    let access = state.service.access(|| credentials(request));
+    matches!(access, Some(Err(Unauthenticated::BadToken | Unauthenticated::UnknownUser)))
 }
 
 /// Who the client is, as far as it has proven that, and whether it may make the request.

@@ -95,6 +95,10 @@ impl Service {
                 let reason = "the system group did not respond a moment ago".to_owned();
                 return Err(ErrorKind::Unavailable { reason }.into());
             }
+            if self.is_known_to_be_cut_off() {
+                let reason = "this node is cut off from the system group".to_owned();
+                return Err(ErrorKind::Unavailable { reason }.into());
+            }
             // The request itself needs time as well.
             let half = context.deadline.since(now) / 2;
             deadline = now + half.min(limit);
@@ -111,6 +115,14 @@ impl Service {
         newest?;
         is_done.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns whether the system group has been silent for a while, and too few of its voters are connected.
+    fn is_known_to_be_cut_off(&self) -> bool {
+        let age = self.coordinator.groups.staleness(GroupId::SYSTEM);
+        self.has_confirmed_access()
+            && age.is_some_and(|age| age > ACCESS_CONFIRM_PAUSE)
+            && self.coordinator.lacks_majority(GroupId::SYSTEM)
     }
 
     /// Makes one attempt that no client's timeout ends. On slow links, every request would otherwise spend half of

@@ -149,6 +149,10 @@ impl LocalGroups for FakeLocalGroups {
         self.hosts.then(|| self.world.leader.subscribe())
     }
 
+    fn applied_epoch(&self) -> u64 {
+        self.catalog().borrow().as_ref().map_or(0, |catalog| catalog.epoch)
+    }
+
     fn staleness(&self, _: GroupId) -> Option<Duration> {
         self.world.state.lock().age
     }

@@ -152,7 +152,8 @@ async fn relayed_request_says_nothing_about_the_relay() {
     let is_fit = || groups.fitness().is_fit(groups.env().clock.now(), NodeId(2));
     let mut report = groups.fitness_report();
     report.is_disk_in_trouble = true;
-    let direct = answer(&groups, NodeId(2), ReportsRequest { fitness: Some(report) }).await;
+    let direct =
+        answer(&groups, NodeId(2), ReportsRequest { fitness: Some(report), epoch: None }).await;
     assert!(direct.fitness.is_some() && !is_fit());
     let request = COMMIT_REPORTS.decode_request(&vec![1, 1, 0, 1].into()).unwrap();
     let relayed = answer(&groups, NodeId(2), request).await;

@@ -206,11 +206,26 @@ impl Coordinator {
         inherited::requests(row.as_ref()).map_err(|error| damaged(&error))
     }
 
+    /// Returns whether this node knows the last step of a namespace's switch only from another node's catalog.
+    fn lacks_switch_of(&self, namespace: NamespaceId) -> bool {
+        let Some(routes) = self.routing_table() else { return false };
+        let applied = self.groups.applied_epoch();
+        let is_later = |entry: &NamespaceEntry| {
+            entry.switch.as_ref().is_some_and(|switch| switch.epoch.max(entry.epoch) > applied)
+        };
+        applied < routes.catalog.epoch
+            && routes.catalog.entries().any(|entry| entry.id == namespace && is_later(entry))
+    }
+
     fn inherited_row(
         &self,
         namespace: NamespaceId,
         hash: &[u8],
     ) -> Result<Option<Bytes>, ServiceError> {
+        if self.lacks_switch_of(namespace) {
+            let reason = "this node has not received the idempotency records from before the mode switch: ask another node";
+            return Err(ErrorKind::Unavailable { reason: reason.to_owned() }.into());
+        }
         let row = self.groups.get(GroupId::SYSTEM, &inherited::row_key(namespace, hash));
         row.map(|row| row.value).map_err(|error| {
             let reason = format!(
