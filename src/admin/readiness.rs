@@ -130,14 +130,34 @@ impl Admin {
             }
             None => catalog.shared_groups(),
         };
-        obstacles.extend(coordinator.env.tasks.progress().text());
         let is_home = groups.iter().any(|group| catalog.home_of_group(*group).is_some());
-        obstacles.extend(self.unserved(&catalog, &groups).describe(|silent| match is_home {
+        let mut unserved = self.unserved(&catalog, &groups);
+        if is_home {
+            // Its voters may all be connected to this node, and yet have no quorum.
+            let is_silent = |group: &&GroupId| {
+                !unserved.contains(**group) && !self.has_confirmed_leader(**group)
+            };
+            let silent: Vec<GroupId> = groups.iter().filter(is_silent).copied().collect();
+            unserved.leaderless.extend(silent);
+        } else {
+            // A home does not need the rest of the start, which waits for the system group.
+            obstacles.extend(coordinator.env.tasks.progress().text());
+        }
+        obstacles.extend(unserved.describe(|silent| match is_home {
             true => coordinator.describe_unreachable_home(silent),
             false => coordinator.describe_unreachable(silent),
         }));
         obstacles.extend(self.lag_obstacle(&catalog, &groups));
         obstacles
+    }
+
+    /// Returns whether a quorum has lately confirmed a leader of a group, of which this node may have no replica.
+    fn has_confirmed_leader(&self, group: GroupId) -> bool {
+        let coordinator = &*self.coordinator;
+        let reported = coordinator.groups.newest_commit(group);
+        let reported_age = reported.map(|commit| coordinator.env.clock.now().since(commit.at));
+        let mut ages = reported_age.into_iter().chain(coordinator.groups.confirmation_age(group));
+        ages.any(|age| age <= READY_AGE_MAX)
     }
 
     /// Names those of these groups whose voter or read replica here is far behind. A learner that is being added does
@@ -162,11 +182,15 @@ impl Admin {
     /// Returns each home that is not deleted, and whether this node can serve it.
     pub fn served_homes(&self) -> Vec<(Home, bool)> {
         let Some(catalog) = self.service.catalog() else { return Vec::new() };
-        let is_running = self.own_obstacles(Some(&catalog)).is_empty()
-            && self.coordinator.env.tasks.progress().text().is_none();
+        let is_healthy = self.own_obstacles(Some(&catalog)).is_empty();
+        let has_started = self.coordinator.env.tasks.progress().text().is_none();
         let unserved = self.unserved(&catalog, &home_groups(&catalog));
-        let homes = catalog.live_homes();
-        homes.map(|home| (home.clone(), is_running && !unserved.contains(home.group))).collect()
+        let is_served = |group| {
+            is_healthy
+                && !unserved.contains(group)
+                && (has_started || self.has_confirmed_leader(group))
+        };
+        catalog.live_homes().map(|home| (home.clone(), is_served(home.group))).collect()
     }
 
     /// Returns what keeps this node from serving anything.
@@ -234,13 +258,17 @@ pub(crate) struct Unserved {
     held: usize,
     /// Groups without a replica on this node that have too few reachable nodes.
     unreachable: Vec<GroupId>,
+    /// Groups that refuse the catalog of this node as too old.
+    fenced: Vec<GroupId>,
     /// Whether a group has no readable replica, here or on a reachable node.
     any_unreadable: bool,
 }
 
 impl Unserved {
     fn groups(&self) -> impl Iterator<Item = &GroupId> {
-        self.without_majority.iter().chain(&self.leaderless).chain(&self.unreachable)
+        [&self.without_majority, &self.leaderless, &self.unreachable, &self.fenced]
+            .into_iter()
+            .flatten()
     }
 
     pub(crate) fn contains(&self, group: GroupId) -> bool {
@@ -262,6 +290,10 @@ impl Unserved {
         if !self.unreachable.is_empty() {
             let groups = numbers(&self.unreachable);
             reasons.push(format!("groups with too few reachable nodes: {groups}"));
+        }
+        if !self.fenced.is_empty() {
+            let groups = numbers(&self.fenced);
+            reasons.push(format!("groups that need a newer catalog than this node has: {groups}"));
         }
         reasons
     }
@@ -354,6 +386,9 @@ impl Admin {
                 }
             } else if reached * 2 <= entry.replicas.len() {
                 unserved.unreachable.push(*group);
+            }
+            if self.coordinator.min_epoch(*group) > catalog.epoch {
+                unserved.fenced.push(*group);
             }
         }
         unserved

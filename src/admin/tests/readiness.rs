@@ -58,6 +58,21 @@ async fn home_is_ready_in_a_cut_off_region() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn home_that_refuses_the_catalog_of_a_node_is_not_ready() {
+    use tetrarch_model::{OWNED_KEY, Ownership};
+
+    let world = World::inline();
+    add_homes(&world, ["near".to_owned()], [1, 4, 5]);
+    let node = admin(&world, world.service(1, true));
+    assert!(node.namespace_obstacles("near", false).is_empty());
+    let catalog = node.service.catalog().unwrap();
+    let fence = Ownership { ranges: Vec::new(), epoch: catalog.epoch + 1 };
+    world.put_row(catalog.highest_group(), OWNED_KEY.into(), fence.encode());
+    assert!(node.namespace_obstacles("near", false).concat().contains("need a newer catalog"));
+    assert!(!node.served_homes()[0].1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn starting_voter_waits_for_a_home_that_can_be_served() {
     let world = World::inline();
     // Node 4 votes in the home alone.

@@ -164,6 +164,13 @@ fn any_command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
+fn only_a_fence_has_a_fence_epoch() {
+    let fence = Command::SetOwnership { ranges: Vec::new(), epoch: 300 };
+    assert_eq!(Command::fence_epoch(&fence.encode()), Some(300));
+    assert_eq!(Command::fence_epoch(&Command::StartLeaseLog.encode()), None);
+}
+
+#[test]
     fn a_command_reads_back_as_written(command in any_command()) {
         prop_assert_eq!(Command::decode(&command.encode()), Ok(command));
     }

@@ -67,8 +67,12 @@ fn cut_off_region_serves_its_home_without_an_election() {
             for node in nodes.iter().copied().filter(|node| *node != outage.node) {
                 Client::use_home(cluster, node).await;
                 use_home_locally(cluster, node).await;
-                let answer = cluster.send_once(node, &stranger).await;
-                assert_eq!(answer.map(|answer| answer.status), Some(401));
+                // The token may have been made during the partition.
+                let began = Instant::now();
+                let answer = cluster.send_once(node, &stranger).await.unwrap();
+                assert_eq!(answer.status, 503);
+                assert!(answer.text().contains("if they are new"), "{}", answer.text());
+                assert!(began.elapsed() < super::ROUND_TRIP, "an unknown token costs a wait");
             }
             outage
         };
