@@ -1,6 +1,6 @@
 //! Lists and sets ceilings: quotas on the sum of all namespaces whose names match a pattern.
 
-use tetrarch_placement::{Catalog, CatalogCommand, check_ceiling_pattern};
+use tetrarch_placement::{Catalog, CatalogCommand, Mode, check_ceiling_pattern};
 use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::quota::Charge;
@@ -30,6 +30,19 @@ impl Ceilings<'_> {
             charge: self.0.usage().ceiling_charge(pattern),
         };
         catalog.ceilings.iter().map(with_charge).collect()
+    }
+
+    /// Returns the namespaces under a ceiling of which a group has not reported its usage.
+    pub fn unreported(self, catalog: &Catalog, pattern: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        for (name, entry) in &catalog.namespaces {
+            let is_silent =
+                entry.mode == Mode::Linearizable && !self.0.usage().is_reported(entry.id);
+            if is_silent && catalog.ceilings_over(name).any(|over| over == pattern) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     /// Sets a ceiling, or removes it. Repeating it is harmless.

@@ -95,7 +95,7 @@ pub(super) fn record_protection(config: &Config) {
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 15] = [
+pub(super) const DATA: [&str; 16] = [
     "LOCK",
     "identity",
     "founded",
@@ -103,6 +103,7 @@ pub(super) const DATA: [&str; 15] = [
     Protection::Plain.file(),
     Protection::Tls.file(),
     "divergence",
+    tetrarch_consensus::maintenance::usage_reports::FILE,
     super::missing_files::END_MARK,
     "state.clean",
     "state.history",

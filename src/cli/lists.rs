@@ -1,4 +1,6 @@
 //! `tetrarch lease list`, `lease keys` and `locks`. They print each page as it arrives, one item a line.
+//!
+//! Promises: a list that lacks a group shows the rest, names what is missing, and fails.
 
 use clap::Args;
 use serde_json::json;
@@ -7,6 +9,7 @@ use super::namespaces::{ClusterArgs, seconds};
 use super::{CommandError, print, quote};
 use tetrarch_client::ClientError;
 use tetrarch_runtime::Env;
+use tetrarch_wire::MissingPart;
 
 #[derive(Debug, Args)]
 pub(super) struct LocksArgs {
@@ -24,10 +27,31 @@ fn failure(error: &ClientError) -> CommandError {
     if error.is_missing_lease() { super::lease::failure(error) } else { CommandError::read(error) }
 }
 
+/// Returns whether a node has not understood a request, as one that is not upgraded yet does for a partial list.
+fn is_not_understood(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { problem, .. } if problem.status == 400)
+}
+
+/// Fails if a list lacks something, so that no script takes it for whole.
+fn check_whole(missing: &[MissingPart]) -> Result<(), CommandError> {
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let parts: Vec<&str> = missing.iter().map(|part| part.detail.as_str()).collect();
+    Err(CommandError::failed(format!(
+        "the list is incomplete; `tetrarch cluster health` shows why\n{}",
+        parts.join("\n")
+    )))
+}
+
 pub(super) async fn leases(cluster: ClusterArgs, env: &Env) -> Result<(), CommandError> {
     let (client, mut cursor, mut is_first) = (cluster.connection.client(env)?, None, true);
     loop {
-        let page = client.leases_page(cursor.as_deref()).await.map_err(|error| failure(&error))?;
+        let mut page = client.partial_leases_page(cursor.as_deref()).await;
+        if page.as_ref().is_err_and(is_not_understood) {
+            page = client.leases_page(cursor.as_deref()).await;
+        }
+        let page = page.map_err(|error| failure(&error))?;
         for found in page.leases {
             if cluster.json {
                 print::json(&json!(found));
@@ -54,7 +78,7 @@ pub(super) async fn leases(cluster: ClusterArgs, env: &Env) -> Result<(), Comman
         }
         cursor = page.next;
         if cursor.is_none() {
-            return Ok(());
+            return check_whole(&page.missing);
         }
     }
 }
@@ -95,7 +119,10 @@ pub(super) async fn lease_keys(
 pub(super) async fn locks(args: LocksArgs, env: &Env) -> Result<(), CommandError> {
     let (client, mut cursor) = (args.cluster.connection.client(env)?, None);
     loop {
-        let page = client.locks_page(&args.ns, &args.prefix, cursor.as_deref()).await;
+        let mut page = client.partial_locks_page(&args.ns, &args.prefix, cursor.as_deref()).await;
+        if page.as_ref().is_err_and(is_not_understood) {
+            page = client.locks_page(&args.ns, &args.prefix, cursor.as_deref()).await;
+        }
         let page = page.map_err(|error| failure(&error))?;
         for lock in page.locks {
             match lock.holder.as_ref().filter(|_| !args.cluster.json) {
@@ -115,7 +142,22 @@ pub(super) async fn locks(args: LocksArgs, env: &Env) -> Result<(), CommandError
         }
         cursor = page.next;
         if cursor.is_none() {
-            return Ok(());
+            return check_whole(&page.missing);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_list_fails_and_names_what_is_missing() {
+        let mut part = MissingPart::default();
+        part.detail = "the leases of orders are missing".to_owned();
+        let error = check_whole(&[part]).unwrap_err();
+        assert_eq!(error.code, CommandError::FAILED);
+        assert!(error.text.ends_with("\nthe leases of orders are missing"), "{}", error.text);
+        check_whole(&[]).unwrap();
     }
 }

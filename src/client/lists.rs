@@ -19,6 +19,41 @@ impl Client {
         self.call(Call::read(query.path())).await?.json()
     }
 
+    /// Like [`Self::leases_page`], but goes without the groups that do not respond. The list is whole only if `missing`
+    /// of its last page is empty.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered.
+    pub async fn partial_leases_page(
+        &self,
+        cursor: Option<&str>,
+    ) -> Result<LeaseList, ClientError> {
+        let mut query = Query::after(LEASES_PATH.to_owned());
+        query.add("partial", "1");
+        cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
+        self.call(Call::read(query.path())).await?.json()
+    }
+
+    /// Like [`Self::locks_page`], but goes without the groups that do not respond. The list is whole only if `missing`
+    /// of its last page is empty.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered, or the user lacks the permission `lock` for the prefix.
+    pub async fn partial_locks_page(
+        &self,
+        ns: &str,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> Result<LockList, ClientError> {
+        let mut query = Query::after(format!("{}/locks", space_path(ns)));
+        query.add("prefix", prefix);
+        query.add("partial", "1");
+        cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
+        self.call(Call::read(query.path())).await?.json()
+    }
+
     /// Returns a page of the keys and locks of a lease: the first, or that of a cursor.
     ///
     /// # Errors

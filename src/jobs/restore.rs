@@ -76,6 +76,9 @@ impl Jobs {
         let wall_ms = self.service.env().cluster_time().ms;
         let floors = Floors::choose(&catalog, &targets, (revisions_above, etcd_above), wall_ms)?;
         let floor = floors.common;
+        for zone in homes.values().filter_map(|home| home.zone.as_deref()) {
+            Homes(&self.service).check_zone_responds(&catalog, zone)?;
+        }
         // The clients of a namespace that is in use must not notice a restore that is refused.
         for name in targets.keys() {
             Homes(&self.service).wait_for_name(name, context).await?;

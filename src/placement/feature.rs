@@ -43,6 +43,8 @@ pub enum Feature {
     ExportPadding,
     /// Checkpoint files of version 3, which give long keys larger blocks.
     LongBlocks,
+    /// The file with the last known usage of groups.
+    UsageFile,
 }
 
 impl Feature {
@@ -55,6 +57,7 @@ impl Feature {
             | Self::WholeScans
             | Self::StepCursors
             | Self::LongBlocks
+            | Self::UsageFile
             | Self::HeldChanges
             | Self::ExportPadding
             | Self::SyncedRequests => 7,

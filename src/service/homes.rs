@@ -21,7 +21,7 @@ use crate::routing::forward::{RowRead, StalenessBound};
 use crate::routing::retry::wait_until;
 use crate::routing::route::RoutingTable;
 use crate::{Context, Service};
-use tetrarch_model::{LeaseId, NamespaceId, OWNED_KEY};
+use tetrarch_model::{LeaseId, NamespaceId, NodeId, OWNED_KEY};
 use tetrarch_placement::{Catalog, CatalogCommand, HomeChange, slot_of};
 use tetrarch_runtime::{CollectBTree, boxed};
 
@@ -114,6 +114,55 @@ impl Homes<'_> {
             return Ok(known);
         }
         self.0.newest_routes(context).await
+    }
+
+    /// Refuses to create a home in a zone in which too few nodes respond for a majority of its voters. It could neither
+    /// be filled nor dropped, and would keep its name from being used.
+    ///
+    /// # Errors
+    ///
+    /// `refused`, with the remedy.
+    pub fn check_zone_responds(&self, catalog: &Catalog, zone: &str) -> Result<(), ServiceError> {
+        let coordinator = &self.0.coordinator;
+        let nodes = catalog.staying_voters_in(zone);
+        let is_silent =
+            |node: &&NodeId| **node != coordinator.node && coordinator.leaders.is_suspected(**node);
+        let silent: Vec<String> = nodes.iter().filter(is_silent).map(ToString::to_string).collect();
+        let responding = (nodes.len() - silent.len()) as u64;
+        if silent.is_empty() || responding > catalog.replicas / 2 {
+            return Ok(());
+        }
+        let reason = format!(
+            "zone {zone} cannot take a home now, because these of its nodes do not respond: {}; retry when they are \
+             back, or choose another zone",
+            silent.join(", ")
+        );
+        Err(ErrorKind::Rejected { code: ErrorCode::Refused, reason }.into())
+    }
+
+    /// Returns the error of a change that the catalog has, and that the groups of its namespace have not confirmed. For
+    /// a home that is down it says that the change took effect, since no retry would help.
+    pub(crate) fn explain_unfenced(
+        self,
+        catalog: &Catalog,
+        namespace: NamespaceId,
+        error: ServiceError,
+    ) -> ServiceError {
+        let home = catalog.home_of(namespace);
+        let Some(home) = home.filter(|home| self.0.coordinator.lacks_majority(home.group)) else {
+            return error;
+        };
+        let name = &home.name;
+        let recorded = if catalog.voters_outside(home).is_empty() {
+            "the change is recorded, and applies there".to_owned()
+        } else {
+            format!("the move to {} is recorded, and goes on", home.zone)
+        };
+        let reason = format!(
+            "the home of {name} does not respond: {recorded} when a majority of its voters is back; follow it with \
+             `tetrarch ns get {name}`"
+        );
+        ServiceError { kind: ErrorKind::Unfinished { reason }, ..error }
     }
 
     async fn is_home(&self, name: &str, context: &Context) -> Result<bool, ServiceError> {

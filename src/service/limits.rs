@@ -259,6 +259,12 @@ pub const USAGE_REQUESTED_TICKS: u32 = 60;
 /// node may take to respond, far shorter than any client waits.
 pub const USAGE_FIRST_MAX: Duration = Duration::from_millis(1_500);
 
+/// The shortest interval between two writes of the file with the last known usage.
+pub const USAGE_STORE_PAUSE: Duration = Duration::from_secs(10);
+
+/// The most figures in that file, one for each namespace in each group. It then stays below 1 MiB.
+pub const USAGE_STORED_MAX: usize = 30_000;
+
 /// The shortest interval between two usage sums, however many requests wait for a first one: they
 /// share the next.
 pub const USAGE_PAUSE: Duration = Duration::from_millis(20);
@@ -386,6 +392,9 @@ pub const LIST_READS_MAX: usize = 16;
 
 /// How long such reads are begun, and then how long the remaining times of the leases are asked for.
 pub const LIST_STEP_MAX: Duration = Duration::from_millis(500);
+
+/// How long a list of leases or locks with `partial=1` waits for the groups, before it goes on without the silent ones.
+pub const LIST_SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Most leases of a page whose remaining times are asked for at once.
 pub const LIST_TIMES_AT_ONCE: usize = 256;

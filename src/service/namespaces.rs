@@ -19,6 +19,7 @@ use super::request::{Context, NamespaceChange, NamespaceRequest};
 use super::response::{HomeView, NamespaceChangeResult, NamespaceRemoved, NamespaceView};
 use super::routing::route::RoutingTable;
 use super::{Homes, Service, ceil_ms};
+use crate::quota::Charge;
 use crate::routing::route::missing_namespace;
 use crate::shared_permits::has_share;
 use tetrarch_model::NamespaceId;
@@ -211,7 +212,10 @@ impl Namespaces<'_> {
         if let Some(entry) = change.entry.as_ref().filter(|entry| entry.mode == Mode::Linearizable)
         {
             let groups = routes.catalog.groups_of(entry);
-            self.0.coordinator.raise_epoch(groups, entry.epoch, &context).await?;
+            let fenced = self.0.coordinator.raise_epoch(groups, entry.epoch, &context).await;
+            fenced.map_err(|error| {
+                Homes(self.0).explain_unfenced(&routes.catalog, entry.id, error)
+            })?;
             if entry.recorded_since == entry.epoch {
                 // Only writes after the recorded start are listed. The change is made even if that is late.
                 let deadline = context
@@ -242,7 +246,12 @@ impl Namespaces<'_> {
         let deleted = || ErrorKind::NamespaceDeleted { name: name.to_owned() };
         let entry = entry.filter(|entry| replayed || now == Some(entry.id)).ok_or_else(deleted)?;
         self.0.wait_for_usage(&[entry.id], context).await;
-        Ok(NamespaceChangeResult { view: self.view(routes, name, &entry), created, replayed })
+        let mut view = self.view(routes, name, &entry);
+        if created && entry.mode == Mode::Eventual {
+            // The shard of a new namespace may not be open yet.
+            view.bytes.get_or_insert(0);
+        }
+        Ok(NamespaceChangeResult { view, created, replayed })
     }
 
     /// Deletes a namespace: it no longer exists once this returns; its keys are purged in the
@@ -282,7 +291,8 @@ impl Namespaces<'_> {
         };
         let is_limited =
             self.0.with_catalog(|catalog| catalog.is_limited(name, entry)) == Some(true);
-        let charge = self.0.usage().charge(entry.id).filter(|_| is_limited);
+        // The last known usage of a silent group counts for limits, but is not shown as the present one.
+        let charge = self.0.usage().charge(entry.id).filter(|_| bytes.is_some());
         NamespaceView {
             name: name.to_owned(),
             id: entry.id.0,
@@ -293,8 +303,8 @@ impl Namespaces<'_> {
             history: Duration::from_millis(entry.history_ms),
             keys,
             bytes,
-            history_bytes: self.0.coordinator.usage.history_bytes(entry.id),
-            overhead_bytes: charge.map(|charge| charge.overhead),
+            history_bytes: charge.and_then(Charge::counted_history),
+            overhead_bytes: charge.filter(|_| is_limited).map(|charge| charge.overhead),
             is_quota_reached: is_limited.then(|| self.is_quota_reached(&routes.catalog, entry)),
             // Backups with this number get short floors.
             revision_floor: entry

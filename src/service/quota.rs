@@ -9,9 +9,11 @@
 //!
 //! Promises: the limits are those of the catalog that the caller gives, so a higher one applies at once. Ceilings also
 //! apply to a namespace that was created after the sums, or has since got a new id by a switch between the linearizable
-//! and the eventual mode. Relies on `usage` for sums that are never too high.
+//! and the eventual mode. Relies on `usage` for the sums.
 
 use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
 
 use crate::error::{ErrorCode, ErrorKind};
 use crate::limits::HISTORY_FREE_BYTES;
@@ -20,7 +22,7 @@ use tetrarch_model::usage::overhead_limit;
 use tetrarch_placement::Catalog;
 
 /// What one or more namespaces store, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Charge {
     /// Keys and values.
     pub data: u64,

@@ -8,12 +8,14 @@ use crate::routing::forward::{
     ForwardError, Forwarded, GroupResponse, decode_response, encode_response,
 };
 use crate::routing::forward_batch::{self, Answer, WriteBatch};
+use crate::usage::last_known::GroupCharges;
+use tetrarch_model::SlotRange;
 use tetrarch_peer::Priority::Data;
 use tetrarch_peer::{CallChannel, Channel, Encoding};
 
 /// Returns whether a number is that of a channel in this file.
 pub(crate) const fn is_own(channel: Channel) -> bool {
-    matches!(channel.0, 16 | 18 | 41 | 45)
+    matches!(channel.0, 16 | 18 | 41 | 45 | 52)
 }
 
 /// A client's request, forwarded to the leader of its group.
@@ -37,3 +39,6 @@ pub(crate) const FIRST_PAGES: CallChannel<FirstPagesRequest, FirstPages> = CallC
 /// Short writes, forwarded together to the leader of their group.
 pub(crate) const FORWARD_BATCH: CallChannel<WriteBatch, Vec<Answer>> =
     CallChannel::new(45, Data, forward_batch::BATCH, forward_batch::ANSWERS);
+/// The usage that a node last knew of the groups with these slots.
+pub(crate) const LAST_USAGE: CallChannel<Vec<SlotRange>, Vec<GroupCharges>> =
+    CallChannel::postcard(52, Data);

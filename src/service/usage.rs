@@ -7,11 +7,15 @@
 //! have a quota or a ceiling, or whose usage was requested in the last minute.
 //!
 //! Promises: the size of a namespace is published only when each of its groups has reported; it is about a
-//! second old. Limits are enforced by the groups that have reported. A namespace that grows faster than that can exceed its
-//! quota by what arrives in a second. A caller that needs a namespace without a sum can wait for
+//! second old. For limits, a *silent* group, which has not reported, counts with its last known usage
+//! ([`last_known`]). A namespace can exceed its quota by what arrives in a second, or in a silent group. A caller that needs a namespace without a sum can wait for
 //! the first one, which is then computed at once. Relies on [`UsageSource`].
 
-use std::collections::BTreeMap;
+pub mod last_known;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,16 +23,22 @@ use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
+use self::last_known::{GroupCharges, LastKnown, UsageFile};
 use crate::Service;
 use crate::error::ErrorKind;
 use crate::eventual::LocalShards;
-use crate::limits::{USAGE_FIRST_MAX, USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK};
+use crate::limits::{
+    USAGE_FIRST_MAX, USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_STORE_PAUSE, USAGE_TICK,
+};
 use crate::quota::{Allowance, Charge, Charges};
 use crate::request::Context;
+use crate::rpc_channels::LAST_USAGE;
 use tetrarch_consensus::Groups;
+use tetrarch_consensus::maintenance::limits::USAGE_CALL_MAX;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
-use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_placement::{Catalog, Mode, NamespaceEntry, SlotTable, slot_of};
+use tetrarch_model::{GroupId, NamespaceId, NodeId, SlotRange};
+use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, SlotTable, slot_of};
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{CollectBTree, boxed};
 
 /// The source of usage reports.
@@ -42,6 +52,14 @@ pub trait UsageSource: Send + Sync + 'static {
         node: NodeId,
         namespaces: &[NamespaceId],
     ) -> Option<Vec<GroupUsage>>;
+    /// Requests what a node last knew of the groups with these slots; nothing if it does not respond.
+    async fn last_usage_at(&self, node: NodeId, slots: &[SlotRange]) -> Vec<GroupCharges>;
+    /// Returns what an earlier process has stored.
+    async fn stored_usage(&self) -> Option<UsageFile>;
+    /// Stores usage for the next process; returns whether that has succeeded.
+    async fn store_usage(&self, file: UsageFile) -> bool;
+    /// Returns this node.
+    fn own_node(&self) -> NodeId;
     /// Returns the other nodes.
     fn other_nodes(&self) -> Vec<NodeId>;
     /// Returns the catalog, as far as this node knows it.
@@ -64,6 +82,26 @@ impl UsageSource for Groups {
         usage_reports::ask(self, node, namespaces).await
     }
 
+    async fn last_usage_at(&self, node: NodeId, slots: &[SlotRange]) -> Vec<GroupCharges> {
+        // A node of the previous release rejects the call. The next sum asks again.
+        let response = LAST_USAGE
+            .call_at_any_distance(self.detours(), node, &slots.to_vec(), USAGE_CALL_MAX)
+            .await;
+        response.unwrap_or_default()
+    }
+
+    async fn stored_usage(&self) -> Option<UsageFile> {
+        usage_reports::read_file(self).await
+    }
+
+    async fn store_usage(&self, file: UsageFile) -> bool {
+        usage_reports::write_file(self, file).await
+    }
+
+    fn own_node(&self) -> NodeId {
+        self.node()
+    }
+
     fn other_nodes(&self) -> Vec<NodeId> {
         self.peer_verifier().other_members()
     }
@@ -80,8 +118,9 @@ pub type NamespaceSize = (u64, u64);
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
     known: Arc<watch::Sender<BTreeMap<NamespaceId, NamespaceSize>>>,
-    /// What counts for quotas and ceilings. It lacks the groups that have not reported.
+    /// What counts for quotas and ceilings. Silent groups count with their last known usage.
     charges: Arc<RwLock<Charges>>,
+    last_known: Arc<Mutex<LastKnown>>,
     /// The namespaces whose usage was requested, and the number of ticks for which it is still
     /// summed up.
     requested: Arc<Mutex<BTreeMap<NamespaceId, u32>>>,
@@ -96,6 +135,16 @@ impl Usage {
     pub fn of(&self, namespace: NamespaceId) -> Option<NamespaceSize> {
         self.requested.lock().insert(namespace, USAGE_REQUESTED_TICKS);
         self.known.borrow().get(&namespace).copied()
+    }
+
+    /// Returns whether all groups of a namespace have reported for the last sum.
+    pub fn is_reported(&self, namespace: NamespaceId) -> bool {
+        self.known.borrow().contains_key(&namespace)
+    }
+
+    /// Returns the last known usage of the groups with these slots, for another node.
+    pub(crate) fn last_known_of(&self, slots: &[SlotRange]) -> Vec<GroupCharges> {
+        self.last_known.lock().of_slots(slots)
     }
 
     /// Returns what the quota and the ceilings of a namespace allow.
@@ -129,19 +178,14 @@ impl Usage {
         self.charges.read().error(catalog, namespace, known)
     }
 
-    /// Returns what a namespace stores, at least; `None` if it is not summed up.
+    /// Returns what a namespace stores, as far as it is known; `None` if it is not summed up.
     pub fn charge(&self, namespace: NamespaceId) -> Option<Charge> {
         self.charges.read().of_namespace(namespace)
     }
 
-    /// Returns what the namespaces under a ceiling store, at least.
+    /// Returns what the namespaces under a ceiling store, as far as it is known.
     pub fn ceiling_charge(&self, pattern: &str) -> Charge {
         self.charges.read().of_ceiling(pattern)
-    }
-
-    /// Returns the bytes of a namespace's history that count for its quota; `None` if none do.
-    pub fn history_bytes(&self, namespace: NamespaceId) -> Option<u64> {
-        self.charge(namespace)?.counted_history()
     }
 
     /// Replaces all sums of keys and values.
@@ -191,7 +235,17 @@ async fn refresh(source: &dyn UsageSource, shards: &dyn LocalShards, usage: &Usa
     let Some(catalog) = source.catalog().borrow().clone() else { return };
     let entries = usage.requested_namespaces(&catalog);
     let reports = GroupReports::collect(source, &catalog, &entries).await;
-    let (sizes, summed) = (reports.sizes(), reports.charges());
+    let of_other_nodes = reports.ask_about_silent_groups(source, &catalog, &entries).await;
+    let summed = {
+        let mut last_known = usage.last_known.lock();
+        last_known.update(&catalog, reports.groups.values(), of_other_nodes);
+        if planted::active(Bug::SilentGroupUsesNothing) {
+            *last_known = LastKnown::default();
+            last_known.update(&catalog, reports.groups.values(), Vec::new());
+        }
+        last_known.sums(&catalog)
+    };
+    let sizes = reports.sizes();
     let mut charges = BTreeMap::new();
     for entry in &entries {
         let mut charge = summed.get(&entry.id).copied().unwrap_or_default();
@@ -204,7 +258,6 @@ async fn refresh(source: &dyn UsageSource, shards: &dyn LocalShards, usage: &Usa
         }
         charges.insert(entry.id, charge);
     }
-    // A partial sum is too low, so a limit that it reaches is reached.
     let charges = Charges::new(&catalog, &charges);
     *usage.charges.write() = charges;
     let complete = reports.complete(&catalog, &entries).into_iter();
@@ -214,6 +267,7 @@ async fn refresh(source: &dyn UsageSource, shards: &dyn LocalShards, usage: &Usa
 /// Refreshes the sums, for ever.
 #[boxed]
 pub async fn run(source: Arc<dyn UsageSource>, shards: Arc<dyn LocalShards>, usage: Usage) {
+    let mut stored = StoredUsage::load(&*source, &usage).await;
     let mut tick = tokio::time::interval(USAGE_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -222,7 +276,46 @@ pub async fn run(source: Arc<dyn UsageSource>, shards: Arc<dyn LocalShards>, usa
             () = usage.refresh_requested.notified() => {}
         }
         refresh(&*source, &*shards, &usage).await;
+        stored.update(&*source, &usage).await;
         tokio::time::sleep(USAGE_PAUSE).await;
+    }
+}
+
+/// What the file with the last known usage holds, and when it may be written again.
+#[derive(Debug, Default)]
+struct StoredUsage {
+    groups: Vec<GroupCharges>,
+    paused_until: Option<tokio::time::Instant>,
+}
+
+impl StoredUsage {
+    /// Reads the file, and takes its content as the last known usage.
+    async fn load(source: &dyn UsageSource, usage: &Usage) -> Self {
+        let Some(catalog) = source.catalog().borrow().clone() else { return Self::default() };
+        let file = source.stored_usage().await.filter(|file| file.cluster == catalog.cluster);
+        let groups = file.map(|file| file.groups).unwrap_or_default();
+        usage.last_known.lock().update(&catalog, [], groups.clone());
+        Self { groups, paused_until: None }
+    }
+
+    /// Writes the file if the usage has changed. A power failure gives no warning, so this cannot wait for a partition.
+    async fn update(&mut self, source: &dyn UsageSource, usage: &Usage) {
+        let Some(catalog) = source.catalog().borrow().clone() else { return };
+        let now = tokio::time::Instant::now();
+        if self.paused_until.is_some_and(|until| now < until) || !catalog.allows(Feature::UsageFile)
+        {
+            return;
+        }
+        let groups = usage.last_known.lock().to_store(&catalog, source.own_node());
+        let usage_now = groups.iter().map(GroupCharges::usage);
+        if usage_now.eq(self.groups.iter().map(GroupCharges::usage)) {
+            return;
+        }
+        self.paused_until = Some(now + USAGE_STORE_PAUSE);
+        if source.store_usage(UsageFile { cluster: catalog.cluster, groups: groups.clone() }).await
+        {
+            self.groups = groups;
+        }
     }
 }
 
@@ -230,6 +323,8 @@ pub async fn run(source: Arc<dyn UsageSource>, shards: Arc<dyn LocalShards>, usa
 #[derive(Debug, Default)]
 struct GroupReports {
     groups: BTreeMap<GroupId, GroupUsage>,
+    /// The other nodes that have responded.
+    responders: Vec<NodeId>,
 }
 
 impl GroupReports {
@@ -248,13 +343,44 @@ impl GroupReports {
         if reports.complete(catalog, entries).len() < entries.len() {
             let nodes = source.other_nodes();
             let requests = nodes.iter().map(|node| source.remote_usage(*node, &namespaces));
-            for response in join_all(requests).await.into_iter().flatten() {
+            for (node, response) in nodes.iter().zip(join_all(requests).await) {
+                let Some(response) = response else { continue };
+                reports.responders.push(*node);
                 reports.record_reports(response);
             }
         }
         // Parents and children of a resharding have the same keys.
         reports.groups.retain(|group, _| catalog.groups.contains_key(group));
         reports
+    }
+
+    /// Returns what other nodes last knew of the silent groups that count for a limit. This node may have been away.
+    async fn ask_about_silent_groups(
+        &self,
+        source: &dyn UsageSource,
+        catalog: &Catalog,
+        entries: &[&NamespaceEntry],
+    ) -> Vec<GroupCharges> {
+        if self.responders.is_empty() {
+            return Vec::new();
+        }
+        let complete: BTreeSet<NamespaceId> =
+            self.complete(catalog, entries).into_iter().collect_btree();
+        let mut silent = BTreeSet::new();
+        for (name, entry) in &catalog.namespaces {
+            let has_groups = entry.mode == Mode::Linearizable;
+            if has_groups && !complete.contains(&entry.id) && catalog.is_limited(name, entry) {
+                silent.extend(catalog.groups_of(entry));
+            }
+        }
+        silent.retain(|group| !self.groups.contains_key(group));
+        let slots: Vec<SlotRange> =
+            silent.iter().filter_map(|group| catalog.groups.get(group)?.range()).collect();
+        if slots.is_empty() {
+            return Vec::new();
+        }
+        let requests = self.responders.iter().map(|node| source.last_usage_at(*node, &slots));
+        join_all(requests).await.concat()
     }
 
     fn record_reports(&mut self, reports: Vec<GroupUsage>) {
@@ -280,22 +406,6 @@ impl GroupReports {
         entries.iter().filter(|entry| is_complete(entry)).map(|entry| entry.id).collect()
     }
 
-    fn charges(&self) -> BTreeMap<NamespaceId, Charge> {
-        let mut sums: BTreeMap<NamespaceId, Charge> = BTreeMap::new();
-        for report in self.groups.values() {
-            for &(namespace, data, _keys) in &report.namespaces {
-                sums.entry(namespace).or_default().add(Charge { data, ..Charge::default() });
-            }
-            for &(namespace, history) in &report.history {
-                sums.entry(namespace).or_default().add(Charge { history, ..Charge::default() });
-            }
-            for &(namespace, overhead) in &report.overhead {
-                sums.entry(namespace).or_default().add(Charge { overhead, ..Charge::default() });
-            }
-        }
-        sums
-    }
-
     fn sizes(&self) -> BTreeMap<NamespaceId, NamespaceSize> {
         let mut sums: BTreeMap<NamespaceId, NamespaceSize> = BTreeMap::new();
         for (namespace, bytes, keys) in self.groups.values().flat_map(|report| &report.namespaces) {
@@ -317,161 +427,13 @@ impl Service {
     /// Returns the number of keys and the bytes of a namespace, as far as they are known.
     pub fn size_of(&self, entry: &NamespaceEntry) -> (Option<u64>, Option<u64>) {
         let used = self.coordinator.usage.of(entry.id);
+        if entry.mode == Mode::Linearizable {
+            return used.map(|(bytes, keys)| (keys, bytes)).unzip();
+        }
         // Only cells are counted as they are added and removed, keys are not: a set of many
         // elements is one key.
-        let held = (entry.mode == Mode::Eventual).then(|| {
-            let stats = self.coordinator.shards.shard(entry.id).map(|shard| shard.stats());
-            // The records of deleted counters are overhead, and can stay for good.
-            stats.map_or(0, |stats| stats.bytes - stats.reset_bytes)
-        });
-        let keys = used.filter(|_| held.is_none()).map(|(_, keys)| keys);
-        (keys, held.or(used.map(|(bytes, _)| bytes)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::eventual::NoLocalShards;
-    use crate::limits::HISTORY_FREE_BYTES;
-    use tetrarch_model::{ClusterId, Incarnation};
-    use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
-
-    #[derive(Debug)]
-    struct Fake {
-        catalog: watch::Sender<Option<Arc<Catalog>>>,
-        local: Vec<GroupUsage>,
-        remote: Mutex<Option<Vec<GroupUsage>>>,
-        requested: Mutex<Vec<NodeId>>,
-    }
-
-    #[boxed]
-    impl UsageSource for Fake {
-        fn local_usage(&self, _: &[NamespaceId]) -> Vec<GroupUsage> {
-            self.local.clone()
-        }
-
-        async fn remote_usage(&self, node: NodeId, _: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
-            self.requested.lock().push(node);
-            self.remote.lock().clone()
-        }
-
-        fn other_nodes(&self) -> Vec<NodeId> {
-            vec![NodeId(2)]
-        }
-
-        fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {
-            self.catalog.subscribe()
-        }
-    }
-
-    const DEFAULT: NamespaceId = NamespaceId(1);
-
-    fn report(group: u64, applied: u64, bytes: u64, keys: u64) -> GroupUsage {
-        let namespaces = vec![(DEFAULT, bytes, keys)];
-        GroupUsage {
-            group: GroupId(group),
-            applied,
-            namespaces,
-            history: Vec::new(),
-            overhead: Vec::new(),
-        }
-    }
-
-    fn fake(local: Vec<GroupUsage>) -> Arc<Fake> {
-        let mut catalog = Catalog::unfounded();
-        catalog.apply(&CatalogCommand::FoundInFormat {
-            format: CATALOG_FORMAT,
-            cluster: ClusterId(1),
-            nodes: vec![(NodeId(1), "h:1".to_owned(), Incarnation(1))],
-            groups: 2,
-            replicas: 1,
-        });
-        let catalog = watch::Sender::new(Some(Arc::new(catalog)));
-        Arc::new(Fake { catalog, local, remote: Mutex::default(), requested: Mutex::default() })
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_node_that_hosts_every_group_sends_no_requests() {
-        let source = fake(vec![report(1, 9, 100, 2), report(2, 9, 10, 1)]);
-        let usage = Usage::default();
-        assert_eq!(usage.of(DEFAULT), None);
-        refresh(&*source, &NoLocalShards::default(), &usage).await;
-        assert_eq!(usage.of(DEFAULT), Some((110, 3)));
-        assert!(source.requested.lock().is_empty());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn history_counts_for_the_quota_beyond_its_free_bytes() {
-        for (history, full) in
-            [(0, false), (HISTORY_FREE_BYTES + 39, false), (HISTORY_FREE_BYTES + 40, true)]
-        {
-            let first = GroupUsage { history: vec![(DEFAULT, history)], ..report(1, 9, 100, 2) };
-            let (source, usage) = (fake(vec![first, report(2, 9, 10, 1)]), Usage::default());
-            source.catalog.send_modify(|catalog| {
-                let catalog = Arc::make_mut(catalog.as_mut().unwrap());
-                catalog.namespaces.get_mut("default").unwrap().quota = Some(150);
-            });
-            refresh(&*source, &NoLocalShards::default(), &usage).await;
-            let allowance =
-                usage.allowance_by_id(source.catalog.borrow().as_ref().unwrap(), DEFAULT);
-            assert_eq!((allowance.refuses_values, usage.of(DEFAULT)), (full, Some((110, 3))));
-            assert_eq!(usage.history_bytes(DEFAULT), history.checked_sub(HISTORY_FREE_BYTES));
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn first_caller_triggers_a_refresh_and_waits() {
-        let source = fake(vec![report(1, 9, 100, 2), report(2, 9, 10, 1)]);
-        let usage = Usage::default();
-        usage.known(&[DEFAULT], Duration::ZERO).await;
-        assert_eq!(usage.of(DEFAULT), None, "nothing was summed up");
-        let summing = async {
-            usage.refresh_requested.notified().await;
-            refresh(&*source, &NoLocalShards::default(), &usage).await;
-        };
-        tokio::join!(summing, usage.known(&[DEFAULT], Duration::MAX));
-        assert_eq!(usage.of(DEFAULT), Some((110, 3)));
-        usage.known(&[DEFAULT], Duration::MAX).await;
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn usage_needs_the_newest_report_of_every_group() {
-        let source = fake(vec![report(1, 9, 100, 2)]);
-        let usage = Usage::default();
-        usage.of(DEFAULT);
-        refresh(&*source, &NoLocalShards::default(), &usage).await;
-        assert_eq!(usage.of(DEFAULT), None, "group 2 has not reported");
-        *source.remote.lock() = Some(vec![report(1, 8, 90, 1), report(2, 5, 1, 1)]);
-        refresh(&*source, &NoLocalShards::default(), &usage).await;
-        assert_eq!(usage.of(DEFAULT), Some((101, 3)));
-        *source.remote.lock() = None;
-        refresh(&*source, &NoLocalShards::default(), &usage).await;
-        assert_eq!(usage.of(DEFAULT), None, "an old sum is not kept for ever");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn usage_is_summed_only_for_quota_or_on_request() {
-        let source = fake(vec![report(1, 9, 100, 2)]);
-        let usage = Usage::default();
-        refresh(&*source, &NoLocalShards::default(), &usage).await;
-        assert!(source.requested.lock().is_empty(), "no usage was requested");
-        usage.of(DEFAULT);
-        for _ in 0..USAGE_REQUESTED_TICKS * 2 {
-            usage.age();
-            refresh(&*source, &NoLocalShards::default(), &usage).await;
-        }
-        let requested = u32::try_from(source.requested.lock().len()).unwrap();
-        assert!(
-            (1..=USAGE_REQUESTED_TICKS).contains(&requested),
-            "{requested} times, and then no more"
-        );
-        source.requested.lock().clear();
-        source.catalog.send_modify(|catalog| {
-            let catalog = Arc::make_mut(catalog.as_mut().unwrap());
-            catalog.namespaces.get_mut("default").unwrap().quota = Some(5);
-        });
-        refresh(&*source, &NoLocalShards::default(), &usage).await;
-        assert_eq!(*source.requested.lock(), [NodeId(2)]);
+        let stats = self.coordinator.shards.shard(entry.id).map(|shard| shard.stats());
+        // The records of deleted counters are overhead, and can stay for good.
+        (None, stats.map(|stats| stats.bytes - stats.reset_bytes))
     }
 }

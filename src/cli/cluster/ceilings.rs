@@ -49,10 +49,19 @@ pub(super) async fn run(args: CeilingArgs, env: &Env) -> Result<(), CommandError
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(["pattern", "ceiling", "used", "overhead"]);
-    for ceiling in ceilings {
+    for ceiling in &ceilings {
         let sizes = [ceiling.bytes, ceiling.used_bytes, ceiling.overhead_bytes];
-        table.add_row(std::iter::once(ceiling.pattern).chain(sizes.map(|bytes| bytes.to_string())));
+        table.add_row(
+            std::iter::once(ceiling.pattern.clone()).chain(sizes.map(|bytes| bytes.to_string())),
+        );
     }
     print::lines(table);
+    for ceiling in ceilings.iter().filter(|ceiling| !ceiling.unreported.is_empty()) {
+        print::note(format!(
+            "{}: the present usage of {} is not known, so the last known one counts",
+            ceiling.pattern,
+            ceiling.unreported.join(", ")
+        ));
+    }
     Ok(())
 }

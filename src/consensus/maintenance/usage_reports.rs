@@ -10,10 +10,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::history_retention::{HistoryBytes, history_bytes};
 use crate::maintenance::limits::USAGE_CALL_MAX;
+use crate::membership::checked_file;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::NAMESPACE_USAGE;
 use tetrarch_model::codec::{self, CodecError};
@@ -61,7 +63,7 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
         let applied = groups.state().applied(group.0).map_or(0, |applied| applied.index);
         // A replica that was just removed, or cannot be read, reports nothing here; a failed read
         // stops the node elsewhere.
-        let mut usages = groups.namespace_usage(group).unwrap_or_default();
+        let mut usages = groups.namespace_usage(group).ok()?;
         let mut history = HistoryBytes::default();
         if !limited.is_empty() {
             history = history_bytes(groups.state(), group);
@@ -72,15 +74,15 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
             usages.entry(namespace).or_default().overhead += bytes;
         }
         usages.retain(|namespace, _| wanted.is_empty() || wanted.contains(namespace));
-        GroupUsage {
+        Some(GroupUsage {
             group,
             applied,
             namespaces: usages.iter().map(|(id, usage)| (*id, usage.bytes, usage.keys)).collect(),
             history: history.of_keys.into_iter().collect(),
             overhead: usages.iter().map(|(id, usage)| (*id, usage.overhead)).collect(),
-        }
+        })
     };
-    replicas.filter(|group| *group != GroupId::SYSTEM).map(usage_of).collect()
+    replicas.filter(|group| *group != GroupId::SYSTEM).filter_map(usage_of).collect()
 }
 
 /// Requests from a node the usage in the groups that it leads; `None` when it does not answer.
@@ -97,6 +99,28 @@ pub fn answer(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
     let mut usages = here(groups, wanted);
     usages.retain(|usage| groups.group(usage.group).is_some_and(|group| group.is_leader()));
     usages
+}
+
+/// The file in which a node keeps the last known usage of other nodes' groups.
+pub const FILE: &str = "usage";
+
+/// Reads that file; `None` if it is missing or unusable. Other nodes know the same, so that stops nothing.
+pub async fn read_file<T: DeserializeOwned>(groups: &Groups) -> Option<T> {
+    let disk = groups.disk();
+    let read = groups.env().tasks.blocking(move || checked_file::read(&*disk, FILE)).await;
+    let decoded = match read {
+        Ok(bytes) => checked_file::decode(FILE, &bytes?).map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    decoded.inspect_err(|error| tracing::warn!(%error, "cannot read the last known usage")).ok()
+}
+
+/// Replaces that file; returns whether it has succeeded.
+pub async fn write_file(groups: &Groups, content: impl Serialize + Send + 'static) -> bool {
+    let disk = groups.disk();
+    let write = move || checked_file::write(&*disk, FILE, &content);
+    let written = groups.env().tasks.blocking(write).await;
+    written.inspect_err(|error| tracing::warn!(%error, "cannot store the last known usage")).is_ok()
 }
 
 /// All reports, then their histories, and then their overheads.

@@ -120,6 +120,10 @@ pub struct Groups {
 }
 
 impl Groups {
+    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.config.disk)
+    }
+
     /// Creates the set of groups, with no group open yet.
     ///
     /// # Errors

@@ -203,7 +203,7 @@ table! {
     "/v1/namespaces/{ns}" => Request {
         get namespaces::describe => Need::Known, [NAMESPACE];
         patch namespaces::change => Need::Namespace(Right::Admin),
-            [GROUP, NAMESPACE, BODY, IDEMPOTENCY, CATALOG; NamespaceDeleted];
+            [GROUP, NAMESPACE, BODY, IDEMPOTENCY, CATALOG; NamespaceDeleted, Unacknowledged];
         delete namespaces::delete => Need::Namespace(Right::Admin),
             [GROUP, NAMESPACE, IDEMPOTENCY, CATALOG];
     }

@@ -34,6 +34,8 @@ pub(crate) async fn list(
         view.bytes = ceiling.bytes;
         view.used_bytes = ceiling.charge.used();
         view.overhead_bytes = ceiling.charge.overhead;
+        view.unreported = Ceilings(&state.service).unreported(&routes.catalog, &ceiling.pattern);
+        view.unreported.retain(|name| request_ctx.access.knows_namespace(name));
         view.pattern = ceiling.pattern;
         list.ceilings.push(view);
     }

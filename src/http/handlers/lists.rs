@@ -1,11 +1,14 @@
 //! Lists leases and locks, page by page.
 
+mod paging;
+
 use axum::extract::Request;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 
+use self::paging::{Listed, Paging};
 use super::admin::answer;
 use super::leases::{check_may_read, id_in};
 use crate::ApiState;
@@ -13,7 +16,7 @@ use crate::limits::SCAN_LIMIT_DEFAULT;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::key_selection::text_or_64;
-use crate::request::parameters::query::{CURSOR, LIMIT, PREFIX, PREFIX64};
+use crate::request::parameters::query::{CURSOR, LIMIT, PARTIAL, PREFIX, PREFIX64};
 use crate::request::parameters::sets;
 use crate::request::parse::{Query, namespace_path};
 use tetrarch_model::etcd::lease_text;
@@ -40,9 +43,13 @@ pub(crate) async fn leases(
     let (parts, _) = request.into_parts();
     let query = Query::of(parts.uri.query(), sets::LIST_LEASES.names())?;
     let limit = query.get(&LIMIT)?.unwrap_or(SCAN_LIMIT_DEFAULT);
-    let from = query.get(&CURSOR)?.map(|cursor| cursor.parse::<LeaseId>()).transpose();
+    let mut paging = Paging::parse(query.get(&CURSOR)?.as_deref(), query.flag(&PARTIAL)?)?;
+    let from = paging.position.as_deref().map(str::parse::<LeaseId>).transpose();
     let from = from.map_err(|_no_id| invalid_cursor())?.unwrap_or_default();
-    let (found, next) = state.service.lease_list(from, limit, &request_ctx.context()).await?;
+    let (found, next) = state
+        .service
+        .lease_list(from, limit, paging.silent.as_mut(), &request_ctx.context())
+        .await?;
     let mut list = LeaseList::default();
     for lease in found {
         let mut listed = ListedLease::default();
@@ -56,7 +63,9 @@ pub(crate) async fn leases(
         (listed.etcd_ns, listed.etcd_id) = lease.etcd.map(|(ns, id)| (ns, lease_text(id))).unzip();
         list.leases.push(listed);
     }
-    list.next = next.map(|id| id.to_string());
+    list.next = next.map(|id| paging.cursor(id.to_string()));
+    list.missing =
+        paging.missing(Listed::Leases, state.service.catalog().as_deref(), &request_ctx.access);
     Ok(answer(state, request_ctx, list))
 }
 
@@ -100,16 +109,21 @@ pub(crate) async fn locks(
     let (namespace, context) = (namespace_path(parts.uri.path())?, request_ctx.context());
     let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
     let limit = query.get(&LIMIT)?.unwrap_or(SCAN_LIMIT_DEFAULT);
-    let from = match query.get(&CURSOR)? {
+    let mut paging = Paging::parse(query.get(&CURSOR)?.as_deref(), query.flag(&PARTIAL)?)?;
+    let from = match &paging.position {
         Some(cursor) => URL_SAFE_NO_PAD.decode(cursor).ok().filter(|it| it.starts_with(&prefix)),
         None => Some(prefix.to_vec()),
     };
     let from = from.ok_or_else(invalid_cursor)?;
-    let (found, next) =
-        state.service.lock_list(&namespace, &prefix, &from, limit, &context).await?;
+    let (found, next) = state
+        .service
+        .lock_list(&namespace, &prefix, &from, limit, paging.silent.as_mut(), &context)
+        .await?;
     let mut list = LockList::default();
     list.locks = found.iter().map(|(name, row)| view(name, row)).collect();
-    list.next = next.map(|name| URL_SAFE_NO_PAD.encode(name));
+    list.next = next.map(|name| paging.cursor(URL_SAFE_NO_PAD.encode(name)));
+    list.missing =
+        paging.missing(Listed::Locks, state.service.catalog().as_deref(), &request_ctx.access);
     Ok(answer(state, request_ctx, list))
 }
 

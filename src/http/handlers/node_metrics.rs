@@ -112,13 +112,18 @@ fn ceilings(
     has_names: bool,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let all = service.catalog().map(|catalog| Ceilings(service).of(&catalog)).unwrap_or_default();
-    let (mut limits, mut used) = (Vec::new(), Vec::new());
-    for (number, ceiling) in all.into_iter().enumerate() {
-        let label = if has_names { ceiling.pattern } else { number.to_string() };
-        limits.push((label.clone(), ceiling.bytes));
-        used.push((label, ceiling.charge.used()));
+    let (mut limits, mut used, mut unreported) = (Vec::new(), Vec::new(), Vec::new());
+    if let Some(catalog) = service.catalog() {
+        for (number, ceiling) in Ceilings(service).of(&catalog).into_iter().enumerate() {
+            let silent = Ceilings(service).unreported(&catalog, &ceiling.pattern);
+            let label = if has_names { ceiling.pattern } else { number.to_string() };
+            limits.push((label.clone(), ceiling.bytes));
+            unreported.push((label.clone(), silent.len() as u64));
+            used.push((label, ceiling.charge.used()));
+        }
     }
+    let help = "Namespaces under the ceiling with a group that does not report; its last known usage counts";
+    family(encoder, "ceiling_unreported_namespaces", help, "pattern", unreported)?;
     let help = "The most bytes of all namespaces whose names match a pattern";
     family(encoder, "ceiling_bytes", help, "pattern", limits)?;
     let help = "Bytes of keys and history that count for the ceiling";

@@ -2,15 +2,18 @@
 //!
 //! Promises: a page reflects every change that was acknowledged before its request, and takes a bounded amount of
 //! work, so that it may be short or empty although more follow. What exists during a whole listing is on exactly one
-//! page, also across reshardings.
+//! page, also across reshardings. A *partial* list goes without the groups that do not respond, and its caller learns
+//! which they are; any other list fails then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::lease_access::lease_user;
+use super::silent_groups::SilentGroups;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{
     LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX, LIST_READS_MAX, LIST_STEP_MAX,
@@ -83,9 +86,24 @@ impl OwnedIds {
     }
 }
 
+/// Returns the groups that a page of a partial list from an id on may need. The first page asks all, so that it can
+/// name all that are missing.
+fn groups_for_page(catalog: &Catalog, from: LeaseId, silent: &SilentGroups) -> BTreeSet<GroupId> {
+    let first = OwnedIds::from(catalog, from);
+    let owned = successors(Some(first), |ids| Some(OwnedIds::from(catalog, ids.next?)));
+    let owners = owned.filter_map(|ids| ids.group).filter(|group| !silent.contains(group));
+    let count = if from == LeaseId::default() { usize::MAX } else { LIST_READS_MAX };
+    let mut groups: BTreeSet<GroupId> = owners.take(count).collect_btree();
+    if !from.is_of_home() {
+        groups.extend(catalog.shared_groups());
+        groups.insert(GroupId::SYSTEM);
+    }
+    groups
+}
+
 impl Service {
     /// Lists the leases from an id on, without those of single keys. A user who does not administer the cluster gets
-    /// its own.
+    /// its own. With `partial`, the list goes without these groups, and adds others that do not respond.
     ///
     /// # Errors
     ///
@@ -95,31 +113,44 @@ impl Service {
         &self,
         from: LeaseId,
         limit: usize,
+        partial: Option<&mut SilentGroups>,
         context: &Context,
     ) -> Result<LeasePage, ServiceError> {
-        self.coordinator.wait_for_catalog(context).await?;
-        if !from.is_of_home() {
+        let routes = self.coordinator.wait_for_catalog(context).await?;
+        let (is_partial, mut no_groups) = (partial.is_some(), SilentGroups::new());
+        let silent = partial.unwrap_or(&mut no_groups);
+        if is_partial {
+            let groups = groups_for_page(&routes.catalog, from, silent);
+            self.find_silent_groups(groups, silent, context).await;
+        } else if !from.is_of_home() {
             // This node's catalog may lack a home that has leases already.
             self.newest_routes(context).await?;
         }
         let (limit, mut leases, mut next) = (limit.min(LIST_ITEMS_MAX), Vec::new(), Some(from));
         let clock = &self.coordinator.env.clock;
         let step = LIST_STEP_MAX.min(context.deadline.since(clock.now()) / 4);
-        let late = clock.now() + step;
-        for number in 0..LIST_READS_MAX {
-            let has_capacity = leases.len() < limit && (number == 0 || clock.now() < late);
+        let (late, mut reads) = (clock.now() + step, 0);
+        while let Some(first) = next {
+            let catalog = &self.coordinator.wait_for_catalog(context).await?.catalog;
+            let owned = OwnedIds::from(catalog, first);
+            if owned.group.is_some_and(|group| silent.contains(&group)) {
+                next = owned.next;
+                continue;
+            }
+            let has_capacity = leases.len() < limit && (reads == 0 || clock.now() < late);
             // A home that is down must not fail the page of the shared groups.
-            let is_same_kind = |first: &LeaseId| first.is_of_home() == from.is_of_home();
-            let Some(first) = next.filter(|first| has_capacity && is_same_kind(first)) else {
+            let may_read = is_partial || first.is_of_home() == from.is_of_home();
+            if reads == LIST_READS_MAX || !has_capacity || !may_read {
                 break;
-            };
+            }
             let found;
             (found, next) = across_resharding!(
                 self.coordinator,
                 context,
-                self.leases_at(first, context).await
+                self.leases_at(first, silent, context).await
             )?;
             leases.extend(found);
+            reads += 1;
         }
         next = leases.get(limit).map(|first| first.id).or(next);
         leases.truncate(limit);
@@ -139,7 +170,12 @@ impl Service {
     }
 
     /// Reads one page of the rows of the group that owns an id.
-    async fn leases_at(&self, from: LeaseId, context: &Context) -> Result<LeasePage, ServiceError> {
+    async fn leases_at(
+        &self,
+        from: LeaseId,
+        silent: &SilentGroups,
+        context: &Context,
+    ) -> Result<LeasePage, ServiceError> {
         let routes = self.coordinator.wait_for_catalog(context).await?;
         let OwnedIds { group, rows, next: end } = OwnedIds::from(&routes.catalog, from);
         let Some(group) = group else { return Ok((Vec::new(), end)) };
@@ -180,7 +216,8 @@ impl Service {
         }
         let access = &context.access;
         leases.retain(|lease| access.allows_cluster() || lease.user.as_deref() == access.user());
-        let holders = self.add_remote_keys(&routes.catalog, group, &mut leases, context).await?;
+        let holders =
+            self.add_remote_keys(&routes.catalog, group, silent, &mut leases, context).await?;
         let cut =
             self.add_etcd_names(&routes.catalog, (group, holders), &mut leases, context).await?;
         // Any user may learn an id: it gives no right.
@@ -195,6 +232,7 @@ impl Service {
         &self,
         catalog: &Catalog,
         owner: GroupId,
+        silent: &SilentGroups,
         leases: &mut [ListedLease],
         context: &Context,
     ) -> Result<BTreeMap<LeaseId, Vec<GroupId>>, ServiceError> {
@@ -203,7 +241,7 @@ impl Service {
         let range = &(lease_key(first.id), lease_key(LeaseId(last.id.0 + 1)));
         let (reader, deadline) = (self.query_context.reader.as_ref(), context.deadline);
         let shared = if first.id.is_of_home() { Vec::new() } else { catalog.shared_groups() };
-        let others = shared.into_iter().filter(|group| *group != owner);
+        let others = shared.into_iter().filter(|group| *group != owner && !silent.contains(group));
         let reads = others.map(|group| async move {
             let at_least = read_index(reader, group, deadline).await.map_err(scan_error)?;
             let mut pages = Pages::new(reader, group, rows_of(range.clone(), at_least), deadline);
@@ -231,7 +269,8 @@ impl Service {
         Ok(holders)
     }
 
-    /// Lists the held locks whose names have a prefix, from a name with that prefix on.
+    /// Lists the held locks whose names have a prefix, from a name with that prefix on. With `partial`, the list goes
+    /// without these groups, and adds others that do not respond.
     ///
     /// # Errors
     ///
@@ -243,18 +282,28 @@ impl Service {
         prefix: &[u8],
         from: &[u8],
         limit: usize,
+        partial: Option<&mut SilentGroups>,
         context: &Context,
     ) -> Result<LockPage, ServiceError> {
         assert!(from.starts_with(prefix), "the rights were checked for the prefix");
         let limit = limit.min(LIST_ITEMS_MAX);
+        let mut silent = SilentGroups::new();
+        if let Some(known) = partial {
+            let routes = self.coordinator.linearizable_routing_table(namespace, context).await?;
+            let groups = routes.catalog.groups_of(routes.namespace(namespace)?);
+            self.find_silent_groups(groups.into_iter().collect_btree(), known, context).await;
+            silent.clone_from(known);
+        }
         let attempt = async || {
             let routes = self.coordinator.linearizable_routing_table(namespace, context).await?;
             let entry = routes.namespace(namespace)?;
             let to = end_of_prefix(prefix)
                 .map_or_else(|| namespace_rows(LOCK, entry.id).1, |end| lock_key(entry.id, &end));
             let range = (lock_key(entry.id, from), to);
+            let mut groups = routes.catalog.groups_of(entry);
+            groups.retain(|group| !silent.contains(group));
             let reads =
-                routes.catalog.groups_of(entry).into_iter().map(|group| {
+                groups.into_iter().map(|group| {
                     let range = range.clone();
                     async move {
                         self.newest_rows(group, range, context).await.map(|page| (group, page))

@@ -7,5 +7,6 @@ pub mod lease_access;
 pub(crate) mod lease_keys;
 pub(crate) mod list;
 pub(crate) mod lock;
+pub(crate) mod silent_groups;
 mod switched_ttls;
 pub(crate) mod waiter;

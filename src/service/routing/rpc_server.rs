@@ -20,7 +20,7 @@ use crate::replica_read::messages::{
 };
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
-use crate::rpc_channels::{self, FIRST_PAGES, FORWARD, FORWARD_BATCH, REPLICA_READ};
+use crate::rpc_channels::{self, FIRST_PAGES, FORWARD, FORWARD_BATCH, LAST_USAGE, REPLICA_READ};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, Rejected, serve_calls};
 use tetrarch_runtime::boxed;
@@ -54,6 +54,7 @@ impl PeerRequestHandler for ServiceRpcServer {
         }
         let coordinator = &self.service.coordinator;
         serve_calls!(from, channel, &body, {
+            LAST_USAGE(slots) => coordinator.usage.last_known_of(&slots),
             FORWARD_BATCH(batch) => {
                 let _running = coordinator.forwarded_writes.token();
                 coordinator.execute_batch(from, batch).await

@@ -21,6 +21,16 @@ function cluster({ path }: Sent, idAtB = "c"): Answer {
   return { json: { cluster: "c", nodes: [{ id: 2, address: "b:1" }], groups }, headers: { "kv-cluster": idAtB } };
 }
 
+test("a further namespace uses the known groups", async (t) => {
+  const script = inTurn({ headers: { "kv-group": "1", "kv-leader": "http://b:1" } });
+  const { kv, sent, asked, pass } = await simulate(t, script, { endpoints: "a:1", background: cluster });
+  for (const name of ["default", "other"]) {
+    for (let n = 0; n < 10; n++) await Promise.all([kv.namespace(name).put("k", "v"), pass(300)]);
+    assert.equal(sent.at(-1)?.host, "b");
+  }
+  assert.equal(asked.filter(({ path }) => path === "/v1/cluster").length, 1);
+});
+
 const ROUTING = [
   { name: "go to a checked leader", host: "b", reads: 1 },
   { name: "avoid another cluster", id: "other", host: "a", reads: 1 },

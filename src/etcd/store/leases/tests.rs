@@ -133,7 +133,7 @@ async fn native_api_shows_the_id_of_clients_and_counts_each_key_once() {
         }
         let near = Some((TestEtcd::NAME, "home".into()));
         service.lease_grant(Duration::from_secs(9), near, context.clone()).await.unwrap();
-        let (mut leases, _) = service.lease_list(LeaseId(0), 10, &context).await.unwrap();
+        let (mut leases, _) = service.lease_list(LeaseId(0), 10, None, &context).await.unwrap();
         leases.sort_by_key(|lease| lease.ttl);
         let listed: Vec<_> = leases.iter().map(|lease| (lease.etcd.clone(), lease.keys)).collect();
         assert_eq!(listed, [(None, 0), (Some((TestEtcd::NAME.to_owned(), -5)), 3)]);

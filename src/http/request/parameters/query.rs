@@ -184,6 +184,12 @@ pub(crate) const SERVED_NAMESPACE: QueryParameter<String> = text("ns")
     .describe("The one namespace that the node must be able to serve, whatever else it cannot.")
     .pattern(NAMESPACE_PATTERN);
 
+// The lists of leases and locks.
+pub(crate) const PARTIAL: QueryParameter<bool> = flag("partial").describe(
+    "`1`: the list goes without the groups that do not respond, and names them in `missing`. Otherwise such a group \
+     causes 503. Give it for every page.",
+);
+
 // The status and the timeline.
 pub(crate) const LINEARIZABLE: QueryParameter<bool> = flag("linearizable").describe(
     "`1`: the lists of nodes and groups reflect every change that was acknowledged before the request. Without a \

@@ -131,12 +131,13 @@ sets! {
     ];
     TRACE for "trace" => [query::DURATION, query::RECORDS, query::SALT];
     LIST_LEASE_KEYS for "list_lease_keys" => [query::LIMIT, query::CURSOR];
-    LIST_LEASES for "list_leases" => [query::LIMIT, query::CURSOR];
+    LIST_LEASES for "list_leases" => [query::LIMIT, query::CURSOR, query::PARTIAL];
     LIST_LOCKS for "list_locks" => [
         query::PREFIX.describe("Only locks whose names have this prefix."),
         query::PREFIX64,
         query::LIMIT,
         query::CURSOR,
+        query::PARTIAL,
     ];
     RELEASE_LOCK for "release_lock" => [query::TOKEN, query::LEASE, headers::IDEMPOTENCY_KEY];
     LOST_WRITE for "get_receipt", "restore_conflict" => [query::KEY, query::KEY64];
