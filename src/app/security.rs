@@ -100,6 +100,7 @@ pub(super) const DATA: [&str; 16] = [
     "identity",
     "founded",
     "starts",
+    tetrarch_consensus::membership::catalog_file::FILE,
     Protection::Plain.file(),
     Protection::Tls.file(),
     "divergence",

@@ -43,6 +43,8 @@ pub enum Feature {
     ExportPadding,
     /// Checkpoint files of version 3, which give long keys larger blocks.
     LongBlocks,
+    /// Copies of the catalog that nodes fetch from each other, and store in a file.
+    CatalogCopies,
     /// The file with the last known usage of groups.
     UsageFile,
 }
@@ -57,6 +59,7 @@ impl Feature {
             | Self::WholeScans
             | Self::StepCursors
             | Self::LongBlocks
+            | Self::CatalogCopies
             | Self::UsageFile
             | Self::HeldChanges
             | Self::ExportPadding
