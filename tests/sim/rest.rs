@@ -98,7 +98,7 @@ fn node_work_left(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> O
 fn home_work_left(world: &World, catalog: &Catalog) -> Option<String> {
     catalog.homes.values().find_map(|home| {
         let voters = replicas_of(catalog, home.group);
-        let has_arrived = voters.iter().all(|node| world.plan.zone(node.0) == home.zone);
+        let has_arrived = voters.iter().all(|node| world.plan.region(node.0) == home.zone);
         let is_deleted = catalog.is_deleted_home(home);
         (is_deleted || !has_arrived)
             .then(|| format!("{home:?} has the voters {voters:?}; deleted: {is_deleted}"))
