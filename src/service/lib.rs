@@ -118,8 +118,8 @@ pub use strict_deadline::ProcessTime;
 pub use usage::Usage;
 pub use watch::limits::WATCH_UNCONFIRMED_MAX;
 pub use watch::{
-    EndReason, Kind, Kinds, Since, Watch, WatchEvent, WatchMemory, WatchRequest, WatchReservation,
-    WatchShare, Watched,
+    EndReason, Freshness, Kind, Kinds, Since, Watch, WatchEvent, WatchMemory, WatchRequest,
+    WatchReservation, WatchShare, Watched,
 };
 
 use keys::idempotency::repeats::KnownIndexes;

@@ -94,6 +94,7 @@ impl PrefixDeleted {
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct WatchEvent {
     /// The kind of event.
     #[serde(rename = "type")]
@@ -118,6 +119,10 @@ pub struct WatchEvent {
     pub initial: bool,
     /// Ends: the reason.
     pub reason: Option<String>,
+    /// `synced` and bookmarks, with `read=stale` or `read=bounded`: false once the watch is current.
+    pub stale: Option<bool>,
+    /// With `stale`: the watch has sent every change that is older than this. Absent if that is unknown.
+    pub age_ms: Option<u64>,
     /// The cursor to resume from after this event.
     pub cursor: String,
 }

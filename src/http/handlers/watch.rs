@@ -24,7 +24,7 @@ use crate::ApiState;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::key_selection::watched;
-use crate::request::parameters::query::{INITIAL, KINDS, PREV, SINCE, UNITS};
+use crate::request::parameters::query::{INITIAL, KINDS, PREV, READ, SINCE, UNITS};
 use crate::request::parameters::sets;
 use crate::request::parse::accept::{Accept, Prefer};
 use crate::request::parse::{Query, namespace_path, text_header};
@@ -32,7 +32,7 @@ use crate::request::response_headers::KvHeaders;
 use encoding::EncodedEvent;
 use sender::{FrameSender, TooSlow, body_of};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
-use tetrarch_service::{Kinds, Since, Watch, WatchRequest, WatchShare};
+use tetrarch_service::{Kinds, ReadMode, Since, Watch, WatchRequest, WatchShare};
 use tetrarch_wire::NDJSON;
 
 pub(crate) use encoding::SharedEvents;
@@ -71,14 +71,19 @@ pub(crate) async fn watch(
     let form = Accept::of(&parts.headers).best(offers)?;
     let permit = state.permits.watch(&request_ctx.access)?;
     let (service, context, is_sse) = (&state.service, request_ctx.context(), form == SSE);
+    let (read, mut age) = (request.read, None);
     let mut response = if let Some(found) = service.eventual(&namespace, &context).await? {
         let watch = service.watch_eventual(&namespace, found, request, &context).await?;
         Box::pin(eventual::respond(service, watch, wait, is_sse, permit)).await
     } else {
         let watch = service.watch(&namespace, request, context).await?;
         if let Some(wait) = wait {
-            poll::respond(state, watch, wait.min(REQUEST_TIMEOUT_MAX), permit).await?
+            let response;
+            (response, age) =
+                poll::respond(state, watch, wait.min(REQUEST_TIMEOUT_MAX), permit).await?;
+            response
         } else {
+            age = watch.freshness().and_then(|freshness| freshness.age);
             let api = state.clone();
             let send = move |sender| async move { send_events(api, watch, is_sse, &sender).await };
             stream_response(body_of(service, permit, send), is_sse)
@@ -86,7 +91,8 @@ pub(crate) async fn watch(
     };
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    KvHeaders::default().insert_headers(headers, state, request_ctx);
+    let read = (read != ReadMode::Linearizable).then_some((read, age));
+    KvHeaders { read, ..KvHeaders::default() }.insert_headers(headers, state, request_ctx);
     Ok(response)
 }
 
@@ -119,7 +125,11 @@ fn parse_watch(parts: &Parts) -> Result<WatchRequest, HttpError> {
     }
     let previous = query.flag(&PREV)?;
     let kinds = query.get(&KINDS)?.unwrap_or(Kinds::ALL);
-    Ok(WatchRequest { range, since, initial, previous, kinds, units: query.flag(&UNITS)? })
+    let read = query.read_mode()?;
+    if query.has(&READ) && matches!(read, ReadMode::Linearizable | ReadMode::Session) {
+        return Err(HttpError::invalid("a watch takes read=stale or read=bounded, or no read="));
+    }
+    Ok(WatchRequest { range, since, initial, previous, kinds, units: query.flag(&UNITS)?, read })
 }
 
 /// Sends the events of a watch until it ends.
@@ -139,6 +149,7 @@ async fn send_events(
         let encoded = state.watch_events.encode(&state.service, watch.namespace(), event).await;
         is_last = encoded.is_err();
         let encoded = encoded.unwrap_or_else(|_exhausted| EncodedEvent::unavailable(&cursor));
+        let encoded = encoded.with_freshness(&watch);
         cursor = Arc::clone(encoded.cursor());
         let [start, id, end] = encoded.json();
         // JSON on one line contains no line breaks, so one `data:` field is enough.

@@ -164,6 +164,7 @@ async fn unknown_namespace_refreshes_the_catalog() {
             previous: false,
             kinds: Kinds::ALL,
             units: false,
+            read: ReadMode::Linearizable,
         };
         other.watch(NAME, request, within(&other, 5_000)).await
     };
@@ -430,6 +431,7 @@ async fn cursors_expire_when_history_is_disabled() {
             previous: false,
             kinds: Kinds::ALL,
             units: false,
+            read: ReadMode::Linearizable,
         };
         service.watch(NAME, request, within(&service, 2_000))
     };

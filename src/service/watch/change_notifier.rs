@@ -52,6 +52,11 @@ impl ChangeNotifier {
         std::mem::take(&mut *self.dirty.lock())
     }
 
+    /// Returns whether a group has a notification.
+    pub(super) fn has(&self, group: GroupId) -> bool {
+        self.dirty.lock().contains_key(&group)
+    }
+
     /// Returns whether there are no notifications.
     pub(super) fn is_empty(&self) -> bool {
         self.dirty.lock().is_empty()

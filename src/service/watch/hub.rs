@@ -32,7 +32,7 @@ use crate::replica_read::ChangesResponse;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::resharding::sealed_at;
 use crate::routing::retry::wait_until;
-use crate::{Access, ErrorKind, ServiceError, SharedPermits, UserPermit};
+use crate::{Access, ErrorKind, ReadMode, ServiceError, SharedPermits, UserPermit};
 use tetrarch_consensus::ConfirmedCommit;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::Catalog;
@@ -185,6 +185,7 @@ impl WatchHub {
             hub: Arc::clone(self),
             id,
             groups: Vec::new(),
+            read: ReadMode::Linearizable,
             _user_permit: user_permit,
         }
     }
@@ -310,7 +311,7 @@ impl WatchHub {
     }
 
     /// Returns how long a confirmation lasts: longer than an election.
-    fn unconfirmed_max(&self) -> Duration {
+    pub(super) fn unconfirmed_max(&self) -> Duration {
         WATCH_UNCONFIRMED_MAX.max(self.local_groups.heartbeat() * WATCH_UNCONFIRMED_BEATS)
     }
 
@@ -318,8 +319,10 @@ impl WatchHub {
         self.env.clock.now().since(confirmed_at) <= self.unconfirmed_max()
     }
 
-    fn is_confirmed(&self, followed: &FollowedGroup) -> bool {
-        self.confirmed_at(followed).is_some_and(|at| self.is_recent(at))
+    /// Returns whether leaders of all these groups have reported to this node recently.
+    pub(super) fn has_leaders(&self, groups: &[GroupId]) -> bool {
+        let mut commits = groups.iter().map(|group| self.newest_commit(*group));
+        commits.all(|commit| commit.is_some_and(|commit| self.is_recent(commit.at)))
     }
 
     /// Buffers the changes from another node's replica.
@@ -358,6 +361,8 @@ pub struct WatchRegistration {
     /// Its id in the hub.
     pub id: u64,
     pub(super) groups: Vec<Arc<FollowedGroup>>,
+    /// Decides how old a confirmation may be.
+    pub(super) read: ReadMode,
     _user_permit: Option<UserPermit>,
 }
 
@@ -391,9 +396,9 @@ impl WatchRegistration {
     async fn confirmed_position(&self, followed: &FollowedGroup, deadline: Instant) -> Option<u64> {
         let hub = &self.hub;
         let mut position = followed.position.subscribe();
-        while !hub.is_confirmed(followed) {
+        while !self.is_group_confirmed(followed) {
             let newest = hub.newest_commit(followed.group);
-            let is_silent = newest.is_some_and(|commit| !hub.is_recent(commit.at));
+            let is_silent = newest.is_some_and(|commit| !self.accepts(Some(commit.at)));
             let remaining = deadline.since(hub.env.clock.now());
             if is_silent || remaining.is_zero() || hub.closing.is_cancelled() {
                 return None;
@@ -407,9 +412,23 @@ impl WatchRegistration {
         followed.reached()
     }
 
-    /// Returns whether all groups of the watch were confirmed recently.
+    /// Returns whether all groups of the watch were confirmed as recently as it demands.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.groups.iter().all(|followed| self.hub.is_confirmed(followed))
+        self.groups.iter().all(|followed| self.is_group_confirmed(followed))
+    }
+
+    fn is_group_confirmed(&self, followed: &FollowedGroup) -> bool {
+        self.accepts(self.hub.confirmed_at(followed)) && followed.reached().is_some()
+    }
+
+    /// Returns whether a confirmation at this moment, or none at all, is enough for the watch.
+    fn accepts(&self, confirmed_at: Option<Instant>) -> bool {
+        let age_max = match self.read {
+            ReadMode::Stale => return true,
+            ReadMode::Bounded(bound) => bound,
+            ReadMode::Linearizable | ReadMode::Session => self.hub.unconfirmed_max(),
+        };
+        confirmed_at.is_some_and(|at| self.hub.env.clock.now().since(at) <= age_max)
     }
 
     fn followed_group(&self, group: GroupId) -> Arc<FollowedGroup> {

@@ -84,3 +84,7 @@ pub(super) const UNIT_READ_BYTES_MIN: usize = 2 * 1024;
 
 /// How often a new watch in units looks for its start, if the history is trimmed meanwhile.
 pub(super) const UNIT_START_ATTEMPTS: u32 = 3;
+
+/// The timeout of one try of a running watch to verify that its stale view has whole transactions. The watch sends no
+/// bookmark meanwhile.
+pub(super) const UNIT_VERIFY_MAX: Duration = Duration::from_secs(5);

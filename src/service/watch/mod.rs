@@ -8,14 +8,15 @@
 //! each group in order, until the watch ends with a reason and a cursor. No order between groups is
 //! promised. Nothing is buffered for a slow client: its watch reads the history when the client is
 //! ready, and ends when no replica has the next changes any more. A watch starts and goes on only
-//! while the leaders of all its groups confirm that this node has their changes. Relies on the
-//! history that every replica keeps of each group, which is equal at all of them.
+//! while the leaders of all its groups confirm that this node has their changes, unless it accepts a
+//! stale view. Relies on the history that every replica keeps of each group, which is equal at all of them.
 
 mod change_buffer;
 mod change_notifier;
 mod confirmation;
 mod event;
 mod follower;
+mod freshness;
 mod handover;
 mod hub;
 mod index;
@@ -33,7 +34,7 @@ mod watcher;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -55,6 +56,7 @@ use tetrarch_runtime::boxed;
 use watcher::Filter;
 
 pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
+pub use freshness::Freshness;
 pub use hub::{WatchHub, WatchRegistration};
 pub use index::WatchIndex;
 pub use memory::{WatchMemory, WatchReservation, WatchShare};
@@ -90,6 +92,13 @@ pub struct WatchRequest {
     /// Whether the changes come in units of whole transactions, each followed by [`WatchEvent::Commit`]. They are then
     /// in order for each key, but not for each group.
     pub units: bool,
+    /// How far the node may be behind. With `Stale` and `Bounded` the watch needs no leader, and has a [`Freshness`].
+    pub read: ReadMode,
+}
+
+/// Returns whether a watch in this mode may start from a stale view.
+const fn accepts_stale(read: ReadMode) -> bool {
+    matches!(read, ReadMode::Stale | ReadMode::Bounded(_))
 }
 
 impl Service {
@@ -111,6 +120,9 @@ impl Service {
             self.coordinator,
             &context,
             match request.units {
+                true if accepts_stale(request.read) => {
+                    Box::pin(self.begin_stale_unit_watch(name, &request, &context)).await
+                }
                 true => Box::pin(self.begin_unit_watch(name, &request, &context)).await,
                 false => self.begin_watch(name, request.clone(), context.clone()).await,
             }
@@ -127,7 +139,7 @@ impl Service {
         request: WatchRequest,
         context: Context,
     ) -> Result<Watch, ServiceError> {
-        let mut namespace = self.groups_with_history(name, &context).await?;
+        let mut namespace = self.groups_with_history(name, request.read, &context).await?;
         if let Some(groups) = self.earlier_groups(&namespace, &request, &context).await? {
             namespace.groups = groups;
         }
@@ -136,14 +148,10 @@ impl Service {
             return Err(ErrorKind::Unavailable { reason: "the node is stopping".into() }.into());
         }
         let mut registration = hub.register(&context.access)?;
-        let now =
-            registration.follow(&namespace.groups, context.deadline).await.map_err(|group| {
-                let reason = format!(
-                    "no leader of group {group} has confirmed lately that this node has its \
-                     changes: watch at another node, or try again later"
-                );
-                ServiceError::from(ErrorKind::Unavailable { reason }).with_group(group, None)
-            })?;
+        registration.read = request.read;
+        let now = registration.follow(&namespace.groups, context.deadline).await;
+        let now = now.map_err(|group| unconfirmed(group, request.read))?;
+        let commits = registration.confirmed_commits();
         let start = WatchStart {
             service: self,
             namespace: &namespace,
@@ -158,6 +166,7 @@ impl Service {
         watch.reserved = reserved;
         watch.count_initial();
         watch.plan_handover(&*self.query_context.catalog_at(0, context.deadline).await?);
+        watch.note_commits(commits);
         Ok(watch)
     }
 
@@ -205,6 +214,7 @@ impl Service {
     async fn groups_with_history(
         &self,
         name: &str,
+        read: ReadMode,
         context: &Context,
     ) -> Result<NamespaceGroups, ServiceError> {
         loop {
@@ -212,13 +222,25 @@ impl Service {
             let floors = namespace.groups.iter().map(|group| self.coordinator.min_epoch(*group));
             let floor = floors.max().unwrap_or(0);
             if self.query_context.is_current(&namespace, floor, context.deadline).await? {
-                self.wait_for_history_enabled(&namespace, context).await?;
+                if !(accepts_stale(read) && self.has_history_start(&namespace)) {
+                    self.wait_for_history_enabled(&namespace, context).await?;
+                }
                 if !namespace.recorded {
                     return Err(ErrorKind::HistoryOff { name: name.to_owned() }.into());
                 }
                 return Ok(namespace);
             }
         }
+    }
+
+    /// Returns whether the catalog has the start of this history. That is recorded after the epoch fence of
+    /// [`Self::wait_for_history_enabled`], so all changes after the start are in the history.
+    fn has_history_start(&self, namespace: &NamespaceGroups) -> bool {
+        self.catalog().is_some_and(|catalog| {
+            let entry = catalog.namespace(&namespace.name);
+            entry.is_some_and(|entry| entry.recorded_since == namespace.recorded_since)
+                && catalog.history_start_ms(namespace.id).is_some()
+        })
     }
 
     /// Makes every group reject requests that were routed before the history was enabled: a node
@@ -248,6 +270,25 @@ impl Service {
     pub fn end_watches(&self) {
         self.query_context.hub.close();
     }
+}
+
+/// Returns the refusal of a watch for which this node is too far behind in a group.
+fn unconfirmed(group: GroupId, read: ReadMode) -> ServiceError {
+    let kind = match read {
+        ReadMode::Bounded(bound) => ErrorKind::TooStale { bound },
+        ReadMode::Stale => ErrorKind::Unavailable {
+            reason: format!(
+                "no replica of group {group} responds: watch at another node, or try again later"
+            ),
+        },
+        ReadMode::Linearizable | ReadMode::Session => ErrorKind::Unavailable {
+            reason: format!(
+                "no leader of group {group} has confirmed lately that this node has its changes: \
+                 watch at another node, try again later, or accept a stale view with read=stale"
+            ),
+        },
+    };
+    ServiceError::from(kind).with_group(group, None)
 }
 
 /// Adds the watch to the index: from here on it is notified of changes.
@@ -289,6 +330,8 @@ fn start_watch(
         seeking_since: None,
         handover: None,
         units: None,
+        verifier: None,
+        progress: BTreeMap::new(),
         ended: false,
     };
     // The watch itself reads the changes from before it was in the index.

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use tetrarch_model::{GroupId, Row, split_data_key};
 use tetrarch_storage::state::{Change, HistoryTrimmed};
 
+use super::accepts_stale;
 use super::change_buffer::cost;
 use super::change_notifier::EntryRange;
 use super::event::{EndReason, Kind, Watched};
@@ -81,10 +82,14 @@ impl Watch {
         &mut self,
         hub: &WatchHub,
         group: GroupId,
-        query: ChangesQuery,
+        mut query: ChangesQuery,
     ) -> Result<ChangesResponse, Option<EndReason>> {
         if !self.reserve(WATCH_SEEK_BYTES).await {
             return Err(None);
+        }
+        // The hub may know of entries that no replica within reach has.
+        if accepts_stale(self.registration.read) && !hub.has_leaders(&[group]) {
+            query.at_least = 0;
         }
         let now = hub.env.clock.now();
         let since = *self.seeking_since.get_or_insert(now);

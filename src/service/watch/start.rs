@@ -1,6 +1,6 @@
 //! Finds the first position of a watch, and checks that the history reaches back to it.
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 
 use tetrarch_model::GroupId;
 use tetrarch_model::change_time::time_of;
@@ -11,15 +11,18 @@ use tetrarch_storage::state::Change;
 use super::hub::WatchRegistration;
 use super::memory::{WatchReservation, WatchShare};
 use super::position::Position;
-use super::{Since, WatchRequest, continue_scan, scan_of};
+use super::{Since, WatchRequest, accepts_stale, continue_scan, scan_of};
 use crate::cursor::{SnapshotPosition, WatchCursor};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::{ChangesQuery, ReplicaReadError, RowFields, read_changes, scan_error};
+use crate::replica_read::{
+    ChangesQuery, PageQuery, ReplicaQuery, ReplicaReadError, RowFields, read_changes, read_page,
+    scan_error,
+};
 use crate::scan::merge::MergeScan;
 use crate::scan::{Scan, ScanOpener, ScanRequest};
-use crate::{Context, Service};
+use crate::{Context, ReadMode, Service};
 
 /// The position of a new watch, the scan of its initial state, and the memory of the rows that the
 /// scan has read.
@@ -47,14 +50,23 @@ impl WatchStart<'_> {
             if self.request.since == Since::Start {
                 return Err(initial_from_start());
             }
-            return self.begin_initial_scan().await;
+            return self.begin_initial_scan(&now).await;
         }
         if self.request.since == Since::Start {
             return Ok((Position::at(self.floors(&now).await?), None, None));
         }
-        let seen =
-            |(group, index): (GroupId, u64)| (group, index.max(self.context.session.of(group)));
-        Ok((Position::at(now.into_iter().map(seen).collect_btree()), None, None))
+        let first = now.into_iter().map(|(group, index)| (group, index.max(self.min_index(group))));
+        Ok((Position::at(first.collect_btree()), None, None))
+    }
+
+    /// Returns the lowest index at which a new watch may begin. A stale replica can be from before the history.
+    fn min_index(&self, group: GroupId) -> u64 {
+        let seen = self.context.session.of(group);
+        if !accepts_stale(self.request.read) {
+            return seen;
+        }
+        let restored = self.namespace.restored.get(&group).copied().unwrap_or(0);
+        seen.max(restored).max(self.start_index(group))
     }
 
     async fn cursor(
@@ -107,11 +119,14 @@ impl WatchStart<'_> {
         Ok(Some(continue_scan(&scan, position, edge)))
     }
 
-    async fn begin_initial_scan(&self) -> Result<Started, ServiceError> {
+    async fn begin_initial_scan(&self, now: &SnapshotPosition) -> Result<Started, ServiceError> {
         let request = scan_of(&self.request.range);
         let query_context = &self.service.query_context;
         let scan = Scan { query_context, namespace: self.namespace, request: &request };
-        let (mut position, epoch) = self.initial_view().await?;
+        let (mut position, epoch) = match accepts_stale(self.request.read) {
+            true => Box::pin(self.stale_view(now)).await?,
+            false => self.initial_view().await?,
+        };
         let from = self.request.range.row_bounds(self.namespace.id).0;
         let mut merge = continue_scan(&scan, &position, &from);
         let deadline = self.context.deadline;
@@ -143,6 +158,24 @@ impl WatchStart<'_> {
         let open = Box::pin(opener.open_linearizable(&namespace.groups)).await;
         let merge = open.map_err(lost_view)?.merge;
         Ok((Position::after(merge.cut()), merge.epoch()))
+    }
+
+    /// Returns the position of the nearest replica of each group, and the newest epoch of these. The position `now` of
+    /// this node may be from a replica that it no longer reaches, so only a bound on the age requires that.
+    async fn stale_view(&self, now: &SnapshotPosition) -> Result<(Position, u64), ServiceError> {
+        let reader = self.service.query_context.reader.as_ref();
+        let is_bounded = matches!(self.request.read, ReadMode::Bounded(_));
+        let mut reads = Vec::new();
+        for (&group, &confirmed) in now {
+            let at_least = self.min_index(group).max(if is_bounded { confirmed } else { 0 });
+            let keys = self.request.range.row_bounds(self.namespace.id);
+            let query = ReplicaQuery::Page(PageQuery::of_keys(keys, at_least));
+            reads.push(read_page(reader, group, query, self.context.deadline));
+        }
+        let pages = futures_util::stream::iter(reads).buffered(SCAN_PARALLEL_MAX);
+        let pages: Vec<_> = pages.try_collect().await.map_err(scan_error).map_err(lost_view)?;
+        let view = now.keys().zip(&pages).map(|(group, page)| (*group, page.at)).collect_btree();
+        Ok((Position::at(view), pages.iter().map(|page| page.epoch).max().unwrap_or(0)))
     }
 
     /// Returns the groups in which the history begins. It goes back into the parents of a resharding only if it is

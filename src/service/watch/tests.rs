@@ -2,6 +2,7 @@
 
 mod confirmation;
 mod memory;
+mod stale;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +37,7 @@ fn request(prefix: &str, since: Since) -> WatchRequest {
         previous: true,
         kinds: Kinds::ALL,
         units: false,
+        read: ReadMode::Linearizable,
     }
 }
 

@@ -6,6 +6,7 @@
 //! The memory of a watch does not grow with its units. Relies on [`crate::causal_cut`] for the first position.
 
 mod sequencer;
+mod stale;
 mod start;
 #[cfg(test)]
 mod tests;
@@ -86,6 +87,21 @@ impl Watch {
     pub fn is_in_unit(&self) -> bool {
         let open = self.units.as_ref().and_then(|units| units.sequencer.open_unit());
         open.is_some_and(|open| open.head.is_some() && open.done.is_some())
+    }
+
+    /// Makes this a watch in units from its position, which is a causal cut with these late finishes.
+    fn begin_units(
+        &mut self,
+        catalog: &Catalog,
+        open: Option<OpenUnit>,
+        late: Vec<(GroupId, u64)>,
+    ) {
+        let mut sequencer = Sequencer::new(open, late, &self.position);
+        sequencer.set_groups(catalog, &self.namespace.groups);
+        self.units = Some(Box::new(Units { sequencer, windows: Windows::default() }));
+        let (hub, notifier) = (&self.registration.hub, Arc::clone(&self.notifier));
+        hub.index.write().add_for_marks(self.namespace.id, self.registration.id, notifier);
+        self.mark_all_groups();
     }
 
     /// Makes one step of a watch in units whose queue is empty.

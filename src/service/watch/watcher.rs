@@ -7,11 +7,11 @@
 //! Promises: every change is delivered once, in the order of its group; an entry is read whole; the
 //! watch buffers only one read of [`WATCH_READ_BYTES`] and an entry. There is never a silent gap:
 //! the watch ends when no replica has its next change any more. It returns a bookmark only while
-//! all its groups are confirmed. Rows that do not belong to a local history or a change buffer are
+//! all its groups are confirmed, unless it accepts a stale view. Rows that do not belong to a local history or a change buffer are
 //! charged to the memory budget. Relies on the notifications of the hub, the history of any replica,
 //! and `Position`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant as TokioInstant;
 
 use super::change_notifier::{ChangeNotifier, EntryRange};
+use super::confirmation::Confirmation;
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
 use super::handover::Handover;
 use super::hub::{IdleBookmark, WatchRegistration};
@@ -29,7 +30,8 @@ use super::pace::Pace;
 use super::position::Position;
 use super::read::reason_of;
 use super::units::Units;
-use super::{continue_scan, scan_of};
+use super::{accepts_stale, continue_scan, scan_of};
+use crate::Service;
 use crate::limits::{
     CATALOG_APPLY_WAIT_MAX, SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX,
     WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES,
@@ -84,6 +86,10 @@ pub struct Watch {
     pub(super) handover: Option<Box<Handover>>,
     /// Set if the watch delivers whole transactions.
     pub(super) units: Option<Box<Units>>,
+    /// Set while a watch in units stays at a stale view, which may have a part of a transaction.
+    pub(super) verifier: Option<Service>,
+    /// Until when the changes of each group are delivered, if the watch accepts a stale view.
+    pub(super) progress: BTreeMap<GroupId, Confirmation>,
     /// The epoch of the newest catalog by which the history is known to have no gap.
     pub(super) history_checked: u64,
     pub(super) ended: bool,
@@ -133,7 +139,9 @@ impl Watch {
             }
             self.keep_hold();
             if self.ticks.has_changed().unwrap_or(false) {
-                return Some(self.advance_cursor());
+                let event = self.advance_cursor();
+                self.note_progress();
+                return Some(event);
             }
             if !self.queue.is_empty()
                 && self.read_epoch() > self.history_checked
@@ -155,6 +163,12 @@ impl Watch {
             }
             if self.units.is_none() {
                 self.reserved = None;
+            }
+            if self.verifier.is_some() {
+                match Box::pin(self.stay_until_verified()).await {
+                    Some(reason) => return Some(self.end(reason)),
+                    None => continue,
+                }
             }
             if self.is_handover_due() {
                 match Box::pin(self.hand_over()).await {
@@ -211,6 +225,10 @@ impl Watch {
     /// Waits for a notification or a tick. The hub also ticks when it closes.
     pub(super) async fn wait_for_news(&mut self) {
         self.pace.is_drained = true;
+        // A long poll may end before its first tick.
+        if self.freshness().is_some_and(|freshness| freshness.is_stale) {
+            self.note_progress();
+        }
         tokio::select! {
             biased;
             () = self.notifier.notified() => {}
@@ -315,7 +333,7 @@ impl Watch {
             }
         }
         let now = self.registration.hub.env.clock.now();
-        if tick.confirmed_until < Some(now)
+        if (tick.confirmed_until < Some(now) || accepts_stale(self.registration.read))
             && let Some(end) = self.end_if_unconfirmed()
         {
             return end;

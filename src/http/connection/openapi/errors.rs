@@ -52,6 +52,7 @@ pub(crate) const WATCH: &[Code] = &[
     Code::WatchOff,
     Code::TooManyWatches,
     Code::SessionBehind,
+    Code::TooStale,
 ];
 /// Errors of writes to eventual namespaces.
 pub(crate) const EVENTUAL_WRITE: &[Code] = &[

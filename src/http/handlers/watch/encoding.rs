@@ -22,16 +22,17 @@ use crate::handlers::keys::envelope::envelope;
 use crate::request::key_selection::text_or_64;
 use tetrarch_model::{GroupId, NamespaceId, Row};
 use tetrarch_service::memory::MemoryExhausted;
-use tetrarch_service::{EndReason, Service, WatchEvent, WatchReservation, WatchShare, Watched};
+use tetrarch_service::{
+    EndReason, Freshness, Service, Watch, WatchEvent, WatchReservation, WatchShare, Watched,
+    ceil_ms,
+};
 use tetrarch_wire::{self as wire, WatchRow};
 
 /// The text of an event after its cursor.
 const AFTER_CURSOR: &[u8] = b"\"}";
 
 /// The text of every bookmark before its cursor.
-static BOOKMARK: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    before_cursor(&wire::WatchEvent { kind: "bookmark".to_owned(), ..Default::default() }, 0)
-});
+static BOOKMARK: LazyLock<Vec<u8>> = LazyLock::new(|| before_cursor(&event_of("bookmark"), 0));
 
 /// The encoded changes that watches are sending, or have just sent.
 #[derive(Debug, Default)]
@@ -120,9 +121,21 @@ impl EncodedEvent {
     }
 
     fn plain(kind: &'static str, reason: Option<EndReason>, cursor: Arc<str>) -> Self {
-        let reason = reason.map(|reason| reason.name().to_owned());
-        let event = wire::WatchEvent { kind: kind.to_owned(), reason, ..Default::default() };
+        let mut event = event_of(kind);
+        event.reason = reason.map(|reason| reason.name().to_owned());
         Self { kind, text: Text::Own(before_cursor(&event, 0)), cursor }
+    }
+
+    /// Adds to `synced` or a bookmark how far its watch is behind, if that accepts a stale view.
+    pub(super) fn with_freshness(self, watch: &Watch) -> Self {
+        let reports = matches!(self.kind, "synced" | "bookmark");
+        let Some(Freshness { age, is_stale }) = reports.then(|| watch.freshness()).flatten() else {
+            return self;
+        };
+        let mut event = event_of(self.kind);
+        event.stale = Some(is_stale);
+        event.age_ms = age.map(ceil_ms);
+        Self { text: Text::Own(before_cursor(&event, 0)), ..self }
     }
 
     pub(super) const fn kind(&self) -> &'static str {
@@ -243,6 +256,13 @@ impl Recent {
     }
 }
 
+/// Returns an event that has only its kind.
+pub(super) fn event_of(kind: &str) -> wire::WatchEvent {
+    let mut event = wire::WatchEvent::default();
+    kind.clone_into(&mut event.kind);
+    event
+}
+
 /// Returns the JSON text of an event with an empty cursor, up to the place of the cursor.
 fn before_cursor(event: &wire::WatchEvent, capacity: usize) -> Vec<u8> {
     let mut text = Vec::with_capacity(capacity);
@@ -273,7 +293,6 @@ fn encoded_bytes_max(change: &Watched) -> usize {
 
 /// Returns the event of a change, with an empty cursor.
 fn changed(change: &Watched) -> wire::WatchEvent {
-    let (key, key64) = text_or_64(&change.key);
     let row = change.row.as_ref().map(|row| {
         let full = envelope(&[], change.tag_group, row, true);
         WatchRow {
@@ -288,19 +307,14 @@ fn changed(change: &Watched) -> wire::WatchEvent {
             lease: full.lease,
         }
     });
-    let previous =
+    let mut event = event_of(change.kind.name());
+    (event.key, event.key64) = text_or_64(&change.key);
+    event.group = Some(change.group.0);
+    event.index = Some(change.index);
+    event.seq = (!change.initial).then_some(change.seq);
+    event.row = row;
+    event.previous =
         change.previous.as_ref().map(|row| envelope(&change.key, change.tag_group, row, true));
-    wire::WatchEvent {
-        kind: change.kind.name().to_owned(),
-        key,
-        key64,
-        group: Some(change.group.0),
-        index: Some(change.index),
-        seq: (!change.initial).then_some(change.seq),
-        row,
-        previous,
-        initial: change.initial,
-        reason: None,
-        cursor: String::new(),
-    }
+    event.initial = change.initial;
+    event
 }

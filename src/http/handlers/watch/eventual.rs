@@ -23,7 +23,7 @@ use tetrarch_model::NamespaceId;
 use tetrarch_service::eventual::{EventualChange, EventualEvent, EventualWatch};
 use tetrarch_service::limits::{REQUEST_TIMEOUT_MAX, WATCH_BOOKMARK_EVERY};
 use tetrarch_service::{Kind, Service, UserPermit, WatchMemory, WatchReservation, WatchShare};
-use tetrarch_wire::{KV_CURSOR, ScanName, WatchEvent};
+use tetrarch_wire::{KV_CURSOR, ScanName};
 
 /// The JSON of a change: it has the row of its key, or else the name.
 #[derive(Serialize)]
@@ -63,8 +63,9 @@ fn encode(event: EventualEvent, namespace: NamespaceId, cursor: &str) -> Encoded
         EventualEvent::Bookmark => ("bookmark", None),
         EventualEvent::End(reason) => ("end", Some(reason.name().to_owned())),
     };
-    let cursor = cursor.to_owned();
-    let event = WatchEvent { kind: kind.to_owned(), reason, cursor, ..WatchEvent::default() };
+    let mut event = super::encoding::event_of(kind);
+    event.reason = reason;
+    cursor.clone_into(&mut event.cursor);
     Encoded { kind, json: text_of(&event), memory: None }
 }
 

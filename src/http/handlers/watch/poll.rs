@@ -31,14 +31,18 @@ struct Polled {
     cursor: Arc<str>,
 }
 
-/// Waits for events, and returns the response.
+/// Waits for events. Returns the response, and the age of its cursor if that is known.
 pub(super) async fn respond(
     state: &ApiState,
-    watch: Watch,
+    mut watch: Watch,
     wait: Duration,
     permit: UserPermit,
-) -> Result<Response, HttpError> {
-    let polled = poll(state, watch, wait).await.map_err(ServiceError::from)?;
+) -> Result<(Response, Option<Duration>), HttpError> {
+    let polled = poll(state, &mut watch, wait).await.map_err(ServiceError::from)?;
+    // The watch may have returned more events than the response has.
+    let freshness = watch.freshness().filter(|_| polled.cursor == watch.cursor());
+    let age = freshness.and_then(|freshness| freshness.age);
+    drop(watch);
     let mut response = Response::new(Body::empty());
     let headers = response.headers_mut();
     let cursor = HeaderValue::try_from(&*polled.cursor).expect("base64url is a header value");
@@ -46,7 +50,7 @@ pub(super) async fn respond(
     headers.insert("preference-applied", HeaderValue::from_static("wait"));
     if polled.events.is_empty() {
         *response.status_mut() = StatusCode::NO_CONTENT;
-        return Ok(response);
+        return Ok((response, age));
     }
     let length: usize = polled.json().flatten().map(<[u8]>::len).sum();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -61,7 +65,7 @@ pub(super) async fn respond(
         }
     };
     *response.body_mut() = body_of(&state.service, permit, send);
-    Ok(response)
+    Ok((response, age))
 }
 
 /// The parts of the text of one event in the response.
@@ -83,7 +87,7 @@ impl Polled {
 /// Returns the available events, or waits for the first one; without bookmarks.
 async fn poll(
     state: &ApiState,
-    mut watch: Watch,
+    watch: &mut Watch,
     wait: Duration,
 ) -> Result<Polled, MemoryExhausted> {
     let (memory, namespace) = (state.service.watch_memory(), watch.namespace());
@@ -91,13 +95,13 @@ async fn poll(
     let own_bytes = |event: &EncodedEvent| {
         size_of::<(EncodedEvent, WatchReservation, Parts<'_>)>() + event.cursor().len()
     };
-    let first = next_event(&mut watch, Instant::now() + wait).await;
+    let first = next_event(watch, Instant::now() + wait).await;
     let is_over = first.is_none();
     let Some(first) = first.or_else(|| watch.end_if_unconfirmed()) else {
         return Ok(Polled { events: Vec::new(), cursor: watch.cursor() });
     };
     let mut bytes = size(&first);
-    let first = encode(first).await?;
+    let first = encode(first).await?.with_freshness(watch);
     let mut cursor = Arc::clone(first.cursor());
     let reserved = memory.charge(WatchShare::Events, own_bytes(&first));
     let mut events = vec![(first, reserved)];
@@ -116,12 +120,13 @@ async fn poll(
         if is_over || is_full {
             break;
         }
-        let Some(event) = next_event(&mut watch, until).await else {
+        let Some(event) = next_event(watch, until).await else {
             cursor = watch.cursor();
             break;
         };
         bytes += size(&event);
         let Ok(Ok(event)) = timeout_at(until, encode(event)).await else { break };
+        let event = event.with_freshness(watch);
         let reserved = match memory.try_reserve(WatchShare::Events, own_bytes(&event)) {
             None if whole == 0 => {
                 let wait = until.saturating_duration_since(Instant::now());

@@ -112,6 +112,8 @@ sets! {
         query::PREV.describe("`1`: each change includes the previous row."),
         query::KINDS,
         query::UNITS,
+        query::READ.describe("`stale`, or `bounded` with `max_staleness`: starts and goes on without a leader, and reports its age."),
+        query::MAX_STALENESS,
         headers::LAST_EVENT_ID,
         headers::PREFER
             .describe("`wait=30`: a long poll, which is answered after at most this many seconds."),

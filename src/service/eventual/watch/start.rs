@@ -10,7 +10,7 @@ use crate::cursor::{CursorError, edge_within, query_hash};
 use crate::error::{ErrorKind, ServiceError};
 use crate::scan::KeyRange;
 use crate::watch::limits::FEED_RESUME_WAIT_MAX;
-use crate::{Context, Service, Since, WatchRequest};
+use crate::{Context, ReadMode, Service, Since, WatchRequest};
 use tetrarch_eventual::NotLocated;
 use tetrarch_runtime::boxed;
 
@@ -67,6 +67,8 @@ impl Service {
 fn unsupported(request: &WatchRequest) -> Option<&'static str> {
     if request.previous {
         Some("an eventual namespace keeps no previous values: leave prev=1 out")
+    } else if matches!(request.read, ReadMode::Bounded(_)) {
+        Some("an eventual namespace cannot bound its staleness: leave read= and max_staleness= out")
     } else if request.units {
         Some("an eventual namespace has no transactions: leave units=1 out")
     } else if request.since == Since::Start && !request.initial {

@@ -3,10 +3,6 @@
 //! Promises: a new watch begins after the transactions that have no control records. A refusal names no cursor to restart from,
 //! which would be no cut.
 
-use std::sync::Arc;
-
-use super::sequencer::Sequencer;
-use super::{Units, Windows};
 use crate::causal_cut::lineage::{raised, spans};
 use crate::cursor::{OpenUnit, SnapshotPosition, UnitCursor, WatchCursor};
 use crate::replica_read::{PageQuery, ReplicaQuery, read_page, scan_error};
@@ -28,7 +24,7 @@ impl Service {
         let mut attempts =
             if matches!(request.since, Since::Cursor(_)) { 1 } else { UNIT_START_ATTEMPTS };
         loop {
-            let namespace = self.groups_with_history(name, context).await?;
+            let namespace = self.groups_with_history(name, request.read, context).await?;
             let start = WatchStart { service: self, namespace: &namespace, request, context };
             let mut error = match Box::pin(start.in_units()).await {
                 Ok(watch) => return Ok(watch),
@@ -69,12 +65,7 @@ impl WatchStart<'_> {
             (late, _) => late.unwrap_or_default(),
         };
         let catalog = service.query_context.catalog_at(0, context.deadline).await?;
-        let mut sequencer = Sequencer::new(cursor.open, late, &watch.position);
-        sequencer.set_groups(&catalog, &watch.namespace.groups);
-        watch.units = Some(Box::new(Units { sequencer, windows: Windows::default() }));
-        let (hub, notifier) = (&service.query_context.hub, Arc::clone(&watch.notifier));
-        hub.index.write().add_for_marks(watch.namespace.id, watch.registration.id, notifier);
-        watch.mark_all_groups();
+        watch.begin_units(&catalog, cursor.open, late);
         Ok(watch)
     }
 

@@ -113,7 +113,8 @@ async fn write_both(service: &Service, value: &'static str) {
 
 async fn watch(service: &Service, since: Since, initial: bool) -> Result<Watch, ServiceError> {
     let (range, kinds) = (KeyRange::default(), Kinds::ALL);
-    let request = WatchRequest { range, since, initial, previous: false, kinds, units: true };
+    let read = crate::ReadMode::Linearizable;
+    let request = WatchRequest { range, since, initial, previous: false, kinds, units: true, read };
     service.watch("default", request, context(service)).await
 }
 
