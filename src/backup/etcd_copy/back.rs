@@ -26,7 +26,7 @@ use tetrarch_etcd_client::{Code, EtcdClient, Status};
 use tetrarch_model::floor::{FLOOR_MAX, floor_above, short_floor_above};
 use tetrarch_model::limits::ETCD_TXN_OPS_DEFAULT;
 use tetrarch_runtime::{Clock, boxed};
-use tetrarch_wire::NamespaceView;
+use tetrarch_wire::{MissingPart, NamespaceView};
 
 /// Why a copy to an etcd has failed.
 #[derive(Debug, thiserror::Error)]
@@ -232,10 +232,30 @@ impl EtcdExport<'_> {
         })
     }
 
+    /// Returns all leases of the namespace, also while the homes of other namespaces are down.
     async fn leases(&self) -> Result<Leases, ClientError> {
+        let is_other_home =
+            |part: &MissingPart| part.ns.as_ref().is_some_and(|name| *name != self.namespace.name);
+        if let Ok((leases, missing)) = self.list_leases(true).await
+            && missing.iter().all(is_other_home)
+        {
+            return Ok(leases);
+        }
+        // The whole list waits longer, and its error names the cause.
+        Ok(self.list_leases(false).await?.0)
+    }
+
+    async fn list_leases(
+        &self,
+        is_partial: bool,
+    ) -> Result<(Leases, Vec<MissingPart>), ClientError> {
         let (mut leases, mut cursor) = (Leases::new(), None);
         loop {
-            let page = self.client.leases_page(cursor.as_deref()).await?;
+            let page = if is_partial {
+                self.client.partial_leases_page(cursor.as_deref()).await?
+            } else {
+                self.client.leases_page(cursor.as_deref()).await?
+            };
             let own = page
                 .leases
                 .into_iter()
@@ -247,7 +267,7 @@ impl EtcdExport<'_> {
             }));
             cursor = page.next;
             if cursor.is_none() {
-                return Ok(leases);
+                return Ok((leases, page.missing));
             }
         }
     }

@@ -7,8 +7,10 @@ use crate::Namespaces;
 use crate::Stepping;
 use crate::cursor::ScanCursor;
 use crate::usage::UsageSource;
+use crate::usage::last_known::{GroupCharges, UsageFile};
 use tetrarch_consensus::maintenance::usage_reports::GroupUsage;
 use tetrarch_model::NamespaceId;
+use tetrarch_model::SlotRange;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
 use tetrarch_runtime::boxed;
 
@@ -331,6 +333,22 @@ impl UsageSource for OneKeyInEachGroup {
 
     async fn remote_usage(&self, _: NodeId, _: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
         None
+    }
+
+    async fn last_usage_at(&self, _: NodeId, _: &[SlotRange]) -> Vec<GroupCharges> {
+        Vec::new()
+    }
+
+    async fn stored_usage(&self) -> Option<UsageFile> {
+        None
+    }
+
+    async fn store_usage(&self, _: UsageFile) -> bool {
+        false
+    }
+
+    fn own_node(&self) -> NodeId {
+        NodeId(1)
     }
 
     fn other_nodes(&self) -> Vec<NodeId> {

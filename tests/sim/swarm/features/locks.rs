@@ -1,5 +1,6 @@
 //! A lock has one holder, its fencing tokens grow, and an abandoned one becomes free. The transactions with a condition
-//! on it take effect in the order of their tokens.
+//! on it take effect in the order of their tokens. In a run with homes, a partial list of leases has a lease, or says
+//! that it may lack it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use serde_json::json;
 use tetrarch::runtime::boxed;
 use tokio::time::sleep;
 
-use super::{Feature, Step};
+use super::{Feature, HOMES, Step};
 use crate::simulation::call::{Call, duration_text};
 use crate::simulation::swarm::user::{User, Verdict, ensure};
 
@@ -26,11 +27,37 @@ struct Locks {
     holds: RefCell<BTreeMap<u64, (Duration, Duration)>>,
     /// By token: whether its transaction has succeeded, if that is known.
     appended: RefCell<BTreeMap<u64, bool>>,
+    /// In a run with homes: a lease of the home that lasts for the whole run.
+    listed: Option<String>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     user.create(&json!({"name": "jobs"})).await?;
-    Ok(Rc::new(Locks::default()))
+    let mut locks = Locks::default();
+    if user.world.plan.features.contains(&HOMES) {
+        locks.listed = Some(user.grant("jobs", Duration::from_hours(1)).await?);
+    }
+    Ok(Rc::new(locks))
+}
+
+/// Reads the partial list of leases at one node. It must have the lease, or name its home or the system group.
+async fn check_partial_list(user: &User, lease: &str) -> Verdict {
+    let (node, mut cursor) = (user.node(), String::new());
+    loop {
+        let call = Call::get(&format!("/v1/leases?partial=1&limit=1000{cursor}"));
+        let Ok(response) = user.try_at(node, &call).await else { return Ok(()) };
+        let page = response.json();
+        let is_listed = page["leases"].as_array().unwrap().iter().any(|one| one["id"] == lease);
+        let mut missing = page["missing"].as_array().into_iter().flatten();
+        if is_listed || missing.any(|part| part["ns"] == "jobs" || part["group"] == 0) {
+            return Ok(());
+        }
+        let Some(next) = page["next"].as_str() else { break };
+        cursor = format!("&cursor={next}");
+    }
+    let exists = user.try_at(node, &Call::get(&format!("/v1/leases/{lease}"))).await.is_ok();
+    ensure!(!exists, "the list at node {node} lacks the lease {lease}, and does not say so");
+    Ok(())
 }
 
 impl Locks {
@@ -76,6 +103,9 @@ impl Locks {
 impl Feature for Locks {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let (one, other) = tokio::try_join!(self.contend(user), self.contend(user))?;
+        if let Some(lease) = self.listed.as_ref().filter(|_| user.rng().u8(0..8) == 0) {
+            check_partial_list(user, lease).await?;
+        }
         let holds = self.holds.borrow();
         for (token, (_, until)) in holds.iter() {
             let second = holds.range(token + 1..).find(|(_, (from, _))| from < until);
@@ -85,6 +115,10 @@ impl Feature for Locks {
     }
 
     async fn check(&self, user: &User) -> Verdict {
+        if let Some(lease) = &self.listed {
+            check_partial_list(user, lease).await?;
+            user.send(user.node(), &Call::delete(&format!("/v1/leases/{lease}"))).await;
+        }
         let items = user.until_ok(async || user.items_at(user.node(), "jobs").await).await?;
         let list = items.get("tokens").map_or("", String::as_str).split_terminator(',');
         let tokens: Vec<u64> = list.map(|token| token.parse().unwrap()).collect();
