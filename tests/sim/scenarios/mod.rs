@@ -60,6 +60,7 @@ mod round_trips;
 mod slow_quorums;
 mod slow_watches;
 mod snapshots;
+mod stale_watches;
 mod stream_shares;
 mod timeline;
 mod tolerance;

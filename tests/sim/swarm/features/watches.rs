@@ -1,5 +1,6 @@
 //! A watch that continues at any node shows each change once, and those of a key in order.
 
+mod stale;
 mod streams;
 
 use std::cell::{Cell, RefCell};
@@ -23,6 +24,8 @@ struct Watches {
     watcher: Watcher,
     /// When the watch last began without a cursor.
     began: Cell<Duration>,
+    /// When the last write was acknowledged.
+    written_at: Cell<Duration>,
 }
 
 #[derive(Clone)]
@@ -30,12 +33,14 @@ struct Watcher {
     cursor: RefCell<String>,
     /// The last value of each counter that the watch has shown.
     seen: Cell<Counters>,
+    accepts_stale: bool,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     user.create(&json!({"name": "feed", "history": "1h"})).await?;
-    let watcher = Watcher { cursor: "start".to_owned().into(), seen: Cell::default() };
-    Ok(Rc::new(Watches { watcher, began: Cell::default() }))
+    let watcher =
+        Watcher { cursor: "start".to_owned().into(), seen: Cell::default(), accepts_stale: false };
+    Ok(Rc::new(Watches { watcher, began: Cell::default(), written_at: Cell::default() }))
 }
 
 impl Watcher {
@@ -59,7 +64,8 @@ impl Watcher {
     }
 
     async fn poll(&self, user: &User) -> Verdict {
-        let call = Call::get(&format!("/v1/ns/feed/watch?since={}", self.cursor.borrow()));
+        let read = if self.accepts_stale { "&read=stale" } else { "" };
+        let call = Call::get(&format!("/v1/ns/feed/watch?since={}{read}", self.cursor.borrow()));
         let response = user.decide(&call.header("prefer", "wait=1")).await?;
         if response.status == 204 {
             self.cursor.replace(response.header("kv-cursor").unwrap().to_owned());
@@ -86,6 +92,10 @@ impl Feature for Watches {
         let mut rng = user.rng();
         let keys: Vec<usize> = (0..rng.u8(1..4)).map(|_| rng.usize(0..COUNTERS)).collect();
         let mut goal = self.watcher.seen.get();
+        let from_stale_view = match keys.len() {
+            1 => stale::start(user, goal, self.written_at.get()).await?,
+            _ => None,
+        };
         for key in &keys {
             goal[*key] += 1;
         }
@@ -98,6 +108,13 @@ impl Feature for Watches {
             add(user, &keys).await?;
             vec![self.watcher.poll_until(user, goal).await]
         };
+        self.written_at.set(user.now());
+        if let Some(watcher) = from_stale_view
+            && let Err(why) = watcher.poll_until(user, goal).await
+        {
+            // The view may be of any age.
+            ensure!(user.is_given_up(&why, Duration::ZERO), "after a stale start: {why}");
+        }
         for why in watchers.iter().filter_map(|it| it.as_ref().err()) {
             ensure!(user.is_given_up(why, self.began.get()), "{why}");
         }
