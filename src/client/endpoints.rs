@@ -12,6 +12,7 @@
 mod homes;
 mod members;
 mod namespaces;
+mod nearness;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +25,7 @@ use super::endpoint::{PLAIN, TLS, is_loopback};
 use crate::limits;
 use tetrarch_runtime::Instant;
 use tetrarch_types::NamespaceId;
-use tetrarch_wire::ClusterView;
+use tetrarch_wire::ClusterStatus;
 
 pub(super) use homes::HomeNumber;
 pub(super) use namespaces::NamespaceSlots;
@@ -45,6 +46,7 @@ struct Known {
     /// First slot, last slot, group; by first slot.
     ranges: Vec<(u16, u16, u64)>,
     leaders: HashMap<u64, String>,
+    nearness: nearness::Nearness,
     namespaces: HashMap<String, namespaces::Namespace>,
     /// The groups of the homes whose leases the client has used.
     lease_groups: HashMap<HomeNumber, u64>,
@@ -147,9 +149,19 @@ impl EndpointSelector {
 
     /// The leader of the target's group, if it is known and available. While leaders follow the
     /// writers it must be an endpoint: the cluster takes the zone of the asked node for the client's.
-    pub(super) fn leader_for(&self, target: Target<'_>, now: Instant) -> Option<String> {
+    /// A read gets none if another replica is nearer.
+    pub(super) fn leader_for(
+        &self,
+        target: Target<'_>,
+        is_read: bool,
+        now: Instant,
+    ) -> Option<String> {
         let known = self.known.lock();
-        let leader = known.leaders.get(&known.group_of(target)?)?;
+        let group = known.group_of(target)?;
+        let leader = known.leaders.get(&group)?;
+        if is_read && known.nearness.is_far(group, leader) {
+            return None;
+        }
         let is_near = !known.follows_writers || self.endpoints.contains(leader);
         (is_near && !known.is_unavailable(leader, now)).then(|| leader.clone())
     }
@@ -294,7 +306,8 @@ impl EndpointSelector {
     }
 
     /// Replaces the routes by a node's view of the cluster.
-    pub(super) fn update(&self, view: &ClusterView) {
+    pub(super) fn update(&self, status: &ClusterStatus) {
+        let (view, nearness) = (&status.view, self.nearness(status));
         let addresses: HashMap<u64, &str> =
             view.nodes.iter().map(|node| (node.id, node.address.as_str())).collect();
         let mut known = self.known.lock();
@@ -309,6 +322,9 @@ impl EndpointSelector {
             .iter()
             .filter_map(|g| Some((g.id, self.url(addresses.get(&g.leader?)?))))
             .collect();
+        if let Some(nearness) = nearness {
+            known.nearness = nearness;
+        }
         known.outdated = known.ranges.is_empty();
         known.set_cluster(view.cluster.as_ref());
     }

@@ -19,7 +19,9 @@ impl Client {
         let is_default = matches!(call.target.key(), Some(("default", _)));
         // Programs rely on their nearby endpoints to serve weak reads in their own namespaces.
         let is_routed = !self.inner.options.pinned && (is_default || !call.is_weak_read);
-        let leader = is_routed.then(|| selector.leader_for(call.routed_target(), now)).flatten();
+        let leader = is_routed
+            .then(|| selector.leader_for(call.routed_target(), !call.changes(), now))
+            .flatten();
         leader
             .filter(|leader| avoid != Some(leader.as_str()) && self.may_go_to(leader, now))
             .or_else(|| selector.endpoint_for_home(call.named_target(), now, avoid))
@@ -48,8 +50,8 @@ impl Client {
         let timeout = deadline.since(now) / 4;
         match self.attempt(&endpoint, &ask, timeout).await {
             Ok(answer) => {
-                if let Ok(view) = answer.json() {
-                    inner.selector.update(&view);
+                if let Ok(status) = answer.json() {
+                    inner.selector.update(&status);
                 }
             }
             Err(_) => inner.selector.back_off(&endpoint, inner.env.clock.now()),
@@ -64,8 +66,8 @@ impl Client {
         let Ok(namespace) = answer.json::<NamespaceSlots>() else { return };
         if namespace.group.is_none() && selector.is_outdated() {
             let answer = self.ask(&endpoint, CLUSTER_PATH).await;
-            let Some(view) = answer.and_then(|answer| answer.json().ok()) else { return };
-            selector.update(&view);
+            let Some(status) = answer.and_then(|answer| answer.json().ok()) else { return };
+            selector.update(&status);
         }
         selector.update_namespace(&ns, &namespace, clock.now());
     }

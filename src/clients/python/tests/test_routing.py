@@ -1,10 +1,15 @@
 """Routes to leaders, and following the members."""
 
 import asyncio
+import json
+from pathlib import Path
 
 from support import DROP, Case, Node, problem, reply, simulated
-from tetrarch._routes import slot_of
+from tetrarch._routes import Routes, slot_of
 from tetrarch.asyncio import Client
+
+# The cases of all clients: the zones of the nodes from id 1 on, and the voters that get no read if they lead.
+NEAR_LEADERS = json.loads((Path(__file__).parents[2] / "typescript/test/near_leaders.json").read_text())
 
 
 async def write_for_a_while(kv: Client) -> None:
@@ -57,6 +62,31 @@ class Routing(Case):
         endpoint.script = [reply(KV_Group=1, KV_Leader=f"http://{leader.address}", KV_Leader_Zone="writers")]
         await write_for_a_while(self.client(endpoint))
         self.assertEqual(leader.requests, [])
+
+    def test_far_leaders_are_those_of_the_other_clients(self) -> None:
+        for case in NEAR_LEADERS:
+            nodes = [{"id": node, "address": str(node), "zone": zone} for node, zone in enumerate(case["zones"], 1)]
+            group = {"id": 1, "voters": case["voters"], "learners": case["learners"], "slots": [[0, 16383]]}
+            view = {"answered_by": case["answered_by"], "nodes": nodes, "groups": [group]}
+            routes, endpoints = Routes(), [str(node) for node in case["endpoints"]]
+            routes.update({**view, "placement": {"nodes": nodes}}, str, endpoints)
+            routes.update({**view, "placement": None}, str, endpoints)
+            far = [voter for voter in case["voters"] if routes.nearness.is_far(1, str(voter))]
+            self.assertEqual(far, case["far"], case["name"])
+
+    @simulated
+    async def test_only_writes_go_to_a_far_leader(self) -> None:
+        endpoint, leader = await self.cluster()
+        nodes = [{"id": 1, "address": endpoint.address, "zone": "eu/a"}, {"id": 2, "address": leader.address}]
+        endpoint.fixed["GET /v1/cluster"] = reply({
+            "cluster": "c", "answered_by": 1, "nodes": nodes, "placement": {"nodes": nodes[:1]},
+            "groups": [{"id": 1, "leader": 2, "voters": [1, 2], "learners": [], "slots": [[0, 16383]]}],
+        })
+        kv = self.client(endpoint)
+        await write_for_a_while(kv)
+        await kv.get("k")
+        await kv.get("k", read="stale")
+        self.assertEqual([request.line.split()[0] for request in leader.requests], ["PUT"] * 3)
 
     @simulated
     async def test_member_substitutes_until_the_endpoint_is_ready(self) -> None:

@@ -51,6 +51,8 @@ class Cluster:
         needs_endpoint = may_use_copy or self._leaders_follow_writers
         group = None if may_use_copy else self._routes.group(namespace, call.keys)
         leader = None if group is None else self._routes.leaders.get(group)
+        if leader and group is not None and call.method == "GET" and self._routes.nearness.is_far(group, leader):
+            leader = None
         if leader and not self.addresses[leader].wait() and self._may_choose(leader, avoid, needs_endpoint):
             return leader
         usual = self.addresses.choose(avoid, call.is_urgent)
@@ -140,7 +142,7 @@ class Cluster:
         try:
             cluster = await self._ask("/v1/cluster")
             cluster.parse(self.addresses.set_cluster)
-            cluster.parse(lambda document: self._routes.update(document, self._settings.url))
+            cluster.parse(lambda document: self._routes.update(document, self._settings.url, self._settings.endpoints))
             (await self._ask(f"/v1/namespaces/{segment(name)}")).parse(namespace.update)
         except TetrarchError as error:
             # Other namespaces get their turn meanwhile.

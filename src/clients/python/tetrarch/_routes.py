@@ -2,13 +2,14 @@
 
 import math
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from xxhash import xxh3_64_intdigest
 
 from . import _limits as limits
 from ._encoding import Document
+from ._nearness import Nearness
 from ._time import now
 
 SLOTS = 16384
@@ -47,6 +48,7 @@ class Routes:
 
     def __init__(self) -> None:
         self.leaders: dict[int, str] = {}
+        self.nearness = Nearness()
         self._ranges: list[tuple[int, int, int]] = []
         # The addresses of each home's voters, with the time until which each is skipped.
         self._voters: dict[int, dict[str, float]] = {}
@@ -94,7 +96,7 @@ class Routes:
         if namespace.home is not None and address in self._voters.get(namespace.home, ()):
             self._voters[namespace.home][address] = now() + limits.VOTER_REST
 
-    def update(self, cluster: Document, url: Callable[[str], str]) -> None:
+    def update(self, cluster: Document, url: Callable[[str], str], endpoints: Collection[str]) -> None:
         urls = {node["id"]: url(node["address"]) for node in cluster["nodes"]}
         groups = cluster["groups"]
         ranges = [(int(first), int(last), int(group["id"])) for group in groups for first, last in group["slots"]]
@@ -107,6 +109,7 @@ class Routes:
             group["id"]: {urls[voter]: -math.inf for voter in group["voters"] if voter in urls}
             for group in groups if group["id"] in homes
         }
+        self.nearness.update(cluster, urls, endpoints, homes)
 
     def forget_leader(self, address: str) -> None:
         self.leaders = {group: leader for group, leader in self.leaders.items() if leader != address}

@@ -48,7 +48,8 @@ export function readKey(view: View, key: Uint8Array, options: GetOptions): Promi
       : { read: "bounded", max_staleness: durationText("maxStalenessMs", maxStalenessMs) };
   const path = keyPath(view.namespace, key, query);
   const mayUseCopy = query.read !== undefined && query.read !== "linearizable";
-  return nullIf("key_not_found", send(view, { path, headers: { accept: "*/*" }, keys: [key], mayUseCopy, signal }));
+  const routing = { keys: [key], mayUseCopy, isKeyRead: true };
+  return nullIf("key_not_found", send(view, { path, headers: { accept: "*/*" }, ...routing, signal }));
 }
 
 export function entryOfReply(key: Uint8Array, reply: Reply): Entry {

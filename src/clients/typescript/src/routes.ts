@@ -9,6 +9,7 @@ import { Cache } from "./cache.js";
 import type { Hash } from "./hash.js";
 import type { Http, Reply } from "./http.js";
 import { ROUTES_FAILED_MS, ROUTES_REFRESH_MS, ROUTES_REFUSED_MS, VOTER_SKIP_MS } from "./limits.js";
+import { Nearness } from "./nearness.js";
 import { segment } from "./paths.js";
 import type * as wire from "./wire.js";
 
@@ -35,6 +36,8 @@ export interface Routing {
   keys?: readonly Uint8Array[];
   /** Whether any replica may answer, as for a watch or a stale read. */
   mayUseCopy?: boolean;
+  /** Whether it reads one key, which a near follower serves sooner than a far leader. */
+  isKeyRead?: boolean;
 }
 
 /** The groups and leaders of the cluster and the voters of homes, as far as the client knows them. */
@@ -44,6 +47,7 @@ export class Routes {
   readonly #leaders = new Map<number, string>();
   /** The addresses of each home's voters, with the time until which each is skipped. */
   readonly #voters = new Map<number, Map<string, number>>();
+  readonly #nearness: Nearness;
   #ranges: { first: number; last: number; group: number }[] = [];
   #refreshAt = -Infinity;
   #successes = 0;
@@ -54,16 +58,18 @@ export class Routes {
     private readonly http: Http,
     private readonly addresses: Addresses,
     private readonly hash: Hash,
-  ) {}
+  ) {
+    this.#nearness = new Nearness(addresses);
+  }
 
   /** Prefers the leader, and then another voter of a home, since an endpoint may be in another region. */
-  choose(namespace: string, { keys = [], mayUseCopy = false }: Routing, failed: string | null): string {
+  choose(namespace: string, { keys = [], mayUseCopy = false, isKeyRead }: Routing, failed: string | null): string {
     const { addresses } = this;
     // The region of the endpoints may have a copy of a home.
     const prefersCopy = mayUseCopy && this.#home(namespace) !== null;
     const needsEndpoint = prefersCopy || this.#leadersFollowWriters;
     const group = prefersCopy ? null : this.#group(namespace, keys);
-    const leader = group === null ? undefined : this.#leaders.get(group);
+    const leader = group === null ? undefined : this.#leaderFor(group, isKeyRead);
     if (leader && !addresses.isResting(leader) && this.#mayChoose(leader, failed, needsEndpoint)) return leader;
     const usual = addresses.current();
     const voters = this.#workingVoters(namespace).filter((voter) => this.#mayChoose(voter, failed, needsEndpoint));
@@ -98,6 +104,11 @@ export class Routes {
     for (const [group, leader] of this.#leaders) {
       if (leader === address) this.#leaders.delete(group);
     }
+  }
+
+  #leaderFor(group: number, isKeyRead = false): string | undefined {
+    const leader = this.#leaders.get(group);
+    return leader && isKeyRead && this.#nearness.isFar(group, leader) ? undefined : leader;
   }
 
   #mayChoose(address: string, failed: string | null, needsEndpoint: boolean): boolean {
@@ -178,7 +189,8 @@ export class Routes {
     for (const voter of this.#workingVoters(namespace)) this.addresses.mayUse(voter);
   }
 
-  #takeCluster({ cluster, groups, nodes }: wire.Cluster): void {
+  #takeCluster(view: wire.Cluster): void {
+    const { cluster, groups, nodes } = view;
     this.#ranges = groups.flatMap(({ id, slots }) => slots.map(([first, last]) => ({ first, last, group: id })));
     this.addresses.setCluster(cluster);
     this.#leaders.clear();
@@ -194,6 +206,7 @@ export class Routes {
         this.#voters.set(group.id, new Map(urls.map((url) => [url, -Infinity])));
       }
     }
+    this.#nearness.update(view, groups.filter(({ id }) => !this.#voters.has(id)));
   }
 
   #setLeader(group: number, address: string): void {

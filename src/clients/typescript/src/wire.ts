@@ -77,6 +77,8 @@ export interface Namespace {
 
 export interface Cluster {
   cluster: string | null;
+  answered_by: number;
   nodes: { id: number; address: string }[];
-  groups: { id: number; leader: number | null; voters: number[]; slots: [number, number][] }[];
+  groups: { id: number; leader: number | null; voters: number[]; learners: number[]; slots: [number, number][] }[];
+  placement?: { nodes: { id: number; zone: string }[] } | null;
 }
