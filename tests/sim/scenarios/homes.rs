@@ -1,9 +1,12 @@
 //! Homes, the namespaces with a group of their own in one zone, at sites that are 80 ms apart. This file counts their
 //! round trips, and has what the other scenarios of homes share.
 
+mod advice;
 mod lifecycle;
 mod moves;
+mod near_reads;
 mod partitions;
+mod silence;
 
 use std::time::Duration;
 
