@@ -2,6 +2,7 @@
 //! round trips, and has what the other scenarios of homes share.
 
 mod advice;
+mod fences;
 mod lifecycle;
 mod moves;
 mod near_reads;
