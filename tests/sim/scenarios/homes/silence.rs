@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tetrarch::service::limits::LIST_SILENCE_MAX;
 use tetrarch_backup::Part;
 use tokio::time::{Instant, sleep};
 
@@ -75,16 +76,17 @@ fn ceiling_keeps_the_usage_of_a_cut_off_home_across_restarts() {
 
 /// Returns the ids in the partial list of leases at a node, and what it lacks.
 async fn list_leases(cluster: &Cluster, node: u64) -> (BTreeSet<String>, Vec<Value>) {
-    let (mut ids, mut cursor, began) = (BTreeSet::new(), String::new(), Instant::now());
+    let (mut ids, mut cursor, mut waits) = (BTreeSet::new(), String::new(), 0);
     loop {
         let call = Call::get(&format!("/v1/leases?partial=1&limit=1{cursor}"));
+        let began = Instant::now();
         let response = cluster.send_once(node, &call).await.unwrap();
+        waits += began.elapsed().as_millis() / LIST_SILENCE_MAX.as_millis();
         assert_eq!(response.status, 200, "{}", response.text());
         let page = response.json();
         ids.extend(page["leases"].as_array().unwrap().iter().map(|lease| text_of(&lease["id"])));
         let Some(next) = page["next"].as_str() else {
-            // This is simulated time. One wait takes 1.5 s.
-            assert!(began.elapsed() < Duration::from_secs(3), "the list has waited more than once");
+            assert!(waits <= 1, "the list has waited {waits} times for silent groups");
             return (ids, page["missing"].as_array().cloned().unwrap_or_default());
         };
         cursor = format!("&cursor={next}");
