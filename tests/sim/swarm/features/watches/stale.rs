@@ -9,10 +9,10 @@ use crate::simulation::call::Call;
 use crate::simulation::swarm::user::{User, Verdict, ensure};
 
 /// Counts the initial states that were loaded with `read=stale`.
-const STARTS: &str = "stale watch starts";
+const STARTS: &str = "stale_watch_starts";
 
 /// Counts those of them that their node has called stale.
-const STALE_VIEWS: &str = "stale watch views";
+const STALE_VIEWS: &str = "stale_watch_views";
 
 /// The most polls for an initial state.
 const POLLS_MAX: usize = 16;
