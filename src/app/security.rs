@@ -95,7 +95,7 @@ pub(super) fn record_protection(config: &Config) {
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 16] = [
+pub(super) const DATA: [&str; 17] = [
     "LOCK",
     "identity",
     "founded",

@@ -111,8 +111,8 @@ impl Need {
 ///
 /// A node that was stopped or cut off knows an old catalog for a moment. So it asks for the newest one
 /// before its first decision, before each refusal, and before each change of the cluster. If the cluster
-/// does not answer, the catalog that it knows decides, except about changes of the cluster and about credentials
-/// that are not valid by it: those may be newer.
+/// does not answer, the catalog that it knows decides, except about changes of the cluster. The refusal of credentials
+/// then says that they may be newer than that catalog.
 pub(crate) async fn authorize(
     state: &ApiState,
     entry: Option<&RouteEntry>,
@@ -188,7 +188,11 @@ async fn admit(
                 return Err(error.into());
             }
             Err(_cut_off) if !is_allowed(&decided) && is_unknown(state, request) => {
-                return Err(unavailable(CREDENTIALS_UNCONFIRMED));
+                // Not 503: clients read their token file again only after a 401.
+                return Err(HttpError::refused(
+                    ErrorCode::Unauthenticated,
+                    CREDENTIALS_UNCONFIRMED,
+                ));
             }
             Err(_cut_off) => {}
         }
@@ -200,7 +204,7 @@ async fn admit(
     verdict
 }
 
-/// The same for all credentials that are not valid by the catalog of a node that is cut off.
+/// The refusal of credentials by a node that is cut off. It is the same for wrong, revoked and expired ones.
 const CREDENTIALS_UNCONFIRMED: &str = "this node cannot reach the system group, and by its own copy of the users and \
     tokens the credentials are not valid: if they are new, ask a node of another region, or retry later";
 
