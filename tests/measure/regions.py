@@ -1,13 +1,22 @@
 #!/usr/bin/env python3
-"""Measures a home on the nine nodes of `tetrarch dev --regions eu,us,ap`, in about five minutes.
+"""Measures nine nodes in the regions eu, us and ap, with zones such as eu/a. `homes` and `alone` take 5 minutes each.
 
-latency   one client sends writes, linearizable reads, transactions on two keys and acquisitions of a lock, to the
-          nodes of its region in turn. A second cluster without any delay gives the figures to compare with.
-cut       a client at each node of the home's region sends those requests while the region is cut off, and afterwards.
-move      a client at a node of each region does so while the home moves. A pause is the time between two of its
-          successes, so it includes the round trip.
+homes (the default) measures a home on the nodes of `tetrarch dev --regions eu,us,ap`. No request is retried. The exit
+code is 1 if one fails, or if the cut causes an election in the home's group.
 
-No request is retried. The exit code is 1 if one fails, or if the cut causes an election in the home's group.
+  latency   one client sends writes, linearizable reads, transactions on two keys and acquisitions of a lock, to the
+            nodes of its region in turn. A second cluster without any delay gives the figures to compare with.
+  cut       a client at each node of the home's region sends those requests while the region is cut off, and afterwards.
+  move      a client at a node of each region does so while the home moves. A pause is the time between two of its
+            successes, so it includes the round trip.
+
+alone stands for these four, which can also be named one by one. The exit code is 1 if one misses its target.
+
+  stale-reads   the stale reads of a spread namespace that another region serves. Target: none.
+  round-trips   the mean time of its linearizable reads, at all nodes. Target: 1.1 round trips between regions.
+  restart       the time until the homes of a cut-off region serve, after all its nodes were killed. Target: 5 s.
+  flaps         the homes that serve after each of many cuts of a random region, whose links fail one by one while
+                tokens are revoked and namespaces change. Target: all.
 """
 
 import argparse
@@ -21,11 +30,13 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, redirect_stdout
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TextIO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+import regions_alone  # noqa: E402
 from servers import BASE_PORT, NETWORK_ERRORS, Failure, Json, Servers, argument_parser, run_test, wait_for  # noqa: E402
 
 HOME, OTHER, THIRD = "eu", "us", "ap"
@@ -278,7 +289,7 @@ def has_moved(description: Json) -> bool:
     return description["home"] == OTHER and "moving" not in description
 
 
-def measure(servers: Servers, arguments: argparse.Namespace) -> None:
+def measure_homes(servers: Servers, arguments: argparse.Namespace) -> None:
     print(f"{'p50':<42}" + "".join(f"{kind:>13}" for kind in KINDS), flush=True)
     with start(servers, arguments, 0) as regions:
         undelayed = medians(regions.urls[HOME], ORDERS, 10 * arguments.samples)
@@ -290,6 +301,28 @@ def measure(servers: Servers, arguments: argparse.Namespace) -> None:
         raise Failure("\n".join(failures[:10]))
 
 
+def measure(servers: Servers, arguments: argparse.Namespace, output: TextIO) -> None:
+    wanted = arguments.measurements or ["homes"]
+    if "homes" in wanted:
+        measure_homes(servers, arguments)
+    names = [name for name in regions_alone.MEASUREMENTS if name in wanted or "alone" in wanted]
+    if not names:
+        return
+    results = regions_alone.measure(servers, arguments, names)
+    if arguments.json:
+        rows = {name: {**result.figures, "meets_target": result.meets_target} for name, result in results.items()}
+        print(json.dumps({"seed": arguments.seed, "rtt_ms": arguments.rtt_ms, **rows}), file=output, flush=True)
+    if missed := [name for name, result in results.items() if not result.meets_target]:
+        raise Failure(f"these miss their targets: {', '.join(missed)}")
+
+
+def measurement(text: str) -> str:
+    names = ["homes", "alone", *regions_alone.MEASUREMENTS]
+    if text not in names:
+        raise argparse.ArgumentTypeError(f"give one of {', '.join(names)}")
+    return text
+
+
 def positive(text: str) -> int:
     if int(text) < 1:
         raise argparse.ArgumentTypeError("give 1 or more")
@@ -298,11 +331,19 @@ def positive(text: str) -> int:
 
 def main() -> None:
     parser = argument_parser(__doc__)
+    parser.add_argument("measurements", nargs="*", type=measurement, help="what to measure (homes)")
+    parser.add_argument("--json", action="store_true", help="prints the figures of `alone`; all else goes to stderr")
+    parser.add_argument("--flaps", type=positive, default=100, help="how often a region is cut off in `flaps` (100)")
     parser.add_argument("--rtt-ms", type=positive, default=80, help="the round trip between regions (80)")
     parser.add_argument("--samples", type=positive, default=90, help="of each request; ten times as many at home (90)")
     parser.add_argument("--cut-seconds", type=positive, default=60, help="how long the region is cut off (60)")
     parser.add_argument("--keys", type=positive, default=10_000, help="keys of 100 bytes in the home at first (10000)")
-    run_test(measure, parser.parse_args())
+    arguments = parser.parse_intermixed_args()
+    if arguments.json and "homes" in (arguments.measurements or ["homes"]):
+        parser.error("--json is for `alone` and its parts: name one of them")
+    output = sys.stdout
+    with redirect_stdout(sys.stderr if arguments.json else output):
+        run_test(lambda servers, arguments: measure(servers, arguments, output), arguments)
 
 
 if __name__ == "__main__":
