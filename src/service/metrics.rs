@@ -53,10 +53,7 @@ impl FastPathMetrics {
         let counter = |path, event| events.get_or_create_owned(&FastPathLabels { path, event });
         let plain = |name, help| metrics.register(|r| r.add(name, help, Counter::default()));
         Self {
-            near_reads: plain(
-                "etcd_near_reads",
-                "Reads of etcd's API served for a node of this zone",
-            ),
+            near_reads: plain("etcd_near_reads", "Reads of etcd's API served for a near node"),
             relayed_writes: plain("relayed_writes", "Writes relayed for a node without a replica"),
             forward_batch_lost: counter("forward_batch", "lost_reply"),
             forward_batch_locked: counter("forward_batch", "open_transaction"),

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterView, GroupInfo, tolerance};
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::{GroupId, NodeId, zone};
 use tetrarch_placement::{Catalog, Home, NodeState};
 
 /// A home, from the catalog and from the reports of its replicas.
@@ -54,7 +54,8 @@ impl ClusterView {
     pub fn regions(&self) -> BTreeMap<&str, Vec<NodeId>> {
         let mut regions: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for node in self.nodes.iter().filter(|node| node.state != NodeState::Removed) {
-            if let Some(region) = node.zone.split('/').next().filter(|name| !name.is_empty()) {
+            let region = zone::region(&node.zone);
+            if !region.is_empty() {
                 regions.entry(region).or_default().push(node.id);
             }
         }

@@ -2,6 +2,7 @@
 
 use tetrarch_consensus::fitness::Symptom;
 use tetrarch_model::NodeId;
+use tetrarch_model::zone::nearness;
 
 use super::{Facts, Problem, Severity};
 use crate::cluster::NodeInfo;
@@ -114,7 +115,9 @@ fn distant(facts: &Facts, node: &NodeInfo, round_trip_ms: u32) -> Option<Problem
         let has_zone = !other.zone.is_empty() && other.zone != node.zone;
         has_zone && !other.is_reader && !facts.sick.contains_key(&other.id)
     };
-    let (remedy, command) = match facts.present_nodes().find(is_near) {
+    // Another zone of the distant node's region would be as far from the others.
+    let candidates = facts.present_nodes().filter(is_near);
+    let (remedy, command) = match candidates.min_by_key(|other| nearness(&other.zone, &node.zone)) {
         Some(near) => (
             "Unless its clients are near it, let the groups be led in another zone.",
             format!("tetrarch cluster set --leader-zone {}", near.zone),

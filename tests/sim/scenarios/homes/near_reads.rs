@@ -79,6 +79,9 @@ fn node_reads_a_far_home_at_the_read_replica_beside_it() {
         let in_session = Call::get(&order_path("k?read=session"))
             .header("kv-session", written.header("kv-session").unwrap());
         let reads = [stale.clone(), in_session, stale_scan(ORDERS)];
+        for read in &reads {
+            assert_eq!(cluster.decide_at(ORDINARY, read).await.status, 200, "{read}");
+        }
         let read_locally = async || {
             for read in &reads {
                 assert!(count(cluster, ORDINARY, read).await < LOCAL, "{read} leaves the region");
