@@ -44,6 +44,19 @@ class Routing(Case):
         self.assertEqual(len(endpoint.asked("GET /v1/cluster")), 2)
 
     @simulated
+    async def test_further_namespace_uses_the_known_groups(self) -> None:
+        endpoint, leader = await self.cluster()
+        endpoint.fixed["GET /v1/namespaces/other"] = reply({"id": 2, "mode": "linearizable", "layout": "spread"})
+        kv = self.client(endpoint)
+        await write_for_a_while(kv)
+        leader.requests.clear()
+        for _ in range(6):
+            await kv.namespace("other").put("k", 1)
+            await asyncio.sleep(0.4)
+        self.assertNotEqual(leader.requests, [])
+        self.assertEqual(len(endpoint.asked("GET /v1/cluster")), 1)
+
+    @simulated
     async def test_address_of_another_cluster_gets_no_token(self) -> None:
         endpoint, stranger = await self.cluster("other")
         await write_for_a_while(self.client(endpoint, token="secret"))

@@ -32,6 +32,7 @@ class Namespace:
     is_eventual: bool = False
     # The group that has all its keys and leases, if it has a home.
     home: int | None = None
+    is_described: bool = False
     is_outdated: bool = True
     refresh_after: float = -math.inf
 
@@ -40,6 +41,7 @@ class Namespace:
         self.is_eventual = document["mode"] == "eventual"
         self.layout = None if self.is_eventual else document.get("layout")
         self.home = int(document["group"]) if self.layout in ("home", "home-etcd") else None
+        self.is_described = True
         self.is_outdated = False
 
 
@@ -60,6 +62,9 @@ class Routes:
                 del self._namespaces[next(iter(self._namespaces))]
             self._namespaces[name] = Namespace()
         return self._namespaces[name]
+
+    def has_groups(self) -> bool:
+        return bool(self._ranges)
 
     def group(self, namespace: Namespace, keys: Sequence[bytes]) -> int | None:
         """Returns the group of the highest slot, which writes most of the log entries of a transaction."""

@@ -172,7 +172,10 @@ export class Routes {
       return reply && !reply.isServerFailure ? reply : null;
     };
     try {
-      (await read("/v1/cluster"))?.parse((view: wire.Cluster) => this.#takeCluster(view));
+      // The status of a cluster is large. A further namespace uses the known one until a response contradicts it.
+      if (this.#namespaces.has(namespace) || this.#ranges.length === 0) {
+        (await read("/v1/cluster"))?.parse((view: wire.Cluster) => this.#takeCluster(view));
+      }
       const description = await read(`/v1/namespaces/${segment(namespace)}`);
       // Other namespaces get their turn meanwhile.
       if (!description) this.#pausedUntil.set(namespace, clock.now() + ROUTES_FAILED_MS);
