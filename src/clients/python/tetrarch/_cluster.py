@@ -140,9 +140,9 @@ class Cluster:
     async def _read_routes(self, name: str) -> None:
         namespace = self._routes.namespace(name)
         try:
-            cluster = await self._ask("/v1/cluster")
-            cluster.parse(self.addresses.set_cluster)
-            cluster.parse(lambda document: self._routes.update(document, self._settings.url, self._settings.endpoints))
+            # The status of a cluster is large. A further namespace uses the known one until a response contradicts it.
+            if namespace.is_described or not self._routes.has_groups():
+                await self._read_groups()
             (await self._ask(f"/v1/namespaces/{segment(name)}")).parse(namespace.update)
         except TetrarchError as error:
             # Other namespaces get their turn meanwhile.
@@ -153,6 +153,11 @@ class Cluster:
         for voter in self._routes.voters(namespace):
             # Starts its check, which would come too late after a failure of the leader.
             self.may_use(voter)
+
+    async def _read_groups(self) -> None:
+        cluster = await self._ask("/v1/cluster")
+        cluster.parse(self.addresses.set_cluster)
+        cluster.parse(lambda document: self._routes.update(document, self._settings.url, self._settings.endpoints))
 
     async def _check(self, address: str) -> None:
         state = self.addresses[address]
