@@ -4,7 +4,7 @@
 //! at a start, `consensus::membership::peer_verifier` which peers may connect, `consensus::membership::gate` when
 //! the node serves, and `consensus::membership::local_replicas` which groups run here.
 //!
-//! Promises: nothing is acknowledged before the node was accepted by its peers. A stop flushes the
+//! Promises: no replica votes or acknowledges before the peers have accepted it. A stop flushes the
 //! state and the log, so that the next start is quick. After a violated invariant (a failed flush,
 //! a panic) the process ends with an error; no part of the node continues alone. Relies on: every
 //! component reports its failures to the node's task set (`runtime::Tasks`).
@@ -46,6 +46,7 @@ use tokio_util::sync::CancellationToken;
 use crate::app::limits::{STOP_ANSWERS_MAX, STOP_LEADER_TRANSFER_MAX, STOP_MAX, STOP_REQUESTS_MAX};
 use tetrarch_config::{Config, FaultInjectionSettings};
 use tetrarch_consensus::background::{self, BackgroundOptions};
+use tetrarch_consensus::membership::bootstrap::Acceptance;
 use tetrarch_consensus::membership::identity::IdentityError;
 use tetrarch_consensus::membership::{gate, local_replicas};
 use tetrarch_http as http;
@@ -247,11 +248,13 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     gate::spawn_after(groups, "shards", Arc::clone(&node.shards).run());
     gate::spawn_after(groups, "streams", Arc::clone(&node.streams).run());
     gate::spawn_after(groups, "timeline", Arc::clone(&node.recorder).run());
-    // A node that starts in a cut-off region gets no further, and forwards the requests to its homes.
+    // Also started now, so that its wait for the system group runs beside that for the peers.
     let service = node.service.clone();
     let confirmation = async move { Homes(&service).confirm_access().await };
     gate::spawn_after(groups, "first confirmation", confirmation);
     let record = node.join_or_bootstrap(config).await?;
+    let mut acceptance = Acceptance::begin(&node.bootstrap, groups, &*node.peers);
+    acceptance.wait_for_answers().await?;
     local_replicas::open_system(groups, &record).await?;
     // A node without replicas of data groups is ready from here on.
     tasks.progress().clear();
@@ -265,10 +268,13 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     };
     background::spawn_all(groups, options);
     tasks.spawn("freezes", node.service.clone().detect_freezes());
-    tasks
-        .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));
+    let transport = Arc::clone(&node.peers) as _;
+    tasks.spawn("peer logs", Arc::clone(&node.rollback_detector).poll(transport, groups.catalog()));
+    spawn_serving_tasks(node);
+    // A node in a cut-off region stays here, and serves its homes and stale reads.
+    acceptance.complete().await?;
     tasks.spawn("peers", node.track_peers());
-    spawn_serving_tasks(config, node)?;
+    spawn_cluster_tasks(config, node)?;
     // A final rejection must end the node even while its address cannot be announced.
     tokio::select! {
         ended = node.bootstrap.wait_until_rejected(&*node.peers) => Ok(ended?),
@@ -277,7 +283,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
 }
 
 /// Starts the background work of the layers above consensus, once the node has passed the gate.
-fn spawn_serving_tasks(config: &Config, node: &Node) -> Result<(), AppError> {
+fn spawn_serving_tasks(node: &Node) {
     let groups = &node.groups;
     let shards = Arc::clone(&node.service.coordinator.shards);
     gate::spawn_after(
@@ -290,6 +296,11 @@ fn spawn_serving_tasks(config: &Config, node: &Node) -> Result<(), AppError> {
     gate::spawn_after(groups, "etcd deletions", node.etcd.clone().finish_deletions());
     gate::spawn_after(groups, "history starts", node.jobs.clone().maintain_history_starts());
     gate::spawn_after(groups, "readiness", node.admin.clone().wait_until_ready());
+}
+
+/// Starts the work that a node may do only when it takes part in the system group.
+fn spawn_cluster_tasks(config: &Config, node: &Node) -> Result<(), AppError> {
+    let groups = &node.groups;
     gate::spawn_after(
         groups,
         "activation",

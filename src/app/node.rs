@@ -110,6 +110,7 @@ impl Node {
             metrics: ConsensusMetrics::register(&metrics),
             about: about(config, &streams),
         })?);
+        groups.require_acceptance();
         GroupCollector::register(&metrics, &groups);
         let eventual = (Arc::clone(&shards), Arc::clone(&streams));
         let service = service(config, &groups, eventual, transport, env, &metrics);
@@ -171,7 +172,7 @@ impl Node {
         &self.shards
     }
 
-    /// Obtains a bootstrap record, and waits until the peers accept this node.
+    /// Obtains a bootstrap record, and begins to connect to the members.
     pub(super) async fn join_or_bootstrap(
         &self,
         config: &Config,
@@ -204,8 +205,6 @@ impl Node {
             self.bootstrap.distribute(&record, &*self.peers).await?;
         }
         self.peers.set_peers(&self.verifier.other_members());
-        self.bootstrap.wait_until_accepted(&*self.peers).await?;
-        self.groups.log().set_provisional(false);
         Ok(record)
     }
 

@@ -39,7 +39,7 @@ use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The request handler of the consensus module. It handles bootstrap from the start, and the
-/// groups' messages once the node may take part in the cluster.
+/// messages of a group once the node may take part in it.
 #[derive(Debug)]
 pub struct ConsensusRpcServer {
     bootstrap: Arc<Bootstrap>,
@@ -66,6 +66,7 @@ impl ConsensusRpcServer {
     fn group(&self, id: GroupId) -> Result<Arc<Group>, Rejected> {
         let groups = self.groups()?;
         match groups.group(id) {
+            None if !groups.is_accepted(id) => Err(Rejected::new("the node is starting")),
             None => {
                 gate::check_peer_request(groups)?;
                 Err(Rejected::new(format!("group {id} is not here")))
@@ -119,7 +120,7 @@ impl ConsensusRpcServer {
         body: receive::Body,
     ) -> Result<Bytes, Rejected> {
         let (header, groups) = (SNAPSHOT.decode_header(header)?, self.groups()?);
-        if rebuild::is_needed(groups, header.group) {
+        if rebuild::is_needed(groups, header.group) && groups.is_accepted(header.group) {
             gate::check_peer_request(groups)?;
         } else {
             self.group(header.group)?;

@@ -198,6 +198,8 @@ pub enum Bug {
     ActorReused,
     /// The writes that an old copy of a data directory takes offline make it pass for the current one.
     OfflineBatchesCount,
+    /// A restarted node takes part in its homes only when a majority of the system group has accepted it.
+    HomeAwaitsSystemGroup,
     /// The hybrid clock stays in the future after the wall clock was corrected.
     ClockStaysAhead,
     /// A node removes expired keys of eventual namespaces by its own clock alone.

@@ -286,11 +286,11 @@ impl LocalGroups for Groups {
     }
 
     fn has_transactions(&self, group: GroupId) -> bool {
-        self.group(group).is_some_and(|group| group.has_transactions())
+        self.replica(group).is_some_and(|group| group.has_transactions())
     }
 
     fn last_transaction_step(&self, group: GroupId) -> u64 {
-        self.group(group).map_or(u64::MAX, |group| group.last_transaction_step())
+        self.replica(group).map_or(u64::MAX, |group| group.last_transaction_step())
     }
 
     fn leader(&self, group: GroupId) -> Option<NodeId> {

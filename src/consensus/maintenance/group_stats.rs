@@ -169,7 +169,7 @@ impl Groups {
     }
 
     fn require_replica(&self, group: GroupId) -> Result<(), ReadError> {
-        self.group(group).map(drop).ok_or(ReadError::NotHere)
+        self.replica(group).map(drop).ok_or(ReadError::NotHere)
     }
 
     fn rows(&self, group: GroupId) -> StoredRows<'_> {

@@ -6,11 +6,11 @@
 //! same members. The record is created once and sent again unchanged after any crash, so that an
 //! interrupted bootstrap continues.
 //!
-//! A node that has a bootstrap record must be accepted by its peers before it opens a group: by all
-//! that answer, and by a majority of the members in any case. The peers reject a data directory
-//! that was wiped or restored from an old copy, and the node stops with an explanation. Once it takes part,
-//! it stops only if it is rejected and no majority accepts it.
+//! A node that has a bootstrap record must be accepted by its peers before it takes part in a group (`acceptance`). The
+//! peers reject a data directory that was wiped or restored from an old copy, and the node stops with an explanation.
+//! Once it takes part in all its groups, it stops only if it is rejected and no majority accepts it.
 
+mod acceptance;
 mod founding;
 
 use std::collections::BTreeMap;
@@ -24,9 +24,7 @@ use super::identity::{BootstrapRecord, FoundingMember, Identity};
 use super::member_list;
 use super::peer_verifier::PeerVerifier;
 use super::refusal_code::RefusalCode;
-use crate::limits::{
-    FOUND_CALL_TIMEOUT, FOUND_RETRY, MEMBER_LIST_PAUSE, PEER_ABSENT_AFTER, REFUSAL_REPEATED_WITHIN,
-};
+use crate::limits::{FOUND_CALL_TIMEOUT, FOUND_RETRY, REFUSAL_REPEATED_WITHIN};
 use crate::refusals::Refusal;
 use crate::rpc_channels::BOOTSTRAP;
 use tetrarch_model::NodeId;
@@ -36,6 +34,7 @@ use tetrarch_runtime::limits::FOUNDING_GROUPS_MAX;
 use tetrarch_runtime::{Env, boxed};
 use tetrarch_storage::{Disk, StorageError};
 
+pub use acceptance::Acceptance;
 pub use founding::{ClusterProbe, ProbeResult};
 
 /// Why a node may not take part in the cluster.
@@ -300,75 +299,6 @@ impl Bootstrap {
             missing = remaining;
             tokio::select! {
                 () = tokio::time::sleep(FOUND_RETRY) => {}
-                () = self.env.tasks.stopping() => return Err(BootstrapError::Stopping),
-            }
-        }
-    }
-
-    /// Waits until the peers have accepted this node: all that answer, and a majority in any case.
-    ///
-    /// # Errors
-    ///
-    /// See [`BootstrapError`].
-    #[boxed]
-    pub async fn wait_until_accepted(
-        &self,
-        transport: &dyn PeerPool,
-    ) -> Result<(), BootstrapError> {
-        let node = self.verifier.identity().node;
-        let started = self.env.clock.now();
-        let mut asked = started;
-        loop {
-            let others = self.verifier.other_members();
-            let connected = others.iter().filter(|peer| transport.is_connected(**peer)).count();
-            if connected == others.len() {
-                return Ok(());
-            }
-            let waited = self.env.clock.now().since(started);
-            if waited >= PEER_ABSENT_AFTER {
-                // Not earlier: the objection may be that of a copy, whose original is about to connect.
-                self.stop_for(self.verifier.objections(transport))?;
-                let is_second = self.verifier.refusals().iter().any(|it| {
-                    it.rejection == HandshakeRejection::Duplicate
-                        && self.is_present(it)
-                        && !transport.is_connected(it.node)
-                });
-                if !is_second && self.is_majority(|member| transport.is_connected(member)) {
-                    return Ok(());
-                }
-                if self.env.clock.now().since(asked) >= MEMBER_LIST_PAUSE {
-                    self.ask_all_for_members(transport).await;
-                    asked = self.env.clock.now();
-                }
-                let members = self.verifier.members();
-                let absent = members.iter().filter(|m| **m != node && !transport.is_connected(**m));
-                let absent: Vec<(NodeId, Option<String>)> =
-                    absent.map(|member| (*member, transport.obstacle(*member))).collect();
-                let named = absent.iter().map(|(member, obstacle)| match obstacle {
-                    Some(obstacle) => format!("{member} ({obstacle})"),
-                    None => member.to_string(),
-                });
-                let advice = if absent.iter().all(|(_, obstacle)| obstacle.is_none()) {
-                    "; if nodes have new addresses, start each node with --founders and the present ones"
-                } else {
-                    ""
-                };
-                let text = format!(
-                    "it waits for a majority of the {} members; not connected: {}{}{advice}",
-                    members.len(),
-                    named.collect::<Vec<_>>().join(", "),
-                    self.refusals(&BTreeMap::new(), transport)
-                );
-                if self.env.tasks.progress().set(text.clone()) {
-                    tracing::warn!(
-                        present = members.len() - absent.len(),
-                        members = members.len(),
-                        "waiting for a majority: {text}"
-                    );
-                }
-            }
-            tokio::select! {
-                () = tokio::time::sleep(Duration::from_millis(20)) => {}
                 () = self.env.tasks.stopping() => return Err(BootstrapError::Stopping),
             }
         }

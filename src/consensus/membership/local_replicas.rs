@@ -43,7 +43,8 @@ pub async fn open_system(groups: &Groups, record: &BootstrapRecord) -> Result<()
     let system = groups.open(GroupId::SYSTEM).await?;
     let node = groups.node();
     let is_first = record.members.first().is_some_and(|m| m.node == node);
-    if is_first && record.is_founders() && is_uninitialized(&system) {
+    let may_found = is_first && record.is_founders() && groups.is_accepted(GroupId::SYSTEM);
+    if may_found && is_uninitialized(&system) {
         initialize(&system, record.members.iter().map(|m| m.node)).await;
     }
     Ok(())
@@ -131,6 +132,10 @@ async fn reconcile(
             is_settled &= groups.is_quarantined(*id);
             continue;
         };
+        if !group.campaign_gate().is_accepted() {
+            is_settled = false;
+            continue;
+        }
         is_settled &= groups.update_counts(&group);
         if !is_system && (owned.contains(id) || !catalog.groups.contains_key(id)) {
             continue;

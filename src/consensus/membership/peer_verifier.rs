@@ -6,8 +6,8 @@
 //! is accepted if it has the cluster's identifier.
 //!
 //! Promises: a wiped or rolled-back directory does not take part under its old identity: neither
-//! side of the connection accepts it, and this node opens no group before its peers have accepted
-//! it. Relies on: the catalog, the bootstrap record, `rollback_detector`.
+//! side of the connection accepts it, and this node takes part in no group before the peers have
+//! accepted it. Relies on: the catalog, the bootstrap record, `rollback_detector`.
 
 mod policy;
 

@@ -24,13 +24,14 @@
 
 mod peer_log;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::starts::{read_starts, writer_of};
 use crate::limits::ROLLBACK_POLL_EVERY;
@@ -40,6 +41,7 @@ use peer_log::PeerLogState;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Admission, HandshakeRejection, Hello, Transport};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{CollectBTree, boxed};
 use tetrarch_storage::Disk;
@@ -77,6 +79,11 @@ pub fn has_noted_a_fork(log: &OfflineLog, node: NodeId, disk: &dyn Disk, found_l
 /// Returns the vote and the ends of each group's log. Their sizes would not show an entry that is purged at once.
 fn group_states(log: &Log) -> Vec<GroupState> {
     log.groups().into_iter().map(|group| log.state(group)).collect()
+}
+
+fn voters_of_homes(catalog: &Catalog) -> BTreeSet<NodeId> {
+    let entries = catalog.live_homes().filter_map(|home| catalog.groups.get(&home.group));
+    entries.flat_map(|entry| entry.replicas.iter().copied()).collect_btree()
 }
 
 /// Detects rolled-back logs of other nodes.
@@ -139,18 +146,28 @@ impl RollbackDetector {
     }
 
     /// Asks the peers for their LSNs while this node's log grows, and stores them. Never returns.
+    ///
+    /// The voters of homes are always asked. Their writes reach no log outside their zone, and the disks of a whole
+    /// zone may go back together.
     #[boxed]
-    pub async fn poll(self: Arc<Self>, transport: Arc<dyn Transport>) {
+    pub async fn poll(
+        self: Arc<Self>,
+        transport: Arc<dyn Transport>,
+        catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    ) {
         let mut polled_at_lsn = None;
         // What the log had of each group at the last two polls. Notes do not change that.
         let mut earlier_states = [None, None];
         loop {
             self.outdate_copies(&*transport).await;
             let own_lsn = self.log.as_ref().map(Log::flushed_lsn);
-            if own_lsn != polled_at_lsn {
-                polled_at_lsn = own_lsn;
-                self.ask_for_lsns(&*transport).await;
+            let mut peers: Vec<NodeId> = self.seen.lock().proven.keys().copied().collect();
+            if own_lsn == polled_at_lsn {
+                let voters = catalog.borrow().as_deref().map(voters_of_homes).unwrap_or_default();
+                peers.retain(|peer| voters.contains(peer));
             }
+            polled_at_lsn = own_lsn;
+            self.ask_for_lsns(&*transport, peers).await;
             let states = self.log.as_ref().map(group_states);
             let has_entries = earlier_states.iter().any(|earlier| *earlier != states);
             earlier_states.swap(0, 1);
@@ -163,9 +180,8 @@ impl RollbackDetector {
         }
     }
 
-    /// Asks each connected peer for its LSN, and records it.
-    async fn ask_for_lsns(&self, transport: &dyn Transport) {
-        let peers: Vec<NodeId> = self.seen.lock().proven.keys().copied().collect();
+    /// Asks each of these peers that is connected for its LSN, and records it.
+    async fn ask_for_lsns(&self, transport: &dyn Transport, peers: Vec<NodeId>) {
         let connected = peers.into_iter().filter(|peer| transport.is_connected(*peer));
         join_all(connected.map(|peer| self.ask_for_lsn(transport, peer))).await;
     }
@@ -251,7 +267,7 @@ impl RollbackDetector {
     }
 
     /// Returns whether a directory that lacks a known batch has written others in its place. An old disk has not, since
-    /// its batches stay provisional until a majority accepts it.
+    /// its batches stay provisional until it is accepted for a group.
     pub(super) fn has_forked(&self, node: NodeId, claim: &PeerLogClaim) -> bool {
         let seen = self.seen.lock();
         let Some(peer) = seen.proven.get(&node) else { return false };

@@ -1,4 +1,4 @@
-//! Decides whether this replica may campaign: its node must be fit to lead, and it must count.
+//! Decides whether this replica may campaign: it must be accepted and count, and its node must be fit to lead.
 //!
 //! A replica that was deleted here and is being made again does not count before it has the entry that
 //! has added it again; see `placement::Catalog::counts_from`. The gate also stops the election timer of a
@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 
 use super::types::Raft;
 
-/// The two conditions. Both are met at the start.
+/// The three conditions. At the start only the acceptance is missing; see `groups::accepted`.
 #[derive(Debug)]
 pub struct CampaignGate {
+    is_accepted: AtomicBool,
     counts: AtomicBool,
     is_fit: AtomicBool,
     /// Locked while the switch is set, so that the last change decides.
@@ -22,6 +23,7 @@ pub struct CampaignGate {
 impl Default for CampaignGate {
     fn default() -> Self {
         Self {
+            is_accepted: AtomicBool::new(false),
             counts: AtomicBool::new(true),
             is_fit: AtomicBool::new(true),
             is_ticking: Mutex::new(true),
@@ -30,6 +32,17 @@ impl Default for CampaignGate {
 }
 
 impl CampaignGate {
+    /// Returns whether the peers have accepted the data directory for this group.
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.is_accepted.load(Ordering::Acquire)
+    }
+
+    /// Records that they have.
+    pub(super) fn accept(&self, raft: &Raft) {
+        self.is_accepted.store(true, Ordering::Release);
+        self.apply(raft);
+    }
+
     /// Returns whether the replica may vote and campaign, as far as its log is concerned.
     pub(crate) fn counts(&self) -> bool {
         self.counts.load(Ordering::Acquire)
@@ -53,9 +66,9 @@ impl CampaignGate {
         self.apply(raft);
     }
 
-    /// Returns whether both conditions are met.
+    /// Returns whether all conditions are met.
     pub(crate) fn may_campaign(&self) -> bool {
-        self.counts() && self.is_fit.load(Ordering::Acquire)
+        self.is_accepted() && self.counts() && self.is_fit.load(Ordering::Acquire)
     }
 
     fn apply(&self, raft: &Raft) {

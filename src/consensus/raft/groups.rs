@@ -3,6 +3,7 @@
 //! Promises: each group is opened once; a message never creates a group: a group without a replica
 //! here is `NotHere`. Relies on: `group`, the shared log and state, the peer transport.
 
+mod accepted;
 mod open;
 
 use std::collections::BTreeMap;
@@ -54,6 +55,7 @@ use tetrarch_storage::log::{DiskProblem, Log};
 use tetrarch_storage::state::{Read, State};
 use tetrarch_storage::{Disk, StorageError};
 
+use self::accepted::Accepted;
 pub use self::open::OpenError;
 
 /// The components that the groups are built from.
@@ -91,6 +93,7 @@ pub struct Groups {
     config: GroupsConfig,
     timing: RwLock<(RaftTiming, Arc<openraft::Config>)>,
     open: RwLock<BTreeMap<GroupId, Arc<Group>>>,
+    accepted: RwLock<Accepted>,
     pub(super) incoming: IncomingCopies,
     opening: tokio::sync::Mutex<()>,
     leases: RwLock<BTreeMap<GroupId, Arc<LeaseTable>>>,
@@ -151,6 +154,7 @@ impl Groups {
             quiesce,
             timing,
             open: RwLock::default(),
+            accepted: RwLock::new(Accepted::All),
             incoming: IncomingCopies::default(),
             opening: tokio::sync::Mutex::default(),
             leases: RwLock::default(),
@@ -294,9 +298,9 @@ impl Groups {
         counts || from.is_none()
     }
 
-    /// Returns an open group.
+    /// Returns an open group in which this node takes part.
     pub fn group(&self, id: GroupId) -> Option<Arc<Group>> {
-        self.open.read().get(&id).cloned()
+        self.replica(id).filter(|group| group.campaign_gate().is_accepted())
     }
 
     pub(crate) fn lease_table(&self, id: GroupId) -> Option<Arc<LeaseTable>> {
@@ -318,9 +322,9 @@ impl Groups {
         self.open.read().len()
     }
 
-    /// Returns all open groups, in the order of their ids.
+    /// Returns all open groups in which this node takes part, in the order of their ids.
     pub fn all(&self) -> Vec<Arc<Group>> {
-        self.open.read().values().cloned().collect()
+        self.replicas().into_iter().filter(|group| group.campaign_gate().is_accepted()).collect()
     }
 
     /// Proposes a command to a group led here and waits until it is applied here.
@@ -399,7 +403,7 @@ impl Groups {
     ///
     /// When there is no replica here or the state cannot be read.
     pub fn get(&self, group: GroupId, key: &[u8]) -> Result<Read, ReadError> {
-        let replica = self.group(group).ok_or(ReadError::NotHere)?;
+        let replica = self.replica(group).ok_or(ReadError::NotHere)?;
         let read = self.config.state.get(group.0, key).map_err(|error| self.read_failed(&error))?;
         replica.requests().count_read(read.value.as_ref().map_or(0, Bytes::len));
         Ok(read)
@@ -482,7 +486,7 @@ impl Groups {
     /// Stops all groups, for a clean stop of the node.
     #[boxed]
     pub async fn stop(&self) {
-        let groups = self.all();
+        let groups = self.replicas();
         futures_util::future::join_all(groups.iter().map(|group| group.stop())).await;
     }
 }

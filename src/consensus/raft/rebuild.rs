@@ -44,7 +44,7 @@ pub fn is_possible(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
 /// Returns whether a replica cannot be opened without another checkpoint.
 pub(crate) fn is_needed(groups: &Groups, id: GroupId) -> bool {
     let applied = || groups.state().applied(id.0).map(|applied| applied.index);
-    groups.group(id).is_none()
+    groups.replica(id).is_none()
         && !groups.is_quarantined(id)
         && (groups.state().is_damaged(id.0) || purged(groups, id) > applied())
 }

@@ -134,7 +134,7 @@ impl Groups {
         group: GroupId,
         ask: impl FnOnce(&State) -> Result<T, StorageError>,
     ) -> Result<T, ReadError> {
-        if self.group(group).is_none() {
+        if self.replica(group).is_none() {
             return Err(ReadError::NotHere);
         }
         ask(self.state()).map_err(|error| match error {
@@ -149,7 +149,7 @@ impl Groups {
         group: GroupId,
         ask: impl FnOnce(&State) -> HistoryResult<T>,
     ) -> Result<Result<T, HistoryTrimmed>, ReadError> {
-        if self.group(group).is_none() {
+        if self.replica(group).is_none() {
             return Err(ReadError::NotHere);
         }
         let error = match ask(self.state()) {
@@ -174,7 +174,8 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `NotHere` also when the replica is removed meanwhile; `TimedOut` at the deadline.
+    /// `NotHere` also when the replica is removed meanwhile, or gets no entries because it is not accepted;
+    /// `TimedOut` at the deadline.
     pub async fn wait_applied(
         &self,
         group: GroupId,
@@ -182,13 +183,15 @@ impl Groups {
         deadline: Instant,
     ) -> Result<(), ReadError> {
         loop {
-            if self.group(group).is_none() {
-                return Err(ReadError::NotHere);
-            }
+            let replica = self.replica(group).ok_or(ReadError::NotHere)?;
             let mut applied = self.applied_watch(group);
             if *applied.borrow() >= index {
                 return Ok(());
             }
+            if !replica.campaign_gate().is_accepted() {
+                return Err(ReadError::NotHere);
+            }
+            drop(replica);
             let remaining = deadline.since(self.env().clock.now());
             let reached =
                 tokio::time::timeout(remaining, applied.wait_for(|applied| *applied >= index))

@@ -165,12 +165,12 @@ impl LocalReader for Groups {
     }
 
     fn hosts(&self, group: GroupId) -> bool {
-        self.group(group).is_some()
+        self.replica(group).is_some()
     }
 
     fn is_opening(&self, group: GroupId) -> bool {
         let is_stored = self.state().applied(group.0).is_some();
-        is_stored && self.group(group).is_none() && !self.is_quarantined(group)
+        is_stored && self.replica(group).is_none() && !self.is_quarantined(group)
     }
 
     fn newest_commit(&self, group: GroupId) -> Option<ConfirmedCommit> {

@@ -72,7 +72,7 @@ pub enum OpenError {
 }
 
 impl Groups {
-    /// Opens a group, or returns it if it is open.
+    /// Opens a group, or returns it if it is open. It may not be accepted yet.
     ///
     /// # Errors
     ///
@@ -84,7 +84,7 @@ impl Groups {
 
     /// Opens a group. The caller holds `opening`.
     async fn open_in_turn(&self, id: GroupId) -> Result<Arc<Group>, OpenError> {
-        if let Some(group) = self.group(id) {
+        if let Some(group) = self.replica(id) {
             return Ok(group);
         }
         if self.is_quarantined(id) {
@@ -122,7 +122,7 @@ impl Groups {
             log: LogStore::new(config.log.clone(), id),
             machine,
             network: NetworkFactory::new(id, config, self.pace.clone(), self.detours.clone()),
-            config: Arc::clone(&self.timing.read().1),
+            config: self.raft_config(id),
             metrics: config.metrics.clone(),
         };
         let group = Group::start(parts, &config.env)
@@ -131,9 +131,21 @@ impl Groups {
         let group = Arc::new(group);
         // Before any message reaches it.
         self.update_counts(&group);
+        if self.is_accepted(id) {
+            group.campaign_gate().accept(group.raft());
+        }
         self.leases.write().insert(id, leases);
         self.open.write().insert(id, Arc::clone(&group));
         Ok(group)
+    }
+
+    /// Returns openraft's settings for a replica. An only voter would elect itself before its campaign gate is set.
+    fn raft_config(&self, id: GroupId) -> Arc<openraft::Config> {
+        let shared = Arc::clone(&self.timing.read().1);
+        if self.is_accepted(id) {
+            return shared;
+        }
+        Arc::new(openraft::Config { enable_elect: false, ..Arc::unwrap_or_clone(shared) })
     }
 
     /// Makes a checkpoint of a state that is ahead of its log: a seed, or rows that release 0.1.0 left when the
