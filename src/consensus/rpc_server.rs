@@ -16,6 +16,7 @@ use tokio::sync::{OnceCell, mpsc};
 use super::divergence::{digests, log_check, record_verdict};
 use super::maintenance::{namespace_purge, remote_leases, usage_reports};
 use super::membership::bootstrap::Bootstrap;
+use super::membership::catalog_copies::{self, NeededCatalog};
 use super::membership::member_list::MemberList;
 use super::membership::{node_report, placement_view, replica_change};
 use super::raft::group::Group;
@@ -24,10 +25,10 @@ use super::raft::types::{AppendRequest, LeaderId};
 use super::raft::{codec, rebuild, receive};
 use super::reads::commit_reports;
 use super::rpc_channels::{
-    ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
-    DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, Flushed, HISTORY_HOLDS, LINK_PROBE, MEMBER_LIST,
-    NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE,
-    RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
+    ACCEPTED_CLAIM, BOOTSTRAP, CATALOG_PART, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN,
+    DIGEST_END, DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, Flushed, HISTORY_HOLDS, LINK_PROBE,
+    MEMBER_LIST, NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES,
+    QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
     REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS,
     RESHARD_PROPOSE, RETIRED_HOLDS, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
@@ -109,6 +110,7 @@ impl ConsensusRpcServer {
         body: receive::Body,
     ) -> Result<Bytes, Rejected> {
         let header = REBUILD_CHECKPOINT.decode_header(header)?;
+        catalog_copies::check_checkpoint(self.groups()?, header.group, from).await?;
         receive::requested(self.groups()?, from, &header, body).await?;
         Ok(REBUILD_CHECKPOINT.encode_reply(&()))
     }
@@ -125,6 +127,9 @@ impl ConsensusRpcServer {
         } else {
             self.group(header.group)?;
         }
+        // Not `from`, which may be a relay.
+        let leader = NodeId(header.vote.leader_id.node_id);
+        catalog_copies::check_checkpoint(groups, header.group, leader).await?;
         let reply = receive::snapshot(groups, from, &header, body).await?;
         Ok(SNAPSHOT.encode_reply(&Flushed { lsn: groups.log().flushed_lsn(), reply }))
     }
@@ -135,9 +140,8 @@ impl ConsensusRpcServer {
         let (groups, checked) = (Arc::clone(self.groups()?), Arc::clone(&group));
         let results = group.raft().stream_append(requests(recv).take_while(move |request| {
             let is_valid = log_check::check_append(&groups, &checked, request).is_ok();
-            let (groups, id, bytes) =
-                (Arc::clone(&groups), checked.id(), disk_space::command_bytes(request));
-            async move { is_valid && disk_space::check_append(&groups, id, bytes).await.is_ok() }
+            let prepared = prepare_append(Arc::clone(&groups), checked.id(), request);
+            async move { is_valid && prepared.await.is_ok() }
         }));
         let mut results = std::pin::pin!(results);
         while let Some(result) = results.next().await {
@@ -146,6 +150,23 @@ impl ConsensusRpcServer {
             }
         }
         Ok(())
+    }
+}
+
+/// Checks that this node has the disk space for the entries of a request, and the catalog that they need.
+fn prepare_append(
+    groups: Arc<Groups>,
+    id: GroupId,
+    request: &AppendRequest,
+) -> impl Future<Output = Result<(), Rejected>> + Send + use<> {
+    let bytes = disk_space::command_bytes(request);
+    let needed = NeededCatalog::of(&groups, id, request);
+    async move {
+        disk_space::check_append(&groups, id, bytes).await?;
+        match needed {
+            Some(catalog) => Box::pin(catalog.obtain(&groups)).await,
+            None => Ok(()),
+        }
     }
 }
 
@@ -212,7 +233,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             RAFT_APPEND((id, request)) => {
                 let group = self.group(id)?;
                 log_check::check_append(groups()?, &group, &request)?;
-                disk_space::check_append(groups()?, id, disk_space::command_bytes(&request)).await?;
+                prepare_append(Arc::clone(groups()?), id, &request).await?;
                 self.flushed(group.raft().append_entries(request).await.map(Into::into))?
             },
             RAFT_VOTE((id, request)) => {
@@ -238,6 +259,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             REPLICA_READY((id, epoch)) => node_report::answer_prepared(groups()?, id, epoch),
             REPLICA_CHANGE((id, change)) => replica_change::step(groups()?, id, change).await,
             MEMBER_LIST(()) => groups()?.catalog().borrow().as_deref().map(MemberList::of),
+            CATALOG_PART(offset) => catalog_copies::transfer::answer(groups()?, offset)?,
             PLACEMENT_VIEW(()) => placement_view::answer(groups()?)?,
             WRITE_HOLD(request) => groups()?.hold_own_writes(request),
             HISTORY_HOLDS(holds) => groups()?.hold_own_history(holds).await,

@@ -108,6 +108,9 @@ pub trait LocalGroups: LocalReader {
     /// Reads a row of the local replica.
     fn get(&self, group: GroupId, key: &[u8]) -> Result<LocalRow, ReadError>;
 
+    /// Returns the epoch of the catalog in the local replica of the system group; the node may know a later one.
+    fn applied_epoch(&self) -> u64;
+
     /// Returns whether the local replica may have intents or decisions of transactions across groups.
     fn has_transactions(&self, group: GroupId) -> bool;
 
@@ -299,6 +302,10 @@ impl LocalGroups for Groups {
 
     fn watch_leader(&self, group: GroupId) -> Option<watch::Receiver<Option<NodeId>>> {
         Self::watch_leader(self, group)
+    }
+
+    fn applied_epoch(&self) -> u64 {
+        Self::applied_epoch(self)
     }
 
     fn staleness(&self, group: GroupId) -> Option<Duration> {

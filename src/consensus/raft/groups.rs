@@ -34,6 +34,7 @@ use crate::error::{ProposeError, ReadError};
 use crate::fitness::Fitness;
 use crate::limits::LEADER_CONFIRMED_LATELY;
 use crate::maintenance::lease_table::LeaseTable;
+use crate::membership::catalog_copies::{self, CatalogCopies};
 use crate::membership::node_report::SelfDescription;
 use crate::membership::peer_verifier::PeerVerifier;
 use crate::membership::placement_view::PlacementView;
@@ -46,7 +47,7 @@ use crate::reads::confirmations::Confirmations;
 use crate::reads::newest_commits::NewestCommits;
 use crate::resharding::ReshardTasks;
 use crate::takeover::Takeovers;
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::{Command, GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::clock::Instant;
@@ -103,6 +104,7 @@ pub struct Groups {
     quiesce: Option<Arc<QuiesceService>>,
     pub(crate) confirmations: Confirmations,
     pub(crate) newest_commits: NewestCommits,
+    pub(crate) catalog_copies: CatalogCopies,
     pub(crate) takeovers: Takeovers,
     pub(super) write_holds: WriteHolds,
     pub(super) stalled_writes: StalledWrites,
@@ -148,6 +150,7 @@ impl Groups {
             relayed_bytes: Arc::new(Semaphore::new(crate::limits::RELAYED_BYTES_MAX)),
             findings: findings.map_err(OpenError::Findings)?,
             digests: OpenDigests::default(),
+            catalog_copies: CatalogCopies::new(&config),
             started: config.env.clock.now(),
             work_meter: Arc::new(WorkMeter::new(Arc::clone(&config.env.clock))),
             config,
@@ -348,6 +351,9 @@ impl Groups {
             let remaining = deadline.since(self.config.env.clock.now());
             Box::pin(format_gate::check(group.id(), self.catalog(), &command, remaining)).await?;
         }
+        if let Some(epoch) = Command::fence_epoch(&command) {
+            Box::pin(catalog_copies::check_fence(self, group.id(), epoch, deadline)).await?;
+        }
         self.admit(&group, &command)?;
         group.proposals().propose(&self.config.env, CommandBytes(command, ticket), deadline).await
     }
@@ -362,6 +368,7 @@ impl Groups {
     ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
         let format = format_gate::format(group, self.config.catalog.borrow().as_deref());
         let is_open = !self.may_be_held(group)
+            && commands.iter().all(|command| Command::fence_epoch(command).is_none())
             && commands.iter().all(|command| format_gate::allows(format, command));
         let group = self.group(group).filter(|_| is_open)?;
         let enqueue = |command: Bytes| {

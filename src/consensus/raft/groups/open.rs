@@ -102,6 +102,7 @@ impl Groups {
         let (state, tasks) = (config.state.clone(), config.env.tasks.clone());
         let mut machine = StateMachine::open(id, state, tasks, catalog, Arc::clone(&leases))
             .map_err(|source| OpenError::Storage { group: id, source })?;
+        machine.report_epoch_to(&self.catalog_copies.applied_epoch);
         machine.leader_changes.catalog = Some(self.catalog());
         machine.work_meter = Some(Arc::clone(&self.work_meter));
         machine.stores_wrong_row = planted::active(Bug::WrongRow) && config.node.0 == 2;
