@@ -4,6 +4,7 @@ mod api;
 mod backups;
 pub(crate) mod health;
 mod members;
+mod restarts;
 
 use crate::support::cluster::{Cluster, Shape};
 

@@ -7,6 +7,7 @@ mod lifecycle;
 mod moves;
 mod near_reads;
 mod partitions;
+mod restarts;
 mod silence;
 
 use std::time::Duration;

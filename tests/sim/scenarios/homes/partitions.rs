@@ -96,7 +96,6 @@ fn cut_off_home_notices_neither_loss_nor_restart_of_a_follower() {
             // Unlike `Cluster::end`, this heals no link.
             cluster.world.start_node(outage.node);
             sleep(NOTICED).await;
-            // It has no replica before the region is back, and so serves no watch.
             let mut client = Client::new(cluster, follower);
             client.use_keys().await;
             client.use_leases().await;
