@@ -70,7 +70,7 @@ fn cut_off_region_serves_its_home_without_an_election() {
                 // The token may have been made during the partition.
                 let began = Instant::now();
                 let answer = cluster.send_once(node, &stranger).await.unwrap();
-                assert_eq!(answer.status, 503);
+                assert_eq!(answer.status, 401);
                 assert!(answer.text().contains("if they are new"), "{}", answer.text());
                 assert!(began.elapsed() < super::ROUND_TRIP, "an unknown token costs a wait");
             }
