@@ -225,7 +225,7 @@ class Driver:
         return await done(kv.transact([source, target], transfer, lock=lock))
 
     async def do_watch(self, kv: Any, request: Request) -> None:
-        await self.keep(request, kv.watch(raw(request["prefix"]), **options(request, "since", "initial")))
+        await self.keep(request, kv.watch(raw(request["prefix"]), **options(request, "since", "initial", "read")))
 
     async def do_next(self, watch: Any, request: Request) -> object:
         events: list[object] = []
@@ -236,7 +236,10 @@ class Driver:
         return events
 
     async def do_mirror(self, kv: Any, request: Request) -> None:
-        await self.keep(request, kv.mirror(raw(request["prefix"]), **options(request, "wait")))
+        await self.keep(request, kv.mirror(raw(request["prefix"]), **options(request, "wait", "read")))
+
+    async def do_wait_current(self, mirror: Any, _: Request) -> object:
+        return await done(mirror.wait_current())
 
     async def do_status(self, mirror: Any, _: Request) -> object:
         error = mirror.error

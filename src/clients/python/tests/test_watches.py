@@ -235,3 +235,28 @@ class Mirrors(Case):
         finally:
             sys.setprofile(None)
         self.assertEqual(seen, {(0, False, False), (2, True, True)})
+
+
+class StaleViews(Case):
+    @simulated
+    async def test_mirror_reports_its_stale_view_until_it_is_current(self) -> None:
+        synced = {"type": "synced", "cursor": "s", "stale": True}
+        current = {"type": "bookmark", "cursor": "b", "stale": False, "age_ms": 2000}
+        node = await self.node(lines(put("a"), synced, then="hang"), lines(current, then="hang"))
+        mirror = await self.client(node).mirror(read="stale")
+        self.assertEqual((list(mirror.snapshot()), mirror.is_stale, mirror.age), (["a"], True, float("inf")))
+        self.assertFalse(await mirror.wait_current(1))
+        self.assertTrue(await mirror.wait_current())
+        self.assertAlmostEqual(mirror.age, 2, delta=0.5)
+        self.assertEqual(queries(node), ["read=stale&initial=1&units=1", "read=stale&since=s&units=1"])
+
+    @simulated
+    async def test_watch_sends_its_bound_and_is_stale_until_a_node_says_otherwise(self) -> None:
+        current = {"type": "bookmark", "cursor": "b", "stale": False, "age_ms": 5}
+        node = await self.node(lines(put("a", 1), current, put("b", 2), then="hang"))
+        watch = await self.client(node).watch(since="start", max_staleness=60)
+        for key, is_stale in [("a", True), ("b", False)]:
+            self.assertEqual(((await anext(watch)).key, watch.is_stale), (key, is_stale))
+        self.assertEqual(queries(node), ["read=bounded&max_staleness=60000ms&since=start"])
+        with self.assertRaises(ValueError):
+            await self.client(node).watch(read="stale", max_staleness=60)

@@ -18,7 +18,7 @@ from ._encoding import (
     number_text, one_patch, positive_seconds, present, seconds, time_text, to_bytes, ttl_text,
 )
 from ._errors import closed
-from ._feed import Feed
+from ._feed import Feed, staleness_query
 from ._history import read_versions, roll_back
 from ._keys import IfMatch, Write
 from ._lease import BaseLease, Lease, grant_in_namespace, lease_id, read_holder
@@ -233,12 +233,13 @@ class Client(BaseClient):
 
     async def watch(
         self, prefix: Key = "", *, key: Key | None = None, since: str | None = None, initial: bool = False,
-        previous: bool = False,
+        previous: bool = False, read: Literal["stale"] | None = None, max_staleness: Duration | None = None,
     ) -> Watch:
         """Watches a prefix or one `key`. No change after this call returns is missed.
 
         `since` is "start" or a cursor. `initial` first delivers the existing keys and a `synced` event. `previous`
-        adds the replaced entry to each event.
+        adds the replaced entry to each event. With `read="stale"` or `max_staleness` the watch needs no leader, and
+        `is_stale` tells whether it is behind.
         """
         if key is not None and prefix:
             raise ValueError("give a prefix or a key, not both")
@@ -247,22 +248,28 @@ class Client(BaseClient):
         if since in ("", "now"):
             raise ValueError('since is "start" or a cursor; leave it out to begin now')
         name = None if key is None else key_bytes(key)
-        path = self._view.path("watch", prefix=to_bytes(prefix) or None, key=name, prev=previous)
+        staleness = staleness_query(read, max_staleness)
+        path = self._view.path("watch", prefix=to_bytes(prefix) or None, key=name, prev=previous, **staleness)
         subject = f"the watch of {key_text(name or to_bytes(prefix))!r}"
-        feed = Feed(self._view, path, subject, since=since, initial=initial)
+        feed = Feed(self._view, path, subject, since=since, initial=initial, accepts_stale=bool(staleness))
         return Watch(feed, await feed.open(), since)
 
     async def mirror(
         self, prefix: Key = "", *, max_bytes: int = limits.MIRROR_BYTES_DEFAULT, wait: bool = True,
+        read: Literal["stale"] | None = None, max_staleness: Duration | None = None,
     ) -> Mirror:
         """Loads a prefix into memory, and keeps that copy up to date in the background.
 
         With `wait=False` it returns at once, even during an outage, and reads raise UnavailableError until `is_loaded`.
+        With `read="stale"` or `max_staleness` it also loads in a region that is cut off. It may then have a part of a
+        transaction across groups, until `wait_current` returns True.
         """
         if max_bytes <= 0:
             raise ValueError("max_bytes must be positive")
-        path = self._view.path("watch", prefix=to_bytes(prefix) or None)
-        feed = Feed(self._view, path, f"the mirror of {key_text(to_bytes(prefix))!r}", initial=True, units=True)
+        staleness = staleness_query(read, max_staleness)
+        path = self._view.path("watch", prefix=to_bytes(prefix) or None, **staleness)
+        subject = f"the mirror of {key_text(to_bytes(prefix))!r}"
+        feed = Feed(self._view, path, subject, initial=True, units=True, accepts_stale=bool(staleness))
         feed.awaits_namespace = not wait
         self._check_open()
         if wait:

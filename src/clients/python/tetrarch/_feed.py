@@ -2,16 +2,40 @@
 
 import asyncio
 import json
+import math
 from dataclasses import dataclass, field
 
 from . import _limits as limits
 from ._call import MALFORMED, Call, Reply
 from ._connection import RetryLog, View
-from ._encoding import NDJSON, Document, with_query
+from ._encoding import NDJSON, Document, Duration, duration_text, with_query
 from ._errors import TetrarchError, UnavailableError, closed, is_transient
 from ._results import Event, read_entry, read_key, read_optional_entry
 from ._retry import send
 from ._time import Backoff, Stopwatch
+
+
+def staleness_query(read: str | None, max_staleness: Duration | None) -> dict[str, str]:
+    """Returns the parameters with which a watch accepts a stale view."""
+    if read not in (None, "stale") or (read and max_staleness is not None):
+        raise ValueError('give read="stale" or max_staleness, or neither')
+    if max_staleness is not None:
+        return {"read": "bounded", "max_staleness": duration_text(max_staleness)}
+    return {"read": read} if read else {}
+
+
+@dataclass(frozen=True)
+class Report:
+    """What `synced` or a bookmark says about the events before it. An unknown age is infinite."""
+
+    is_stale: bool
+    # None if the node reports no ages for this watch.
+    age: float | None
+    since: Stopwatch = field(default_factory=Stopwatch)
+
+
+def _report(line: Document) -> Report:
+    return Report(bool(line.get("stale")), line.get("age_ms", math.inf) / 1000 if "stale" in line else None)
 
 
 @dataclass(frozen=True)
@@ -21,6 +45,7 @@ class Item:
     type: str
     cursor: str | None
     event: Event | None = None
+    report: Report | None = None
 
 
 @dataclass
@@ -48,7 +73,8 @@ class Position:
             self.is_inside_unit = False
         elif not self.is_inside_unit:
             self.cursor = line.get("cursor") or self.cursor
-        return Item(kind, self.cursor, event)
+        has_report = kind in ("synced", "bookmark") and self.cursor is not None
+        return Item(kind, self.cursor, event, _report(line) if has_report else None)
 
     def _change(self, line: Document) -> Event | None:
         """Returns None for a repeat."""
@@ -73,6 +99,7 @@ class Feed:
 
     def __init__(
         self, view: View, path: str, subject: str, *, since: str | None = None, initial: bool, units: bool = False,
+        accepts_stale: bool = False,
     ) -> None:
         self.view = view
         self.position = Position(since)
@@ -81,6 +108,10 @@ class Feed:
         self.error: TetrarchError | None = None
         # Whether the namespace may still have to be created.
         self.awaits_namespace = False
+        # Whether the events that the consumer has taken may be behind, although the stream is connected.
+        self.is_behind = accepts_stale
+        self._accepts_stale = accepts_stale
+        self._report: Report | None = None
         self._subject = f"{subject} in the namespace {view.namespace!r}"
         self._log = RetryLog(view.connection, f"{self._subject} is stale, will retry")
         self._path = path
@@ -93,6 +124,19 @@ class Feed:
     def is_connected(self) -> bool:
         """Any thread may ask."""
         return self._reply is not None and self.error is None and not self.view.connection.is_inherited
+
+    @property
+    def age(self) -> float:
+        """Any thread may ask."""
+        report = self._report
+        return report.age + report.since.elapsed() if report and report.age is not None else self.last_line.elapsed()
+
+    def note_taken(self, item: Item) -> None:
+        """Records that the consumer has all events up to this item."""
+        if item.report:
+            self._report, self.is_behind = item.report, item.report.is_stale
+        elif item.type in ("break", "reset"):
+            self.is_behind = self._accepts_stale
 
     async def open(self) -> list[Item]:
         """Fixes the start and connects, within the timeout."""

@@ -96,6 +96,10 @@ class Mirror(_mirror.BaseMirror):
         """Waits for the first copy, and returns whether it has arrived. Raises a permanent error."""
         return self._owner.thread.run(self._replica.wait_loaded(timeout))
 
+    def wait_current(self, timeout: Duration | None = None) -> bool:
+        """Waits until `is_stale` is false, and returns whether it is. Raises a permanent error."""
+        return self._owner.thread.run(self._replica.wait_current(timeout))
+
     def wait(self, snapshot: Snapshot, timeout: Duration | None = None) -> bool:
         """Waits for a newer snapshot than this one, and returns whether there is one."""
         return self._owner.thread.run(self._replica.wait(snapshot, timeout))

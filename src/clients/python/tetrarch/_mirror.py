@@ -59,6 +59,8 @@ class Replica:
         self.error: TetrarchError | None = None
         # Closed and replaced at each change, which wakes those who sleep in it.
         self._unchanged = Scope()
+        # The same for the moment at which the mirror becomes current.
+        self._outdated = Scope()
         self._task = asyncio.create_task(self._follow(), name="tetrarch mirror")
         feed.view.connection.closers.add(self.close)
 
@@ -79,6 +81,23 @@ class Replica:
             await self._unchanged.sleep(optional_seconds(timeout))
         self._check()
         return self.is_loaded
+
+    @property
+    def is_readable(self) -> bool:
+        return self.is_loaded and not self.error and not self.feed.view.connection.is_inherited
+
+    @property
+    def is_stale(self) -> bool:
+        feed = self.feed
+        return not (self.is_readable and feed.is_connected and feed.position.cursor) or feed.is_behind
+
+    async def wait_current(self, timeout: Duration | None) -> bool:
+        started, limit = Stopwatch(), optional_seconds(timeout)
+        self._check()
+        while self.is_stale and (limit is None or started.elapsed() < limit):
+            await self._outdated.sleep(started.left(limit))
+            self._check()
+        return not self.is_stale
 
     def get(self, key: str) -> Entry | None:
         state = self._loaded_state()
@@ -129,6 +148,7 @@ class Replica:
     def _end(self, error: TetrarchError) -> None:
         self.error = self.error or error
         self._unchanged.close()
+        self._outdated.close()
         self.feed.disconnect()
         self.feed.view.connection.closers.discard(self.close)
 
@@ -137,6 +157,10 @@ class Replica:
             while self.error is None:
                 for item in await self._read():
                     self._take(item)
+                    self.feed.note_taken(item)
+                if not self.is_stale:
+                    self._outdated.close()
+                    self._outdated = Scope()
                 if len(self._pending) > self._most_pending:
                     self._most_pending, self._progress = len(self._pending), Stopwatch()
         except TetrarchError as error:
@@ -199,7 +223,7 @@ class BaseMirror:
         self._replica = replica
 
     def snapshot(self) -> Snapshot:
-        """Returns an immutable copy by full key, in no order. It never has half a transaction."""
+        """Returns an immutable copy by full key, in no order. Only a stale view can have half a transaction."""
         return self._replica.snapshot()
 
     def get(self, key: Key) -> Entry | None:
@@ -209,14 +233,12 @@ class BaseMirror:
     @property
     def is_loaded(self) -> bool:
         """Whether reads succeed: the first copy has arrived, and the mirror has neither failed nor been closed."""
-        replica = self._replica
-        return replica.is_loaded and not replica.error and not replica.feed.view.connection.is_inherited
+        return self._replica.is_readable
 
     @property
     def is_stale(self) -> bool:
-        """Whether the copy may be out of date, because the mirror is not connected or is still loading."""
-        feed = self._replica.feed
-        return not (self.is_loaded and feed.is_connected and feed.position.cursor)
+        """Whether the copy may be out of date: the mirror is not connected, is loading, or has a stale view."""
+        return self._replica.is_stale
 
     @property
     def error(self) -> TetrarchError | None:
@@ -225,8 +247,11 @@ class BaseMirror:
 
     @property
     def age(self) -> float:
-        """The seconds since a node last sent a change or a sign of life."""
-        return self._replica.feed.last_line.elapsed()
+        """The seconds since a node last sent a change or a sign of life.
+
+        For a mirror that accepts a stale view, it is the greatest possible age of the copy, and infinite if unknown.
+        """
+        return self._replica.feed.age
 
 
 class Mirror(BaseMirror):
@@ -239,6 +264,10 @@ class Mirror(BaseMirror):
     async def wait_loaded(self, timeout: Duration | None = None) -> bool:
         """Waits for the first copy, and returns whether it has arrived. Raises a permanent error."""
         return await self._replica.wait_loaded(timeout)
+
+    async def wait_current(self, timeout: Duration | None = None) -> bool:
+        """Waits until `is_stale` is false, and returns whether it is. Raises a permanent error."""
+        return await self._replica.wait_current(timeout)
 
     async def wait(self, snapshot: Snapshot, timeout: Duration | None = None) -> bool:
         """Waits for a newer snapshot than this one, and returns whether there is one."""

@@ -35,6 +35,7 @@ class Reader:
         while self._items:
             item = self._items.popleft()
             self.cursor = item.cursor
+            self.feed.note_taken(item)
             if item.event:
                 return item.event
         return None
@@ -98,8 +99,9 @@ class BaseWatch:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the watch is not connected. It notices a broken connection only while you wait for an event."""
-        return not self._reader.feed.is_connected
+        """Whether the watch is not connected, or has a stale view. It notices that only while you wait for an event."""
+        feed = self._reader.feed
+        return not feed.is_connected or feed.is_behind
 
     @property
     def error(self) -> TetrarchError | None:

@@ -52,14 +52,25 @@ export class Warnings {
 /** Whether a watch or a mirror is connected, and why not. */
 export class FeedStatus {
   isConnected = false;
+  /** Whether the consumer may have a stale view, although the stream is connected. */
+  isBehind: boolean;
   error: TetrarchError | null = null;
   readonly #warnings: Warnings;
 
   constructor(
     clock: Clock,
     private readonly subject: string,
+    private readonly acceptsStale: boolean,
   ) {
     this.#warnings = new Warnings(clock);
+    this.isBehind = acceptsStale;
+  }
+
+  /** Takes what a line says about the events before it, and returns whether it says anything. */
+  noteReport({ type, stale = false }: { type: string; stale?: boolean }): boolean {
+    if (type !== "synced" && type !== "bookmark") return false;
+    this.isBehind = stale;
+    return true;
   }
 
   noteConnected(): void {
@@ -72,6 +83,7 @@ export class FeedStatus {
     // Each restart of a node ends its streams. That deserves a warning only if the next connection fails too.
     const isRoutine = this.isConnected && isSilence(error);
     this.isConnected = false;
+    this.isBehind = this.acceptsStale;
     this.error = error;
     if (!isRoutine) this.#warnings.warn(`${this.subject} is out of date, and tries again: ${error.message}`, error);
   }

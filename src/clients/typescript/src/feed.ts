@@ -1,7 +1,7 @@
 // One connection of a watch or a mirror.
 
 import { readLines } from "./body.js";
-import { decodeKey, decodeText } from "./encoding.js";
+import { decodeKey, decodeText, durationText } from "./encoding.js";
 import { entryOf, keyOf, type Entry } from "./entry.js";
 import { amend, notApplied, TetrarchError } from "./errors.js";
 import type { FeedStatus } from "./failures.js";
@@ -31,6 +31,23 @@ interface EventFields {
 export type WatchEvent =
   | (EventFields & { readonly type: "put"; readonly entry: Entry })
   | (EventFields & { readonly type: "delete" | "expire" | "synced" | "reset"; readonly entry: null });
+
+/** Lets a watch or a mirror start and go on without a leader. At most one of the two may be given. */
+export interface StaleOptions {
+  /** Accepts a view of any age. */
+  read?: "stale" | undefined;
+  /** Accepts a view that is at most this old. */
+  maxStalenessMs?: number | undefined;
+}
+
+/** Returns the parameters with which a watch accepts a stale view. */
+export function stalenessQuery({ read, maxStalenessMs }: StaleOptions): Query {
+  if (read !== undefined && (read !== "stale" || maxStalenessMs !== undefined)) {
+    throw new TypeError('give read: "stale" or maxStalenessMs, or neither');
+  }
+  if (maxStalenessMs === undefined) return { read };
+  return { read: "bounded", max_staleness: durationText("maxStalenessMs", maxStalenessMs) };
+}
 
 /** A line of a watch, with the change of a key if it is one. */
 export interface FeedLine extends wire.Event {

@@ -24,7 +24,7 @@ export type { Election, ElectionOptions, Lead } from "./election.js";
 export type { Amount, Key, Value } from "./encoding.js";
 export type { Content, Entry, Sibling } from "./entry.js";
 export type { ErrorFields, Outcome } from "./errors.js";
-export type { WatchEvent } from "./feed.js";
+export type { StaleOptions, WatchEvent } from "./feed.js";
 export type { Past, Rollback, RollbackChange, RollbackOptions, Version } from "./history.js";
 export type { Lease, LeaseOptions } from "./lease.js";
 export type { Holder, Lock, LockOptions } from "./lock.js";

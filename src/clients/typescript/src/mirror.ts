@@ -1,4 +1,4 @@
-// A live copy of a key prefix that never shows part of a transaction.
+// A live copy of a key prefix that never shows part of a transaction, except in a stale view.
 
 import { Scope, type CallOptions } from "./abort.js";
 import { sleep, stopwatch } from "./clock.js";
@@ -6,7 +6,7 @@ import { atLeast, decodeKey, encodePrefix, keyName, type Key } from "./encoding.
 import type { Entry } from "./entry.js";
 import { isRefusal, notApplied, TetrarchError } from "./errors.js";
 import { FeedStatus, isRecoverable, retryPauseMs } from "./failures.js";
-import { openFeed, restartCursor } from "./feed.js";
+import { openFeed, restartCursor, stalenessQuery, type FeedLine, type StaleOptions } from "./feed.js";
 import { MIRROR_BYTES_DEFAULT } from "./limits.js";
 import { MirrorState } from "./mirror-state.js";
 import type { Query } from "./paths.js";
@@ -14,7 +14,7 @@ import { prefixQuery } from "./scans.js";
 import type { View } from "./shared.js";
 
 /** The options of `mirror`. Its `signal` applies only until the call returns. */
-export interface MirrorOptions extends CallOptions {
+export interface MirrorOptions extends CallOptions, StaleOptions {
   /** The size at which the mirror fails with `too_large`. Default: 256 MiB. */
   maxBytes?: number | undefined;
   /** With false, the call returns at once, and the first load goes on through any outage. Default: true. */
@@ -36,6 +36,10 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   readonly #scope: Scope;
   /** Aborts at the next change, if someone waits for it. */
   #nextChange: AbortController | null = null;
+  /** Aborts when the mirror is current, if someone waits for that. */
+  #nextCurrent: AbortController | null = null;
+  /** Returns the age of the entries, if nodes report it. */
+  #reportedAge: (() => number) | null = null;
   #snapshot: Snapshot | null = null;
   #hasUnits = true;
   #isLoaded = false;
@@ -45,10 +49,11 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   /** The most that any try of the first load has received. Starting over is no progress. */
   #progress: { bytes: number; since: () => number } | null = null;
 
-  private constructor(view: View, prefix: Key, maxBytes: number) {
+  private constructor(view: View, prefix: Key, maxBytes: number, staleness: Query) {
     this.#view = view;
-    this.#query = prefixQuery(prefix);
-    this.#status = new FeedStatus(view.shared.clock, `the mirror of "${decodeKey(encodePrefix(prefix))}"`);
+    this.#query = { ...prefixQuery(prefix), ...staleness };
+    const subject = `the mirror of "${decodeKey(encodePrefix(prefix))}"`;
+    this.#status = new FeedStatus(view.shared.clock, subject, staleness["read"] !== undefined);
     this.#state = new MirrorState(maxBytes);
     this.#scope = new Scope(view.shared.closed);
     this.#sinceLine = stopwatch(view.shared.clock);
@@ -59,7 +64,7 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     const maxBytes = atLeast(1, "maxBytes", options.maxBytes ?? MIRROR_BYTES_DEFAULT);
     options.signal?.throwIfAborted();
     view.shared.closed.throwIfAborted();
-    const mirror = new Mirror({ ...view, session: null }, prefix, maxBytes);
+    const mirror = new Mirror({ ...view, session: null }, prefix, maxBytes, stalenessQuery(options));
     mirror.#isOpening = options.wait ?? true;
     mirror.#follow().catch((error: unknown) => mirror.#fail(error));
     try {
@@ -80,9 +85,10 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     return this.#isLoaded && !this.#scope.signal.aborted;
   }
 
-  /** Whether the entries may be out of date: the mirror is not connected, is loading a copy, or has ended. */
+  /** Whether the entries may be outdated: the mirror is disconnected, loading or ended, or has a stale view. */
   get isStale(): boolean {
-    return !this.#status.isConnected || this.#state.cursor === null || this.#scope.signal.aborted;
+    const { isConnected, isBehind } = this.#status;
+    return !isConnected || isBehind || this.#state.cursor === null || this.#scope.signal.aborted;
   }
 
   /** Why the mirror is not connected, or has failed. It is null while it is connected. */
@@ -97,12 +103,24 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     return this.isLoaded;
   }
 
-  /** The time since a node was last heard. It grows while the mirror is cut off or loads a new copy. */
-  get ageMs(): number {
-    return this.#sinceLine();
+  /** Waits until `isStale` is false. Returns false if the timeout passes first, and throws if the mirror has failed. */
+  async waitCurrent(options: WaitOptions = {}): Promise<boolean> {
+    const timeoutMs = atLeast(0, "timeoutMs", options.timeoutMs ?? Infinity);
+    if (!this.isStale) return true;
+    const { signal } = (this.#nextCurrent ??= new AbortController());
+    await this.#waitFor(signal, timeoutMs, options.signal);
+    return signal.aborted;
   }
 
-  /** Returns the present entries. They have all of a transaction or nothing of it. */
+  /**
+   * The time since a node was last heard. It grows while the mirror is cut off or loads a new copy. If the mirror
+   * accepts a stale view, it is the greatest possible age of the entries, and `Infinity` while that is unknown.
+   */
+  get ageMs(): number {
+    return (this.#reportedAge ?? this.#sinceLine)();
+  }
+
+  /** Returns the present entries. Only a stale view can have a part of a transaction. */
   snapshot(): Snapshot {
     this.#checkReadable();
     return (this.#snapshot ??= new Map(this.#state.entries));
@@ -161,9 +179,13 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     this.#scope.abort(error);
   }
 
-  async #waitForChange(ms: number, signal: AbortSignal | undefined): Promise<void> {
+  #waitForChange(ms: number, signal: AbortSignal | undefined): Promise<void> {
     this.#nextChange ??= new AbortController();
-    await sleep(this.#view.shared.clock, ms, this.#nextChange.signal, this.#scope.signal, signal);
+    return this.#waitFor(this.#nextChange.signal, ms, signal);
+  }
+
+  async #waitFor(event: AbortSignal, ms: number, signal: AbortSignal | undefined): Promise<void> {
+    await sleep(this.#view.shared.clock, ms, event, this.#scope.signal, signal);
     signal?.throwIfAborted();
     this.#scope.signal.throwIfAborted();
   }
@@ -196,11 +218,24 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
       if (!this.#hasUnits && line.revision !== undefined) return this.#reload(true);
       if (state.take(line, this.#hasUnits)) this.#publish();
       // Neither a node that gives up nor a part of a new copy says that the readable entries are current.
-      if (line.type !== "end" && state.cursor !== null) this.#sinceLine = stopwatch(clock);
+      if (line.type !== "end" && state.cursor !== null) this.#noteLine(line);
       if (state.pendingBytes > this.#progress.bytes) {
         this.#progress = { bytes: state.pendingBytes, since: stopwatch(clock) };
       }
     }
+  }
+
+  /** Records what a line says about the readable entries. */
+  #noteLine(line: FeedLine): void {
+    const since = stopwatch(this.#view.shared.clock);
+    this.#sinceLine = since;
+    if (this.#status.noteReport(line)) {
+      const { stale, age_ms: ageMs = Infinity } = line;
+      this.#reportedAge = stale === undefined ? null : () => ageMs + since();
+    }
+    if (this.isStale) return;
+    this.#nextCurrent?.abort();
+    this.#nextCurrent = null;
   }
 
   #publish(): void {

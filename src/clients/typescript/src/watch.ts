@@ -5,7 +5,8 @@ import { sleep } from "./clock.js";
 import { decodeKey, encodeKey, encodePrefix, type Key } from "./encoding.js";
 import type { TetrarchError } from "./errors.js";
 import { FeedStatus, isRecoverable, retryPauseMs } from "./failures.js";
-import { feedLine, openFeed, restartCursor, type Feed, type FeedLine, type WatchEvent } from "./feed.js";
+import { feedLine, openFeed, restartCursor, stalenessQuery } from "./feed.js";
+import type { Feed, FeedLine, StaleOptions, WatchEvent } from "./feed.js";
 import { keyQuery, namespacePath, type Query } from "./paths.js";
 import { send } from "./retry.js";
 import { prefixQuery } from "./scans.js";
@@ -14,7 +15,7 @@ import { required } from "./wire.js";
 import type * as wire from "./wire.js";
 
 /** The options of `watch`. Its `signal` also ends the iteration, which then throws the reason. */
-export interface WatchOptions extends CallOptions {
+export interface WatchOptions extends CallOptions, StaleOptions {
   /** Watches one key instead of a prefix. */
   key?: Key | undefined;
   /** A cursor, or `start` for the oldest change that is kept. Default: now. */
@@ -44,7 +45,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     this.#view = view;
     this.#query = query;
     this.#options = options;
-    this.#status = new FeedStatus(view.shared.clock, `the watch of "${name}"`);
+    this.#status = new FeedStatus(view.shared.clock, `the watch of "${name}"`, query["read"] !== undefined);
     // A node also takes `now`, but resuming from that would skip the changes in between.
     this.#cursor = options.since === "now" ? null : (options.since ?? null);
     this.#scope = new Scope(options.signal, view.shared.closed);
@@ -57,7 +58,8 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     if (key !== undefined && prefix.length > 0) throw new TypeError("give either a prefix or a key");
     const keys = key === undefined ? prefixQuery(prefix) : keyQuery("key", encodeKey(key));
     const name = decodeKey(encodePrefix(key ?? prefix));
-    const watch = new Watch({ ...view, session: null }, name, { ...keys, prev: previous }, { ...options });
+    const query = { ...keys, prev: previous, ...stalenessQuery(options) };
+    const watch = new Watch({ ...view, session: null }, name, query, { ...options });
     try {
       await (watch.#cursor === null && !initial ? watch.#startNow() : watch.#connect());
     } catch (error) {
@@ -73,9 +75,9 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     return this.#cursor;
   }
 
-  /** Whether the watch is not connected, or has ended. It notices a break only while it is being iterated. */
+  /** Whether the watch is not connected, has a stale view, or has ended. It notices that only while iterated. */
   get isStale(): boolean {
-    return !this.#status.isConnected || this.#scope.signal.aborted;
+    return !this.#status.isConnected || this.#status.isBehind || this.#scope.signal.aborted;
   }
 
   /** Why the watch is not connected, or has failed. It is null while it is connected. */
@@ -118,7 +120,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
       return this.#connect();
     }
     const poll = reply.parse((body: { events: wire.Event[]; cursor: string }) => ({
-      lines: [...body.events, { type: "bookmark", cursor: body.cursor }].map(feedLine),
+      lines: [...body.events, { type: "position", cursor: body.cursor }].map(feedLine),
       cursor: required(body.cursor),
     }));
     this.#feed = chain(poll.lines, await openFeed(this.#view, { ...this.#query, since: poll.cursor }, signal));
@@ -191,7 +193,10 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
       if (this.#scope.signal.aborted) return;
       if (line.type !== "end") this.#status.noteConnected();
       const isLoading = this.#options.initial && this.#cursor === null && line.type !== "synced";
-      if (!isLoading) this.#cursor = line.cursor ?? this.#cursor;
+      if (!isLoading) {
+        this.#cursor = line.cursor ?? this.#cursor;
+        this.#status.noteReport(line);
+      }
       if (line.type === "synced") yield marker("synced", line.cursor);
       else if (line.change && (line.initial || this.#markDelivered(line))) yield line.change;
     }

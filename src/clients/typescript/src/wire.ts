@@ -35,6 +35,8 @@ export interface Event extends Row {
   seq?: number;
   initial?: boolean;
   previous?: Row;
+  stale?: boolean;
+  age_ms?: number;
 }
 
 export interface BatchResult extends Row {

@@ -58,6 +58,7 @@ type Handle = Client | Watch | Mirror | Lease | Lock;
 const handles = new Map<string, Handle>();
 const clients: Client[] = [];
 
+const stale = (request: Request) => (request.read === "stale" ? request.read : undefined);
 const bytes = (text: string) => Buffer.from(text, "latin1");
 const latin1 = (value: Uint8Array) => Buffer.from(value).toString("latin1");
 const valueOf = (entry: Entry | null) => (entry?.siblings.length === 0 ? latin1(entry.value) : null);
@@ -190,7 +191,9 @@ const commands: Record<string, (r: Request) => unknown> = {
       { lock: r.lock ? handle<Lock>(r.lock) : undefined },
     );
   },
-  watch: async (r) => keep(r, await kv(r).watch(bytes(r.prefix), { since: r.since, initial: r.initial })),
+  async watch(r) {
+    return keep(r, await kv(r).watch(bytes(r.prefix), { since: r.since, initial: r.initial, read: stale(r) }));
+  },
   async next(r) {
     const events = [];
     while (events.length < r.count) {
@@ -200,7 +203,8 @@ const commands: Record<string, (r: Request) => unknown> = {
     }
     return events;
   },
-  mirror: async (r) => keep(r, await kv(r).mirror(bytes(r.prefix), { wait: r.wait })),
+  mirror: async (r) => keep(r, await kv(r).mirror(bytes(r.prefix), { wait: r.wait, read: stale(r) })),
+  wait_current: (r) => handle<Mirror>(r.on).waitCurrent(),
   status(r) {
     const { isStale, error } = handle<Mirror>(r.on);
     return { is_stale: isStale, error: error?.code ?? null };

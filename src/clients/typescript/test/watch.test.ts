@@ -158,3 +158,27 @@ test("a mirror that does not wait loads after an outage, and is never empty befo
   await assert.rejects(refused.waitLoaded(), { name: "AuthError" });
   assert.throws(() => refused.get("a"), { name: "AuthError" });
 });
+
+test("a mirror reports its stale view until it is current", async (t) => {
+  const synced = { ...mark("synced"), stale: true };
+  const current = { ...mark("bookmark"), stale: false, age_ms: 2000 };
+  const { kv, sent } = await simulate(t, inTurn(stream(initial("a"), synced, Infinity), stream(current, Infinity)));
+  const mirror = await kv.mirror("", { read: "stale" });
+  assert.deepEqual([show(mirror.snapshot()), mirror.isStale, mirror.ageMs], ["a0", true, Infinity]);
+  assert.equal(await mirror.waitCurrent({ timeoutMs: 1000 }), false);
+  assert.equal(await mirror.waitCurrent(), true);
+  assert.equal(Math.round(mirror.ageMs / 1000), 2);
+  assert.deepEqual(queries(sent), ["read=stale&units=1&initial=1", "read=stale&units=1&since=synced"]);
+});
+
+test("a watch sends its bound, and is stale until a node says otherwise", async (t) => {
+  const current = { ...mark("bookmark"), stale: false, age_ms: 5 };
+  const { kv, sent } = await simulate(t, inTurn(stream(put("a", 1), current, put("b", 2), Infinity)));
+  const watch = await kv.watch("", { since: "start", maxStalenessMs: 60_000 });
+  for (const expected of [true, false]) {
+    await watch.next();
+    assert.equal(watch.isStale, expected);
+  }
+  assert.deepEqual(queries(sent), ["read=bounded&max_staleness=60000ms&since=start"]);
+  await assert.rejects(kv.watch("", { read: "stale", maxStalenessMs: 1 }), TypeError);
+});
