@@ -258,6 +258,8 @@ pub enum Bug {
     BatchDeadlineIgnored,
     /// A replica that gives up its rows for a copy deletes its log too.
     LogGivenUpWithRows,
+    /// A group that does not report its usage counts as empty for quotas and ceilings.
+    SilentGroupUsesNothing,
     /// A home stores a fence without its catalog, which only the system group brings.
     FenceWithoutCatalog,
     /// A node is near another one only if their zones are equal.
