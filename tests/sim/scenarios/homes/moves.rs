@@ -178,7 +178,7 @@ fn has_replica(cluster: &Cluster, node: u64, group: u64) -> bool {
 }
 
 /// Returns a plan in which these nodes can join.
-pub(super) pub(super) fn with_joins(plan: Plan, joins: impl IntoIterator<Item = FaultKind>) -> Plan {
+pub(super) fn with_joins(plan: Plan, joins: impl IntoIterator<Item = FaultKind>) -> Plan {
     let fault = |kind| Fault { number: 0, at: Duration::ZERO, lasts: Duration::ZERO, kind };
     Plan { faults: joins.into_iter().map(fault).collect(), ..plan }
 }
