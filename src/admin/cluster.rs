@@ -333,6 +333,18 @@ pub(super) fn merge(
     }
 }
 
+/// Returns the voter with the longest log of the newest term. A replica that is still being copied does not count: it
+/// may know no voters or outdated ones, and the real ones would then seem to hold nothing.
+fn longest_log<'a>(
+    entry: &GroupEntry,
+    statuses: &BTreeMap<NodeId, &'a GroupStatus>,
+) -> Option<&'a GroupStatus> {
+    let voting = statuses
+        .iter()
+        .filter(|(node, status)| status.voters.contains(node) || entry.replicas.contains(node));
+    voting.map(|(_, status)| *status).max_by_key(|status| (status.term, status.last))
+}
+
 fn group_overview(
     id: GroupId,
     entry: &GroupEntry,
@@ -351,9 +363,7 @@ fn group_overview(
         || statuses.values().filter(|status| status.term == term).find_map(|status| status.leader);
     let last = leading.and_then(|(_, status)| status.last).unwrap_or_else(|| newest(|s| s.last));
     // The membership as the leader reports it; without a leader, as the longest log of the newest term has it.
-    let members = leading
-        .map(|(_, status)| *status)
-        .or_else(|| statuses.values().copied().max_by_key(|status| (status.term, status.last)));
+    let members = leading.map(|(_, status)| *status).or_else(|| longest_log(entry, statuses));
     let reported = |node: &NodeId| reports.get(node)?.lags.get(&id).copied();
     // A replica that waits for a copy may not be open.
     let has_replica = |node: &&NodeId| {
@@ -386,7 +396,8 @@ fn group_overview(
             || vec![entry.replicas.iter().copied().collect_btree()],
             GroupStatus::voter_sets,
         ),
-        learners: members.map(|status| status.learners.clone()).unwrap_or_default(),
+        learners: members
+            .map_or_else(|| statuses.keys().copied().collect(), |status| status.learners.clone()),
         slots: entry.ranges.clone(),
         replicas,
     }

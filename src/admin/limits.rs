@@ -79,9 +79,12 @@ pub const HEALTH_DISK_FREE_PERCENT: u64 = 10;
 /// The disk space that live data needs with its obsolete values and a compaction, in percent of its size.
 pub const HEALTH_DISK_DATA_PERCENT: u64 = 250;
 
-/// How many times longer than its work the pause after an overview of the cluster is: viewers cost at
-/// most a hundredth of a processor.
+/// How many times longer than its work the pause after an overview of the cluster is: viewers cost
+/// a hundredth of a processor, unless the pause is capped.
 pub const OVERVIEW_PAUSE_FACTOR: u32 = 100;
+
+/// The longest such pause. On a busy machine the work includes waits for the processor.
+pub const OVERVIEW_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// The share of a quota in percent from which on this is a problem.
 pub const HEALTH_QUOTA_PERCENT: u64 = 90;

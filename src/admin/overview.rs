@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Promises: nothing is computed while nobody asks. All viewers of a node share one computation, and
-//! after each one there is a pause of [`OVERVIEW_PAUSE_FACTOR`] times the work that it took.
+//! after each one there is a pause of [`OVERVIEW_PAUSE_FACTOR`] times the work that it took, and of at most
+//! [`OVERVIEW_PAUSE_MAX`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,9 @@ use crate::cluster::{NodeReport, merge};
 use crate::health::{
     BackupReport, Facts, HealthReport, NamespaceFacts, Problem, Severity, Sickness, problems,
 };
-use crate::limits::{HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT};
+use crate::limits::{
+    HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, OVERVIEW_PAUSE_MAX, STATUS_TIMEOUT,
+};
 use crate::rpc_server::{HEALTH_REPORT, STATUS};
 use crate::{Admin, BackupRecords, ClusterView};
 use tetrarch_consensus::fitness::{Diagnosis, Symptom};
@@ -40,9 +43,8 @@ pub struct Overview {
     pub facts: Facts,
     /// The problems, the worst first.
     pub problems: Vec<Problem>,
-    /// Increases when a later overview differs from the one before it, apart from values that change
-    /// all the time.
-    pub changes: u64,
+    /// When the nodes were asked. No part of it is older, apart from the sizes.
+    pub asked_at: Instant,
     /// When it was computed.
     pub computed_at: Instant,
     /// The work that it took, in nanoseconds.
@@ -58,7 +60,7 @@ impl Overview {
     /// Returns when the next one is computed, for callers to whom this one is new enough until `max_age`.
     pub fn next_at(&self, max_age: Duration) -> Instant {
         let work = Duration::from_nanos(self.work.load(Ordering::Relaxed));
-        self.computed_at + max_age.max(work * OVERVIEW_PAUSE_FACTOR)
+        self.computed_at + max_age.max(pause_after(work))
     }
 
     /// Returns the backups that the nodes make at intervals.
@@ -66,14 +68,15 @@ impl Overview {
         crate::health::schedule(&self.facts)
     }
 
-    /// Returns the state of an eventual namespace: of each number the largest that a node reports.
+    /// Returns the state of an eventual namespace: of each number the largest that a node reports; `None` if no node
+    /// reports it.
     pub fn eventual(&self, namespace: &NamespaceFacts) -> Option<EventualHealth> {
         if namespace.mode != Mode::Eventual {
             return None;
         }
-        let states = crate::health::eventual(&self.facts, namespace);
-        let sum = EventualHealth { namespace: namespace.id, ..EventualHealth::default() };
-        Some(states.iter().fold(sum, |sum, (_, state)| EventualHealth {
+        let reported = crate::health::eventual(&self.facts, namespace);
+        let states = reported.into_iter().map(|(_, state)| state).chain(namespace.own_state);
+        states.reduce(|sum, state| EventualHealth {
             namespace: sum.namespace,
             lag_ops: sum.lag_ops.max(state.lag_ops),
             behind_ms: sum.behind_ms.max(state.behind_ms),
@@ -83,7 +86,7 @@ impl Overview {
             actors: sum.actors.max(state.actors),
             missing_sync_bytes: sum.missing_sync_bytes.max(state.missing_sync_bytes),
             is_diverged: sum.is_diverged || state.is_diverged,
-        }))
+        })
     }
 
     /// Returns the requests that clients sent to a node, of all namespaces together.
@@ -117,6 +120,7 @@ impl Admin {
         let coordinator = &self.coordinator;
         coordinator.metrics.computed_overview();
         let clock = Arc::clone(&coordinator.env.clock);
+        let asked_at = clock.now();
         let catalog = self.service.catalog();
         let replies = async {
             match &catalog {
@@ -159,14 +163,12 @@ impl Admin {
             };
             facts.view.forget_leaders_without_majority(&facts.running());
             let mut problems = problems(&facts);
-            let changes = before.as_ref().map_or(0, |before| {
+            if let Some(before) = &before {
                 keep_start_times(&mut problems, &before.problems);
-                let is_new = problems != before.problems || differs(&facts, &before.facts);
-                before.changes + u64::from(is_new)
-            });
+            }
             let computed_at = clock.now();
             let work = computed_at.since(began) + planning;
-            Overview { facts, problems, changes, computed_at, work: AtomicU64::new(nanos(work)) }
+            Overview { facts, problems, asked_at, computed_at, work: AtomicU64::new(nanos(work)) }
         };
         coordinator.env.tasks.blocking(compute).await
     }
@@ -243,6 +245,9 @@ impl Admin {
 
     /// Returns the namespaces with their sizes.
     fn sizes(&self, catalog: &Catalog) -> Vec<NamespaceFacts> {
+        let own_states = self.coordinator.shards.health().into_iter();
+        let own_states: BTreeMap<_, _> =
+            own_states.map(|state| (state.namespace, state)).collect_btree();
         let namespaces = catalog.namespaces.iter();
         let facts = namespaces.map(|(name, entry)| {
             let (keys, bytes) = self.service.size_of(entry);
@@ -258,6 +263,7 @@ impl Admin {
                 overhead_bytes: charge.overhead,
                 quota: entry.quota,
                 links: crate::health::listed_links(catalog, entry),
+                own_state: own_states.get(&entry.id).copied(),
                 restored_from: catalog.restore_of(name).map(|one| one.target.source.backup.clone()),
             }
         });
@@ -337,29 +343,9 @@ fn keep_start_times(problems: &mut [Problem], before: &[Problem]) {
     }
 }
 
-/// Returns whether a viewer sees a difference, apart from times and from the use of memory and disk.
-fn differs(now: &Facts, before: &Facts) -> bool {
-    let nodes = |facts: &Facts| {
-        let release = |answered: &Option<(u64, String)>| answered.as_ref().map(|a| a.1.clone());
-        let nodes = facts.view.nodes.iter();
-        nodes
-            .map(|n| (n.id, n.state, n.leads, n.replicas, release(&n.answered)))
-            .collect::<Vec<_>>()
-    };
-    let requests = |facts: &Facts| {
-        let reports = facts.reports.iter();
-        reports
-            .map(|(node, report)| (*node, Overview::requests(report).count(), report.transactions))
-            .collect::<Vec<_>>()
-    };
-    let moves = |facts: &Facts| facts.view.placement.as_ref().map(|p| (p.left, p.changes.clone()));
-    now.view.epoch != before.view.epoch
-        || now.view.groups != before.view.groups
-        || now.namespaces != before.namespaces
-        || now.last_backup != before.last_backup
-        || nodes(now) != nodes(before)
-        || requests(now) != requests(before)
-        || moves(now) != moves(before)
+/// Returns the pause after work that viewers have caused.
+pub(crate) fn pause_after(work: Duration) -> Duration {
+    work.saturating_mul(OVERVIEW_PAUSE_FACTOR).min(OVERVIEW_PAUSE_MAX)
 }
 
 /// Returns how well the cluster is, by its problems.

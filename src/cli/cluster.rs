@@ -327,7 +327,7 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
     let resharding = resharding
         .map(|view| resharding::draw(view, document.resharding_percent))
         .unwrap_or_default();
-    let disks = disks::draw(&document.disks);
+    let disks = disks::draw(&document.disks, &document.overview.status.view.nodes);
     let name = document.name.map(|name| format!("{name}: ")).unwrap_or_default();
     let overview = document.overview;
     let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));

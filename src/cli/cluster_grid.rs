@@ -236,7 +236,13 @@ fn node_line(node: &NodeView, status: &ClusterStatus, is_drained: bool, scheme: 
     } else {
         let reader = if is_reader { "read replica, " } else { "" };
         let held = groups().filter(|group| group.voters.contains(&node.id)).count();
-        format!("{reader}leads {} of {held}", groups_led(&status.view, node.id))
+        let may_lead =
+            |group: &GroupView| group.leader.is_none() && group.voters.contains(&node.id);
+        if !node.reachable && groups().any(may_lead) {
+            format!("{reader}votes in {held}, leads: not known")
+        } else {
+            format!("{reader}leads {} of {held}", groups_led(&status.view, node.id))
+        }
     };
     let drained = if is_drained { ", drained" } else { "" };
     let (id, address) = (node.id, &node.address);

@@ -91,9 +91,6 @@ pub const OVERVIEWS_MAX: usize = 256;
 /// The shortest time between two documents of such a stream.
 pub const OVERVIEW_EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// The longest time between two documents of such a stream.
-pub const OVERVIEW_EVERY_MAX: Duration = Duration::from_secs(10);
-
 /// Requests that wait for a lock at the same time; one more gets 503. They count as requests too,
 /// so a quarter of that limit leaves the rest free.
 pub const LOCK_WAITS_MAX: usize = HTTP_REQUESTS_MAX / 4;

@@ -20,7 +20,7 @@ pub struct ClusterOverview {
     pub health: String,
     /// What is wrong, the worst first.
     pub problems: Vec<ProblemView>,
-    /// The load of each node that reports it.
+    /// The load of each node that reports it. That of the other nodes is not known, so a sum is then a lower bound.
     pub load: Vec<NodeLoad>,
     /// The upper ends of the buckets of `read_seconds` and `write_seconds`, in seconds.
     pub bucket_ends: Vec<f64>,
@@ -33,6 +33,7 @@ pub struct ClusterOverview {
 /// Something that is wrong with the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct ProblemView {
     /// Its kind, in stable words such as `node_unreachable`.
     pub code: String,
@@ -45,6 +46,10 @@ pub struct ProblemView {
     pub group: Option<u64>,
     /// The namespace that it is about.
     pub namespace: Option<String>,
+    /// The region that a problem `region_unreachable` is about. Any other problem with this field follows from that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub region: Option<String>,
     /// What is wrong.
     pub title: String,
     /// When it began, in milliseconds since 1970; `null` if that is not known.
@@ -55,6 +60,13 @@ pub struct ProblemView {
     pub remedy: String,
     /// A command for this. Words in capitals are to be replaced.
     pub command: Option<String>,
+}
+
+impl ProblemView {
+    /// Returns whether it follows from the outage of a region, which is a problem of its own.
+    pub fn is_consequence(&self) -> bool {
+        self.region.is_some() && self.code != "region_unreachable"
+    }
 }
 
 /// The load of a node. Counts are those of the requests that clients sent to it since it started.
@@ -126,7 +138,7 @@ pub struct NamespaceSummary {
     pub bytes: Option<u64>,
     /// The bytes above which writes are refused.
     pub quota: Option<u64>,
-    /// The state of an eventual namespace.
+    /// The state of an eventual namespace; `null` if no node reports it.
     pub eventual: Option<EventualSummary>,
 }
 

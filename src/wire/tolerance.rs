@@ -127,6 +127,10 @@ pub struct OverviewDocument {
     /// The homes of the namespaces in which the user has a permission; left out if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub homes: Vec<HomeStatus>,
+    /// How many milliseconds old the state was when the node sent it, by its monotonic clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub age_ms: Option<u64>,
 }
 
 /// What uses the disk of a node.
@@ -179,6 +183,7 @@ impl OverviewDocument {
             drained: Vec::new(),
             regions: Vec::new(),
             homes: Vec::new(),
+            age_ms: None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What the page shows when more than one node fails: not knowing is never shown as healthy.
 
 mod network;
+mod regions;
 
 use reqwest::Method;
 
@@ -123,7 +124,7 @@ async fn page_reads_what_is_left_without_a_majority() {
 
     for view in ["Leases", "Locks"] {
         browser.click(role("link", view)).await;
-        let text = browser.wait_text(role("region", view), "The list cannot be read").await;
+        let text = browser.wait_text(role("region", view), "The list is incomplete").await;
         assert!(!text.contains("There is no lease") && !text.contains("No lock"), "{text}");
     }
     assert_eq!(browser.console_errors().await, [""; 0]);

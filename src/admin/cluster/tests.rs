@@ -1,5 +1,7 @@
 //! Tests of the merged cluster status.
 
+use std::time::Duration;
+
 use super::*;
 use crate::tests::admin;
 use tetrarch_consensus::AwaitedCopy;
@@ -54,7 +56,7 @@ async fn each_display_needs_a_majority_of_both_sets_of_a_joint_change() {
     world.set_age(None);
     for (sets, has_majority) in [(VoterSets::Uniform, true), (joint(), false)] {
         world.set_voter_sets(sets);
-        let overview = service.overview(std::time::Duration::ZERO).await;
+        let overview = service.overview(Duration::ZERO).await;
         for view in [&service.cluster().await, &overview.facts.view] {
             assert_eq!(group(view, 1).leader.is_some(), has_majority);
             assert_eq!(view.fault_tolerance.as_ref().unwrap().nodes.is_some(), has_majority);
@@ -70,11 +72,25 @@ async fn each_display_needs_a_majority_of_both_sets_of_a_joint_change() {
         );
         let expected = "1 of its 2 voters answers and 2 are needed; node 2 does not reach node 3";
         assert_eq!(cause.map(|cause| cause.contains(expected)), (!has_majority).then_some(true));
-        tokio::time::advance(
-            overview.next_at(std::time::Duration::ZERO).since(overview.computed_at),
-        )
-        .await;
+        tokio::time::advance(overview.next_at(Duration::ZERO).since(overview.computed_at)).await;
     }
+}
+
+#[test]
+fn replica_that_is_being_copied_does_not_hide_the_voters() {
+    let copying = GroupStatus { voters: Vec::new(), ..status(1, None, Role::Learner) };
+    let view = merge(&catalog(), NodeId(4), &[(NodeId(4), report(vec![copying]))].into());
+    assert_eq!(group(&view, 1).voters, catalog().groups[&GroupId(1)].replicas);
+    assert_eq!(group(&view, 1).learners, [NodeId(4)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_overview_is_followed_by_a_bounded_pause() {
+    let world = World::inline();
+    let overview = admin(&world, world.service(1, true)).overview(Duration::ZERO).await;
+    overview.add_work(Duration::from_secs(1));
+    let pause = overview.next_at(Duration::ZERO).since(overview.computed_at);
+    assert_eq!(pause, crate::limits::OVERVIEW_PAUSE_MAX);
 }
 
 #[test]

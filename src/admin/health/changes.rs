@@ -45,7 +45,7 @@ fn waiting(wait: &ChangeWait) -> Problem {
     Problem {
         code: "change_waits",
         severity,
-        subject: Subject { node, group, namespace: None },
+        subject: Subject { node, group, ..Subject::default() },
         title,
         since_ms: None,
         effect: effect.to_owned(),

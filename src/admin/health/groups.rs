@@ -111,6 +111,11 @@ impl<'a> Assessment<'a> {
         common.filter(|group| group.availability == availability).collect()
     }
 
+    /// Returns whether the system group is stopped, without which the cluster cannot be changed.
+    pub(super) fn is_system_stopped(&self) -> bool {
+        self.groups.iter().any(|group| group.info.id == GroupId::SYSTEM && group.is_stopped())
+    }
+
     /// Says which keys are not served. It names no namespace.
     pub(super) fn describe_unserved(&self, facts: &Facts) -> String {
         let stopped = self.groups.iter().filter(|group| group.is_stopped() && !group.is_deleted());
@@ -218,7 +223,8 @@ fn ms(time: Duration) -> u64 {
     tetrarch_runtime::clock::ms(time)
 }
 
-fn slots<'a, 'b: 'a>(groups: impl Iterator<Item = &'a Assessed<'b>>) -> u64 {
+/// Returns the number of slots that these groups own.
+pub(super) fn slots<'a, 'b: 'a>(groups: impl Iterator<Item = &'a Assessed<'b>>) -> u64 {
     let ranges = groups.flat_map(|group| &group.info.slots);
     ranges.map(|range| u64::from(range.last.get() - range.first.get()) + 1).sum()
 }
@@ -337,11 +343,7 @@ fn effect(facts: &Facts, groups: &[&Assessed<'_>]) -> String {
     let mut effect = Vec::new();
     if slots > 0 {
         let unserved = unserved_keys(slots, facts);
-        let stale = match facts.progress {
-            Some(_) => "This node has started since, and serves no reads with `read=stale` either.",
-            None => "Reads with `read=stale` work where a copy has been running since before.",
-        };
-        effect.push(format!("{unserved} {stale}"));
+        effect.push(format!("{unserved} Reads with `read=stale` work where a copy runs."));
     }
     if groups.iter().any(|group| group.info.id == GroupId::SYSTEM) {
         effect.push("Namespaces, users, nodes and settings cannot be changed.".to_owned());

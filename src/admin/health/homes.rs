@@ -2,22 +2,21 @@
 //! and not dropped.
 //!
 //! Promises: each problem is about one namespace, so that only its users see the name. None advises a recovery of the
-//! cluster, which a lost home never needs.
+//! cluster, which a lost home never needs, or a deletion before the copies that are left are saved.
 
 use std::collections::BTreeSet;
 
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::NodeId;
 use tetrarch_placement::Home;
 use tetrarch_runtime::CollectBTree;
 
 use super::groups::{Assessed, Assessment, Availability, ELECTION_ADVICE, since, start_voters};
 use super::text::{capitalized, nodes};
 use super::{Facts, Problem, Severity, Subject};
-use crate::cluster::HomeInfo;
+use crate::cluster::{HomeInfo, ReplicaInfo};
 
 pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
-    let is_system_stopped =
-        groups.groups.iter().any(|group| group.info.id == GroupId::SYSTEM && group.is_stopped());
+    let is_system_stopped = groups.is_system_stopped();
     let mut found = Vec::new();
     for group in &groups.groups {
         let Some(info) = group.home else { continue };
@@ -32,7 +31,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn subject(home: &Home) -> Subject {
-    Subject { node: None, group: Some(home.group), namespace: Some(home.name.clone()) }
+    Subject { group: Some(home.group), namespace: Some(home.name.clone()), ..Subject::default() }
 }
 
 fn silent_voters(facts: &Facts, group: &Assessed<'_>) -> BTreeSet<NodeId> {
@@ -66,9 +65,10 @@ fn unavailable(
         format!("{start} again: see the other problems of its nodes.")
     } else {
         format!(
-            "{start} again, or restore the network. If they are lost for good, run `tetrarch ns delete {name}`, and \
-             the same for the other homes there; then `tetrarch cluster remove NODE --drop-writes` for {}; then \
+            "{start} again, or restore the network. Only if their disks are destroyed: {}run `tetrarch ns delete \
+             {name}`, after the same steps for each other home that is unavailable with them; then `tetrarch cluster remove NODE --drop-writes` for {}; then \
              `tetrarch backup restore --ns {name} --home ZONE LOCATION`. Writes since that backup are lost.",
+            save_first(name, group),
             nodes(silent)
         )
     };
@@ -87,6 +87,24 @@ fn unavailable(
         remedy,
         command: None,
     }
+}
+
+/// Returns the step that saves the copies of a home on the nodes that answer; empty if they have none.
+fn save_first(name: &str, group: &Assessed<'_>) -> String {
+    let has_rows = |replica: &&ReplicaInfo| {
+        let lag = group.info.lag_of(replica.node);
+        replica.status.is_some() && !lag.is_some_and(|lag| lag.cause.lacks_rows())
+    };
+    let holders = group.info.replicas.iter().filter(has_rows).map(|replica| replica.node);
+    let holders: BTreeSet<NodeId> = holders.collect_btree();
+    if holders.is_empty() {
+        return String::new();
+    }
+    format!(
+        "first save the copy on {}, which the deletion erases, with `tetrarch kv export --ns {name} --stale`, for \
+         `tetrarch kv import` after the restore; then ",
+        nodes(holders)
+    )
 }
 
 /// Returns the problem that voters are in other zones, unless they are on their way.

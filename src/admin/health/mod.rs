@@ -1,7 +1,7 @@
 //! What is wrong with the cluster, since when, what it affects, and what an operator does about it.
 //!
 //! ```text
-//!   reports of all nodes ---> Facts ---> problems: groups, nodes, zones, machines, namespaces ---> Problem
+//!   reports of all nodes ---> Facts ---> problems: groups, nodes, regions, machines, namespaces ---> Problem
 //! ```
 //!
 //! Promises: [`problems`] is pure, so that each text can be traced to its cause, and tested. A problem
@@ -26,6 +26,7 @@ mod nodes;
 mod other_clusters;
 mod overload;
 pub(crate) mod quotas;
+mod regions;
 mod report;
 mod shared_limits;
 pub(crate) mod sick;
@@ -40,6 +41,7 @@ use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Layout, Mode};
 use tetrarch_runtime::CollectBTree;
+use tetrarch_service::eventual::EventualHealth;
 
 use crate::ClusterView;
 use crate::cluster::NodeInfo;
@@ -48,6 +50,7 @@ pub use forks::RefusedPeer;
 pub use machines::BACKUP_LATE;
 pub use machines::{lack_space, schedule};
 pub(crate) use namespaces::{eventual, listed_links};
+pub use regions::{REGION_UNREACHABLE, describe_homes};
 pub use report::{BackupReport, DescribeMachine, HealthReport, MachineReport};
 pub(crate) use shared_limits::ReportedLimits;
 pub use sick::Sickness;
@@ -83,6 +86,8 @@ pub struct Subject {
     pub group: Option<GroupId>,
     /// The namespace.
     pub namespace: Option<String>,
+    /// The region whose outage the problem is, or follows from.
+    pub region: Option<String>,
 }
 
 impl From<NodeId> for Subject {
@@ -137,6 +142,8 @@ pub struct NamespaceFacts {
     pub restored_from: Option<String>,
     /// The senders and receivers of its links, if its topology is a list of links.
     pub links: Option<Vec<(NodeId, NodeId)>>,
+    /// If it is eventual: its state at the node that responds. Reports have only the namespaces that lag most.
+    pub own_state: Option<EventualHealth>,
 }
 
 /// Everything from which problems follow.
@@ -241,6 +248,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(quotas::problems(facts));
     found.extend(overload::problems(facts));
     found.extend(shared_limits::problems(facts));
+    regions::explain(facts, &groups, &mut found);
     // Stable: problems of equal severity stay in the order in which they are found.
     found.sort_by_key(|problem| problem.severity);
     found

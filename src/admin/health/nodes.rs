@@ -38,7 +38,7 @@ fn starting(facts: &Facts) -> Option<Problem> {
         effect: if is_alone {
             "It knows no cluster, and serves no requests.".to_owned()
         } else {
-            "It serves only what other nodes answer.".to_owned()
+            "It may serve homes and stale reads, and forwards other requests.".to_owned()
         },
         remedy: format!("At the moment {progress}."),
         command: None,
@@ -51,7 +51,8 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
         groups.groups.iter().filter(|group| group.info.voters.contains(&id)).collect();
     let is_critical = held.iter().any(|group| group.is_stopped() && !group.is_deleted());
     let holds_up_deletion = held.iter().any(|group| group.is_stopped() && group.is_deleted());
-    let (remedy, command) = remedy(facts, node, is_critical, holds_up_deletion);
+    let must_stay = is_critical || groups.is_system_stopped();
+    let (remedy, command) = remedy(facts, node, must_stay, holds_up_deletion);
     let mut effect = groups.describe_unserved(facts);
     let elects = held.iter().filter(|group| group.availability == Availability::Electing);
     if elects.clone().next().is_some() {
@@ -96,7 +97,7 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
 fn remedy(
     facts: &Facts,
     node: &NodeInfo,
-    is_critical: bool,
+    must_stay: bool,
     holds_up_deletion: bool,
 ) -> (String, Option<String>) {
     let (id, address) = (node.id, &node.address);
@@ -129,8 +130,8 @@ fn remedy(
         "Start the node at {address} again, with the same command as before. If it runs, check its clock, and \
          that it has the secret or CA of the others."
     );
-    if is_critical {
-        // Without a majority, no replica can move.
+    if must_stay {
+        // No replica can move without a majority of its group, and of the system group.
         return (start, None);
     }
     // The writes that only this node has are lost with its disk.

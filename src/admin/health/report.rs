@@ -3,6 +3,7 @@
 //! Promises: it has a bounded size. Times are ages, so that the clocks of two nodes may differ.
 //! Relies on the layers above for what only they know of the machine ([`MachineReport`]).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
@@ -214,6 +215,14 @@ impl HealthReport {
     }
 }
 
+/// Returns the eventual namespaces that fit into a report. Those from which a problem follows come first.
+fn most_lagging(mut states: Vec<EventualHealth>) -> Vec<EventualHealth> {
+    states
+        .sort_unstable_by_key(|state| Reverse((state.is_diverged, state.behind_ms, state.lag_ops)));
+    states.truncate(HEALTH_EVENTUAL_MAX);
+    states
+}
+
 impl Admin {
     /// Returns the report of this node.
     pub(crate) fn health_report(&self) -> HealthReport {
@@ -233,12 +242,10 @@ impl Admin {
         });
         let (requests, other_requests) =
             self.coordinator.request_counts.report(&routes.catalog, HEALTH_NAMESPACES_MAX);
-        let mut eventual = self.coordinator.shards.health();
+        let eventual = self.coordinator.shards.health();
         let refused =
             eventual.iter().filter_map(|one| Some((one.namespace, one.missing_sync_bytes?)));
         let refused_syncs = refused.take(HEALTH_EVENTUAL_MAX).collect_btree();
-        eventual.sort_unstable_by_key(|one| std::cmp::Reverse((one.is_diverged, one.lag_ops)));
-        eventual.truncate(HEALTH_EVENTUAL_MAX);
         let is_leaving = routes.catalog.is_leaving(self.coordinator.node);
         let mut not_handed_over =
             if is_leaving { self.coordinator.shards.not_handed_over() } else { Vec::new() };
@@ -261,7 +268,7 @@ impl Admin {
             unconfirmed: unconfirmed.collect(),
             requests,
             other_requests,
-            eventual,
+            eventual: most_lagging(eventual),
             refused_syncs,
             has_token_file: self.state.access_changes.has_token_file(),
             not_handed_over,
@@ -274,5 +281,21 @@ impl Admin {
                 oldest_ms: self.coordinator.transactions.oldest.lock().map(age),
             }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespace_whose_writes_others_lack_is_never_left_out() {
+        let busy = EventualHealth { lag_ops: 9, behind_ms: Some(20), ..Default::default() };
+        let late = EventualHealth { behind_ms: Some(90_000), ..Default::default() };
+        let diverged = EventualHealth { is_diverged: true, ..Default::default() };
+        let mut states = vec![busy; HEALTH_EVENTUAL_MAX];
+        states.extend([late, diverged]);
+        let kept = most_lagging(states);
+        assert_eq!((kept.len(), &kept[..2]), (HEALTH_EVENTUAL_MAX, &[diverged, late][..]));
     }
 }

@@ -9,13 +9,13 @@ use tetrarch_consensus::Role;
 use tetrarch_model::{ClusterId, Incarnation, Slot, SlotRange};
 use tetrarch_placement::NodeState;
 use tetrarch_runtime::clock::ms;
-use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::testing::status;
 
 mod changes;
 mod copies;
 pub(crate) mod homes;
 mod lag;
+mod regions;
 
 const NOW: u64 = 1_700_000_000_000;
 const DAY: u64 = 86_400_000;
@@ -110,6 +110,7 @@ pub(super) fn healthy() -> Facts {
             overhead_bytes: 0,
             restored_from: None,
             links: None,
+            own_state: None,
             id: NamespaceId(1),
             name: "orders".to_owned(),
             mode: Mode::Linearizable,

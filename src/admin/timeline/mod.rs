@@ -23,7 +23,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use crate::Admin;
-use crate::limits::{OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT};
+use crate::limits::STATUS_TIMEOUT;
+use crate::overview::pause_after;
 use crate::rpc_server::TIMELINE;
 use limits::{
     COARSE_STEP_MS, EVENTS_MAX, FINE_STEP_MS, OBSERVE_EVERY, SAME_EVENT_WITHIN_MS,
@@ -138,7 +139,7 @@ impl Admin {
         let compute = move || {
             let began = clock.now();
             let timeline = Arc::new(merge(window, &reports));
-            let pause = OBSERVE_EVERY.max(clock.now().since(began) * OVERVIEW_PAUSE_FACTOR);
+            let pause = OBSERVE_EVERY.max(pause_after(clock.now().since(began)));
             (began + pause, timeline)
         };
         let (until, timeline) = node.env.tasks.blocking(compute).await;

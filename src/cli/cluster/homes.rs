@@ -8,7 +8,7 @@ use anstyle::{AnsiColor, Style};
 
 use crate::print::styled;
 use tetrarch_placement::waits::listed;
-use tetrarch_wire::{ClusterView, HomeStatus, RegionView};
+use tetrarch_wire::{ClusterView, GroupView, HomeStatus, RegionView};
 
 /// Most homes that get a line of their own.
 const LINES_MAX: usize = 20;
@@ -68,12 +68,25 @@ fn region_line(view: &ClusterView, region: &RegionView) -> String {
     format!("region {}: {}, {reachable}\n", region.name, listed("node", &region.nodes))
 }
 
+/// Returns whether the voters that do not answer could be serving a group among themselves.
+fn is_silent(view: &ClusterView, group: &GroupView) -> bool {
+    let silent =
+        view.nodes.iter().filter(|node| !node.reachable && group.voters.contains(&node.id));
+    silent.count() * 2 > group.voters.len()
+}
+
 fn home_line(view: &ClusterView, home: &HomeStatus) -> (State, String) {
     let group = view.groups.iter().find(|group| group.id == home.group);
     let warning = AnsiColor::Yellow.on_default();
     let (state, text) = match group.and_then(|group| group.leader) {
         _ if home.deleted => (State::Deleted, styled(warning, "being deleted")),
-        None => (State::Unavailable, styled(AnsiColor::Red.on_default(), "unavailable")),
+        None => {
+            let text = match group.is_some_and(|group| is_silent(view, group)) {
+                true => "unavailable from here, state not known",
+                false => "unavailable",
+            };
+            (State::Unavailable, styled(AnsiColor::Red.on_default(), text))
+        }
         Some(leader) if home.voters_outside > 0 => {
             let text = format!("moving, voters outside: {}", home.voters_outside);
             (State::Moving, format!("led by node {leader}, {}", styled(warning, text)))
@@ -91,7 +104,6 @@ fn home_line(view: &ClusterView, home: &HomeStatus) -> (State, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tetrarch_wire::GroupView;
 
     #[test]
     fn homes_that_need_attention_come_first() {

@@ -1,6 +1,7 @@
 //! The problems of a cluster for terminals: what is wrong, since when, what it affects, what to do.
 //!
-//! Promises: the output fits the given width, as far as words do.
+//! Promises: the output fits the given width, as far as words do. A region that does not answer is shown as one problem,
+//! without those that follow from it.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,7 @@ fn of_many<'a>(
 ) -> String {
     let mut text = String::new();
     let mut homes_by_code: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for problem in problems {
+    for problem in problems.filter(|problem| !problem.is_consequence()) {
         if let Some(name) = &problem.namespace
             && problem.code.starts_with("home_")
         {
@@ -105,23 +106,34 @@ mod tests {
     use super::*;
 
     fn problem(severity: &str, since_ms: Option<u64>) -> ProblemView {
-        ProblemView {
-            severity: severity.to_owned(),
-            title: "Node 2 does not answer".to_owned(),
-            since_ms,
-            effect: "All keys can be read and written.".to_owned(),
-            remedy: "Start the node again.".to_owned(),
-            command: Some("tetrarch cluster remove 2".to_owned()),
-            ..ProblemView::default()
-        }
+        let problem = serde_json::json!({
+            "code": "node_unreachable",
+            "severity": severity,
+            "title": "Node 2 does not answer",
+            "since_ms": since_ms,
+            "effect": "All keys can be read and written.",
+            "remedy": "Start the node again.",
+            "command": "tetrarch cluster remove 2",
+        });
+        serde_json::from_value(problem).unwrap()
+    }
+
+    #[test]
+    fn consequences_of_a_silent_region_are_left_out() {
+        let mut problems = vec![problem("critical", None); 3];
+        problems.iter_mut().for_each(|problem| problem.region = Some("eu".to_owned()));
+        "region_unreachable".clone_into(&mut problems[0].code);
+        let shown = draw_all(&ClusterOverview { problems, ..ClusterOverview::default() }, 80);
+        assert_eq!(shown.matches("critical").count(), 1);
     }
 
     #[test]
     fn many_problems_of_homes_are_listed_by_name() {
-        let of_home = |number| ProblemView {
-            code: "home_unavailable".to_owned(),
-            namespace: Some(format!("n{number}")),
-            ..problem("critical", None)
+        let of_home = |number| {
+            let mut problem = problem("critical", None);
+            "home_unavailable".clone_into(&mut problem.code);
+            problem.namespace = Some(format!("n{number}"));
+            problem
         };
         let problems = (1..=5).map(of_home).collect();
         let shown = draw(&ClusterOverview { problems, ..ClusterOverview::default() }, 80);

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::{cluster_json, last_backup, tolerance};
 use crate::ApiState;
-use crate::limits::{OVERVIEW_EVERY_MAX, OVERVIEW_EVERY_MIN};
+use crate::limits::OVERVIEW_EVERY_MIN;
 use crate::request::context::RequestContext;
 use crate::request::error::HttpError;
 use crate::request::json_text::line;
@@ -25,10 +25,12 @@ use crate::request::parameters::query::FOLLOW;
 use crate::request::parameters::sets;
 use crate::request::parse::Query;
 use crate::request::response_headers::KvHeaders;
-use tetrarch_admin::health::{BACKUP_LATE, NamespaceFacts, Problem};
+use tetrarch_admin::health::{
+    BACKUP_LATE, NamespaceFacts, Problem, REGION_UNREACHABLE, describe_homes,
+};
 use tetrarch_admin::overview::{Overview, health};
 use tetrarch_placement::Mode;
-use tetrarch_runtime::clock::sleep_until;
+use tetrarch_runtime::clock::{ms, sleep_until};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
 use tetrarch_service::{Access, UserPermit};
 use tetrarch_wire::{
@@ -38,8 +40,8 @@ use tetrarch_wire::{
 
 /// Returns the state of the cluster, its problems and its load.
 ///
-/// With `follow=1` the response is a stream of such documents, one per line: a new one when something
-/// has changed, and at least every ten seconds.
+/// With `follow=1` the response is a stream of such documents, one per line: a new one every second,
+/// or every few seconds if the cluster is large or the node is busy.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/overview", operation_id = "get_overview", tag = "cluster",
     responses((status = 200, description = "The state, the problems and the load",
         content((OverviewDocument = "application/json"), (OverviewDocument = "application/x-ndjson"))))))]
@@ -87,13 +89,17 @@ impl SharedDocument {
     }
 }
 
-/// Returns a line with the document for a client.
+/// Returns a line with the document for a client, and with its present age.
 fn text(state: &ApiState, overview: &Arc<Overview>, access: &Access) -> Bytes {
-    if access.allows_cluster() {
+    let document = if access.allows_cluster() {
         state.overview_text.of(state, overview)
     } else {
         rendered(state, overview, access)
-    }
+    };
+    // Viewers share the text, but get it at different times.
+    let age_ms = ms(state.service.env().clock.now().since(overview.asked_at));
+    let fields = document.strip_suffix(b"}\n").expect("a document is an object on one line");
+    [fields, format!(",\"age_ms\":{age_ms}}}\n").as_bytes()].concat().into()
 }
 
 /// Returns a line with the document, and adds the time for this to the work of the overview.
@@ -140,17 +146,9 @@ fn follow(
 ) -> impl futures_util::Stream<Item = Result<Bytes, std::convert::Infallible>> {
     async_stream::stream! {
         let env = state.service.env().clone();
-        let mut shown: Option<(u64, tetrarch_runtime::Instant)> = None;
         while !env.tasks.are_waits_ended() {
             let overview = state.admin.overview(OVERVIEW_EVERY_MIN).await;
-            let now = env.clock.now();
-            let is_due = shown.is_none_or(|(changes, at)| {
-                changes != overview.changes || now.since(at) >= OVERVIEW_EVERY_MAX
-            });
-            if is_due {
-                shown = Some((overview.changes, now));
-                yield Ok(text(&state, &overview, &access));
-            }
+            yield Ok(text(&state, &overview, &access));
             // All viewers wait for the same moment, and the first one computes for all.
             let next = overview.next_at(OVERVIEW_EVERY_MIN);
             drop(overview);
@@ -200,11 +198,18 @@ fn document(overview: &Overview, access: &Access) -> ClusterOverview {
     // The words of an object store may name accounts.
     let failure = overview.backups().and_then(|backups| backups.failure);
     let failure = failure.filter(|_| access.allows_cluster());
+    let view_of = |found: &Problem| {
+        let mut view = problem(found, failure.as_deref());
+        if found.code == REGION_UNREACHABLE {
+            view.effect.push_str(&describe_homes(&facts.view, knows));
+        }
+        view
+    };
     ClusterOverview {
         status: cluster_json::cluster(&facts.view),
         wall_ms: facts.now_ms,
         health: health(problems.iter().copied()).to_owned(),
-        problems: problems.into_iter().map(|one| problem(one, failure.as_deref())).collect(),
+        problems: problems.into_iter().map(view_of).collect(),
         load: load.collect(),
         bucket_ends: bucket_ends().collect(),
         namespaces: namespaces.iter().map(|namespace| summary(overview, namespace)).collect(),
@@ -213,22 +218,22 @@ fn document(overview: &Overview, access: &Access) -> ClusterOverview {
 }
 
 fn problem(problem: &Problem, failure: Option<&str>) -> ProblemView {
-    let mut remedy = problem.remedy.clone();
+    let mut view = ProblemView::default();
+    problem.code.clone_into(&mut view.code);
+    problem.severity.name().clone_into(&mut view.severity);
+    view.node = problem.subject.node.map(|node| node.0);
+    view.group = problem.subject.group.map(|group| group.0);
+    view.namespace.clone_from(&problem.subject.namespace);
+    view.region.clone_from(&problem.subject.region);
+    view.title.clone_from(&problem.title);
+    view.since_ms = problem.since_ms;
+    view.effect.clone_from(&problem.effect);
+    view.remedy.clone_from(&problem.remedy);
+    view.command.clone_from(&problem.command);
     if let Some(reason) = failure.filter(|_| problem.code == BACKUP_LATE) {
-        remedy.push_str(&format!(" The last attempt failed: {reason}"));
+        view.remedy.push_str(&format!(" The last attempt failed: {reason}"));
     }
-    ProblemView {
-        code: problem.code.to_owned(),
-        severity: problem.severity.name().to_owned(),
-        node: problem.subject.node.map(|node| node.0),
-        group: problem.subject.group.map(|group| group.0),
-        namespace: problem.subject.namespace.clone(),
-        title: problem.title.clone(),
-        since_ms: problem.since_ms,
-        effect: problem.effect.clone(),
-        remedy,
-        command: problem.command.clone(),
-    }
+    view
 }
 
 fn namespace_load(name: &str, requests: &NamespaceRequests) -> NamespaceLoad {

@@ -6,7 +6,7 @@ const LINES = "application/x-ndjson";
 
 /**
  * How long the page waits for a response, and for each further part of one. A node answers a request after 5 s at the
- * latest, and sends the state of the cluster at least every 10 s.
+ * latest, and sends the state of the cluster every few seconds.
  */
 const SILENCE_MS = 15_000;
 

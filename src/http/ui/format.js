@@ -5,6 +5,9 @@ const ONE_DIGIT = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 
 const number = (value) => (isShown(value) ? (value < 10 ? ONE_DIGIT : WHOLE).format(value) : "–");
 
+/** Stands for a figure that a silent node or group would have to report. */
+const NOT_KNOWN = "not known";
+
 const plural = (count, one, many = `${one}s`) => `${WHOLE.format(count)} ${count === 1 ? one : many}`;
 
 function bytes(count) {

@@ -76,10 +76,10 @@ function nodeText(node, doc) {
 function nodeLoad(node, doc) {
   const rate = currentRequests({ node: node.id });
   const own = doc.load?.find(({ node: id }) => id === node.id);
-  if (!node.reachable || !own) return null;
+  if (!node.reachable || !own) return el("div.small.faint", {}, `load ${NOT_KNOWN}`);
   return facts("dl.facts.load", [
-    ["reads/s", number(rate?.reads)], ["writes/s", number(rate?.writes)], ["failures/s", number(rate?.failures)],
-    ["p99 below", seconds(rate?.p99)], ["memory", bytes(own.memory_bytes)], ["disk free", bytes(own.disk_free_bytes)],
+    ["reads/s", rateText(rate, "reads")], ["writes/s", rateText(rate, "writes")], ["failures/s", rateText(rate, "failures")],
+    ["p99 below", latencyText(rate)], ["memory", bytes(own.memory_bytes)], ["disk free", bytes(own.disk_free_bytes)],
   ]);
 }
 
@@ -125,12 +125,13 @@ function details(doc) {
   const slots = group.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0);
   const home = homeOf(doc, group.id);
   const share = isHomeGroup(group) ? "those of one namespace" : `${number((slots / SLOTS) * 100)} %`;
+  const isReported = group.replicas.some((/** @type {{ role: string }} */ { role }) => role !== "unknown");
   const reason = (node) => state.reasons?.replicas.find((replica) => replica.node === node)?.reason ?? "";
   return el("div.message", { key: "details", role: "status" },
     el("h3", {}, group.id === 0 ? "The system group (0): nodes, namespaces, users and settings" : `Group ${group.id}`, home && `: the home of ${home.namespace} in zone ${home.zone}`),
     facts("dl.facts", [
-      ["Leader", group.leader ? `node ${group.leader}` : "none"], ["Keys", group.id === 0 ? "none" : share],
-      ["Term", group.term], ["Last entry", number(group.last)],
+      ["Leader", leaderText(doc, group)], ["Keys", group.id === 0 ? "none" : share],
+      ["Term", isReported ? group.term : NOT_KNOWN], ["Last entry", isReported ? number(group.last) : NOT_KNOWN],
     ]),
     el("div.table", {}, el("table", {}, heads("Replica", "lag"), group.replicas.map((replica) =>
       el("tr", { key: `r${replica.node}` }, el("td", {}, `Node ${replica.node}: ${replica.role}. `, el("span.faint", {}, reason(replica.node))),

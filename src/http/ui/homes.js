@@ -32,14 +32,24 @@ function explainedProblems(all) {
   });
 }
 
+/** Returns whether the voters that do not answer could be serving a group among themselves. */
+const isSilent = (/** @type {Regions} */ doc, /** @type {HomeGroup} */ { voters }) =>
+  doc.nodes.filter(({ id, reachable }) => !reachable && voters.includes(id)).length * 2 > voters.length;
+
+function leaderText(/** @type {Regions} */ doc, /** @type {HomeGroup | undefined} */ group) {
+  if (group?.leader) return `node ${group.leader}`;
+  return !group || isSilent(doc, group) ? NOT_KNOWN : "none";
+}
+
 /**
  * Returns what a home does at the moment. The lower its rank, the more attention it needs.
+ * @param {Regions} doc
  * @param {Home} home
  * @param {HomeGroup | undefined} group
  */
-function homeState(home, group) {
+function homeState(doc, home, group) {
   if (home.deleted) return { rank: 1, style: "span.late", text: "being deleted" };
-  if (!group?.leader) return { rank: 0, style: "span.gone", text: "unavailable" };
+  if (!group?.leader) return { rank: 0, style: "span.gone", text: group && isSilent(doc, group) ? "unavailable from here" : "unavailable" };
   if (home.voters_outside > 0) return { rank: 2, style: "span.late", text: `moving, ${plural(home.voters_outside, "voter")} outside` };
   return { rank: 3, style: "span", text: "available" };
 }
@@ -73,7 +83,7 @@ function regionText(doc, { name, nodes }) {
 function homeTable(doc, homes) {
   const all = homes.map((home) => {
     const group = doc.groups.find(({ id }) => id === home.group);
-    return { home, group, ...homeState(home, group) };
+    return { home, group, ...homeState(doc, home, group) };
   });
   all.sort((one, other) => one.rank - other.rank);
   const shown = all.slice(0, all.filter(({ rank }) => rank < 3).length + QUIET_HOMES_MAX);
@@ -82,7 +92,7 @@ function homeTable(doc, homes) {
     el("tr", { key: `h${home.group}` },
       el("td", {}, home.deleted ? home.namespace : el("a", { href: address("keys", home.namespace) }, home.namespace)),
       el("td", {}, isOld() ? "not known" : el(style, {}, text)),
-      labelled(columns, home.zone, home.read_zones.join(", ") || "–", home.group, group?.leader ? `node ${group.leader}` : "none", group?.voters.toSorted((one, other) => one - other).join(", "))));
+      labelled(columns, home.zone, home.read_zones.join(", ") || "–", home.group, leaderText(doc, group), group?.voters.toSorted((one, other) => one - other).join(", "))));
   return [
     el("div.table.wraps", {}, el("table", {},
       el("tr", {}, el("th", { scope: "col" }, "home"), el("th", { scope: "col" }, "state"), columns.map((name) => el("th.number", { scope: "col" }, name))),

@@ -12,8 +12,8 @@ const lockList = { ns: "", search: "", rows: null };
 
 function enterLeases() {
   leaseList.rows ??= new Listing(async (cursor, signal) => {
-    const page = await askJson(withQuery("/v1/leases", { limit: PAGE, cursor }), { signal });
-    return { items: page.leases, next: page.next };
+    const page = await askJson(withQuery("/v1/leases", { limit: PAGE, cursor, partial: 1 }), { signal });
+    return { items: page.leases, next: page.next, missing: page.missing };
   }, { follows: true });
 }
 
@@ -25,9 +25,11 @@ function leaveLeases() {
 function leases() {
   const { rows } = leaseList;
   const hasUsers = rows?.items.some((lease) => lease.user);
+  // A lease outside homes can have keys in every shared group.
+  const lacksKeys = rows?.missing.some(({ group, ns }) => group > 0 && !ns);
   const row = (/** @type {Lease} */ lease) => el("tr", { key: lease.id },
     el("td.mono", {}, lease.etcd_id ? `${lease.id} (etcd lease ${lease.etcd_id} in ${lease.etcd_ns})` : lease.id),
-    cells(isShown(lease.expires_in_ms) ? duration(lease.expires_in_ms) : "not known", duration(lease.ttl_ms), number(lease.keys)),
+    cells(isShown(lease.expires_in_ms) ? duration(lease.expires_in_ms) : "not known", duration(lease.ttl_ms), sumText(lease.keys, lacksKeys)),
     hasUsers && el("td.number", {}, lease.user ?? "–"));
   return el("section.sheet", { key: "leases", "aria-label": "Leases" },
     el("header", {}, el("h1", {}, "Leases"), el("p.small.faint", {}, "A lease expires unless its client renews it. Its keys are then deleted and its locks released.")),
@@ -52,8 +54,8 @@ function enterLocks() {
   leaveLocks();
   if (!ns) return;
   const rows = new Listing(async (cursor, signal) => {
-    const page = await askJson(withQuery(`${spacePath(ns)}/locks`, { prefix: search, limit: PAGE, cursor }), { signal });
-    return { items: page.locks, next: page.next };
+    const page = await askJson(withQuery(`${spacePath(ns)}/locks`, { prefix: search, limit: PAGE, cursor, partial: 1 }), { signal });
+    return { items: page.locks, next: page.next, missing: page.missing };
   }, { follows: true });
   Object.assign(lockList, { ns, search, rows });
 }

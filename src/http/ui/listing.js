@@ -15,9 +15,11 @@ const POLL_PAUSE_FACTOR = 10;
 /** The most requests for the items of one page: a node may answer with few items, or with none. */
 const REQUESTS_A_PAGE_MAX = 32;
 
+/** @typedef {{ group?: number, ns?: string, zone?: string, detail: string }} MissingPart */
+
 /**
  * @template Item
- * @typedef {(cursor: string | null, signal: AbortSignal) => Promise<{ items: Item[], next?: string | null }>} ReadPage
+ * @typedef {(cursor: string | null, signal: AbortSignal) => Promise<{ items: Item[], next?: string | null, missing?: MissingPart[] }>} ReadPage
  */
 
 /** @template Item */
@@ -26,6 +28,10 @@ class Listing {
   items = [];
   /** @type {string | null} The cursor of the items that are not shown. */
   next = null;
+  /** @type {MissingPart[]} What the node has left out, because it did not respond. Each page repeats that of the earlier ones. */
+  missing = [];
+  /** Whether the last read has failed after some pages, which are shown. */
+  #isCutShort = false;
   /** @type {number | null} When the items were read; `null` before that. */
   readAt = null;
   /** @type {Refused | null} Why the last read failed. */
@@ -74,7 +80,7 @@ class Listing {
 
   /** Whether the node has said that there is no item. */
   get isEmpty() {
-    return this.readAt !== null && !this.failure && this.items.length === 0 && !this.next;
+    return this.readAt !== null && !this.failure && this.items.length === 0 && !this.next && this.missing.length === 0;
   }
 
   /**
@@ -86,9 +92,12 @@ class Listing {
     const { signal } = (this.#work = new AbortController());
     for (; !signal.aborted; [known, cursor] = [[], null]) {
       const began = Date.now();
-      const read = await this.#read(known, cursor, signal).catch((failure) => ({ failure }));
+      const { pages, failure } = await this.#read(known, cursor, signal);
       if (signal.aborted) return;
-      Object.assign(this, read, { isLoading: false });
+      // After a failure the longer list is shown: the pages before it, or those of an earlier read.
+      this.#isCutShort = failure !== null && pages?.items.length > 0 && pages.items.length >= this.items.length;
+      if (!failure || this.#isCutShort) Object.assign(this, pages);
+      Object.assign(this, { failure, isLoading: false });
       this.#isOutdated &&= this.failure !== null;
       draw();
       // A cursor ends with the history of its namespace (410); the first page needs none.
@@ -98,6 +107,7 @@ class Listing {
   }
 
   /**
+   * Reads pages until there are enough or one fails. `pages` is `null` if the first one fails.
    * @param {Item[]} known
    * @param {string | null} cursor
    * @param {AbortSignal} signal
@@ -105,19 +115,30 @@ class Listing {
   async #read(known, cursor, signal) {
     const items = [...known];
     let next = cursor;
+    let pages = null;
     let left = REQUESTS_A_PAGE_MAX * (cursor ? 1 : this.#pages);
     do {
-      const page = await this.readPage(next, signal);
-      items.push(...page.items);
-      next = page.next ?? null;
+      try {
+        const page = await this.readPage(next, signal);
+        items.push(...page.items);
+        next = page.next ?? null;
+        pages = { items, next, missing: page.missing ?? [], readAt: Date.now() };
+      } catch (failure) {
+        return { pages, failure: /** @type {Refused} */ (failure) };
+      }
       left -= 1;
     } while (next && left > 0 && items.length < this.#pages * this.pageSize);
-    return { items, next, readAt: Date.now(), failure: /** @type {Refused | null} */ (null) };
+    return { pages, failure: /** @type {Refused | null} */ (null) };
   }
 
-  /** Shows that the list is being read, or that it could not be read. */
+  /** Shows that the list is being read, that it could not be read, or what it lacks. */
   status() {
+    return [this.#progress(), this.missing.length > 0 && missingNote(this.missing)];
+  }
+
+  #progress() {
     if (!this.failure) return this.isLoading && this.readAt === null && el("p.faint", { role: "status", key: "reading" }, "Loading…");
+    if (this.#isCutShort) return el("p.message.bad", { role: "alert", key: "unread" }, withCode(`The rest of the list cannot be read: ${this.failure.message}.`));
     return el("p.message.bad", { role: "alert", key: "unread" }, withCode(`The list cannot be read: ${this.failure.message}.`),
       this.items.length > 0 && [" It is shown as it was at ", moment(this.readAt), "."]);
   }
@@ -126,6 +147,17 @@ class Listing {
   moreButton(label = "Show more") {
     return this.next && el("button", { key: "more", type: "button", "aria-busy": this.isLoading && "true", onclick: () => this.isLoading || this.more() }, this.isLoading ? "Loading…" : label);
   }
+}
+
+/** Most missing parts that are named. A region can take hundreds of homes with it. */
+const MISSING_NAMED_MAX = 5;
+
+/** Shows what a list leaves out. */
+function missingNote(/** @type {MissingPart[]} */ parts) {
+  const more = parts.length - MISSING_NAMED_MAX;
+  return el("div.message.warning", { role: "status", key: "missing" }, el("strong", {}, "The list is incomplete."),
+    parts.slice(0, MISSING_NAMED_MAX).map(({ detail }) => el("div", {}, withCode(sentence(detail)))),
+    more > 0 && el("div", {}, `The same holds for ${plural(more, "more group")}.`));
 }
 
 /**

@@ -4,15 +4,23 @@
 const SLOTS = 16384;
 /** How often the age of an old state is drawn. */
 const TICK_MS = 1000;
+/** The age up to which a state counts as live. A node collects one every second, and waits a second for silent nodes. */
+const LIVE_MS = 5000;
 
-/** `view` was entered last. `doc` is the last state of the cluster that the node has sent, and `heardAt` is when it came. */
-const state = { view: "", doc: null, heardAt: 0, failure: null, group: null, cell: null, reasons: null };
+/** `view` was entered last. `doc` is the last state of the cluster that the node has sent, and `heardAt` is when it came, by both clocks of the browser. */
+const state = { view: "", doc: null, heardAt: { wall: 0, monotonic: 0 }, failure: null, group: null, cell: null, reasons: null };
+
+/** Returns the age of the state: what the node has measured, and the time since. The monotonic clock may stop while the computer sleeps. */
+function stateAge() {
+  const { doc, heardAt } = state;
+  return (doc.age_ms ?? 0) + Math.max(performance.now() - heardAt.monotonic, Date.now() - heardAt.wall);
+}
 
 /** Returns whether the state that the page has may have changed without its knowing. */
-const isOld = () => state.doc !== null && (state.failure !== null || Date.now() - state.heardAt > SILENCE_MS);
+const isOld = () => state.doc !== null && (state.failure !== null || stateAge() > SILENCE_MS);
 
 /** Returns the time by the clock of the node, which the browser's need not agree with. */
-const nodeTime = () => state.doc.wall_ms + Date.now() - state.heardAt;
+const nodeTime = () => state.doc.wall_ms + stateAge();
 
 /** `enter` starts to read what the address names, unless that is being read; `leave` ends this. */
 const VIEWS = {
@@ -67,10 +75,12 @@ function draw() {
 
 /** Returns the colour and the text that say whether the page follows the cluster. */
 function connection() {
-  const { doc, failure, heardAt } = state;
-  if (isOld()) return [failure ? "critical" : "none", `${failure ? "not connected" : "connecting"}, ${duration(Date.now() - heardAt)} old`];
+  const { doc, failure } = state;
+  if (isOld()) return [failure ? "critical" : "none", `${failure ? "not connected" : "connecting"}, ${duration(stateAge())} old`];
   if (failure) return ["critical", "not connected"];
-  return doc ? [severity(doc), `node ${doc.answered_by}, live`] : ["none", "connecting"];
+  if (!doc) return ["none", "connecting"];
+  if (stateAge() <= LIVE_MS) return [severity(doc), `node ${doc.answered_by}, live`];
+  return [severity(doc) === "ok" ? "none" : severity(doc), `node ${doc.answered_by}, ${duration(stateAge())} old`];
 }
 
 const openProblem = (doc) => doc?.problems.find(({ code }) => code === "open");
@@ -105,11 +115,12 @@ async function follow() {
     try {
       await learnAccess(mine.signal);
       for await (const doc of lines("/v1/cluster/overview?follow=1", mine.signal)) {
+        const heardAt = { wall: Date.now(), monotonic: performance.now() };
         const names = (one) => one?.namespaces.map(({ name }) => name).join();
         const hasOtherNamespaces = names(doc) !== names(state.doc);
         // A stream goes on when the cluster is opened, but no longer as that of a user.
         if (state.doc && openProblem(doc)?.title !== openProblem(state.doc)?.title) await learnAccess(mine.signal);
-        Object.assign(state, { doc, heardAt: Date.now(), failure: null });
+        Object.assign(state, { doc, heardAt, failure: null });
         tries = 0;
         addSample(doc);
         if (hasOtherNamespaces) enter();
@@ -175,6 +186,6 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
   search.focus();
 });
-setInterval(() => isOld() && draw(), TICK_MS);
+setInterval(() => state.doc && (isOld() || stateAge() > LIVE_MS) && draw(), TICK_MS);
 follow();
 enter();

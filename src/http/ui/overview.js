@@ -13,7 +13,7 @@ function notice() {
       // The age is outside the alert: a screen reader would read it out every second.
       el("span", { role: "alert" }, failure?.text ?? "The node has not sent an update yet."), " ",
       failure?.needsToken && [el("button", { onclick: () => signIn.open() }, "Sign in"), " "],
-      doc && ["This page shows the state of ", moment(doc.wall_ms), `, which is ${duration(Date.now() - state.heardAt)} old. `, otherNodes(doc)]);
+      doc && ["This page shows the state of ", moment(doc.wall_ms), `, which is ${duration(stateAge())} old. `, otherNodes(doc)]);
   }
   const nodes = doc ? members(doc) : [];
   const up = nodes.filter((node) => node.reachable).length;
@@ -25,6 +25,13 @@ function notice() {
 
 /** Returns the nodes that the cluster counts on. */
 const members = (doc) => presentNodes(doc).filter((node) => node.state !== "replaced");
+
+/**
+ * Returns those of them that have not reported their figures.
+ * @param {{ load: { node: number }[] }} doc
+ * @returns {number[]}
+ */
+const silentNodes = (doc) => members(doc).map((/** @type {{ id: number }} */ { id }) => id).filter((/** @type {number} */ id) => !doc.load.some(({ node }) => node === id));
 
 /** Returns "node 2" or "nodes 2 and 3". */
 const nodeNames = (/** @type {number[]} */ ids) => `${ids.length === 1 ? "node" : "nodes"} ${new Intl.ListFormat("en").format(ids.map(String))}`;
@@ -46,7 +53,7 @@ function verdict(doc) {
   const sheet = (kind, text, ...rest) =>
     el(`section.sheet.verdict.${kind}`, { key: "verdict", "aria-label": "State of the cluster" }, el("h1", { "aria-live": "polite" }, text), rest);
   if (isOld()) return sheet("unknown", "The state of the cluster is not known.");
-  const count = (wanted) => doc.problems.filter((problem) => problem.severity === wanted).length;
+  const count = (wanted) => causes(doc).filter((problem) => problem.severity === wanted).length;
   const up = doc.nodes.filter((node) => node.reachable).length;
   const present = presentNodes(doc).length;
   const electing = leaderless(doc);
@@ -81,6 +88,10 @@ function lastBackup({ backup, wall_ms }) {
   return backup.scheduled ? "none yet" : "none known";
 }
 
+/** Returns the problems without those that follow from the outage of a region, which is a problem of its own. */
+const causes = (/** @type {{ problems: (NamedProblem & { severity: string, region?: string })[] }} */ doc) =>
+  doc.problems.filter(({ code, region }) => !region || code === "region_unreachable");
+
 function problems(doc) {
   if (doc.problems.length === 0) return null;
   const one = (problem) =>
@@ -92,8 +103,8 @@ function problems(doc) {
           : problem.severity !== "notice" && el("p.small.faint", {}, "start time unknown")),
       el("dl", {}, el("dt", {}, "Effect"), el("dd", {}, withCode(problem.effect))),
       el("dl", {}, el("dt", {}, "What to do"), el("dd", {}, withCode(problem.remedy), problem.command && el("code.command", {}, problem.command))));
-  const explained = explainedProblems(doc.problems);
-  const more = doc.problems.length - explained.length;
+  const explained = explainedProblems(causes(doc));
+  const more = causes(doc).length - explained.length;
   return el("ul.problems", { key: "problems", "aria-label": "Problems" }, explained.map(one),
     more > 0 && el("li.faint", { key: "more" }, `The same holds for ${plural(more, "more home")}: see Regions and homes.`));
 }
@@ -167,7 +178,7 @@ const heads = (...names) => el("tr", {}, names.map((name, at) => el(at ? "th.num
 function convergence(doc, { name, eventual }) {
   if (isOld()) return "not known";
   if (doc.problems.some(({ code, namespace }) => code === "namespace_diverged" && namespace === name)) return "diverged";
-  const silent = members(doc).filter(({ id }) => !doc.load.some(({ node }) => node === id)).map(({ id }) => id);
+  const silent = silentNodes(doc);
   const lag = eventual.lag_ops > 0 && `${plural(eventual.lag_ops, "write")} behind`;
   return [lag, silent.length > 0 && `not known for ${nodeNames(silent)}`].filter(Boolean).join(", ") || "converged";
 }
@@ -178,13 +189,16 @@ function namespaces(doc) {
     const rate = currentRequests({ namespace: space.name });
     const limit = space.quota && el("meter", { min: 0, max: space.quota, high: space.quota * 0.9, value: space.bytes, title: `quota: ${bytes(space.quota)}` });
     const { eventual } = space;
+    // The keys of eventual namespaces are not counted.
+    const keys = isShown(space.keys) || space.mode === "eventual" ? number(space.keys) : NOT_KNOWN;
+    const size = isShown(space.bytes) ? [bytes(space.bytes), " ", limit] : NOT_KNOWN;
     const home = doc.homes?.find((/** @type {Home} */ { namespace, deleted }) => namespace === space.name && !deleted);
     const state = eventual
       ? [`${space.mode} · `, convergence(doc, space), " · ", el("a", { href: address("lost", space.name) }, plural(eventual.lost, "lost write"))]
-      : [space.mode, home && ` · home ${home.zone}`];
+      : [space.mode, home && ` · home ${home.zone}`, space.mode === "eventual" && ` · ${NOT_KNOWN}`];
     return el("tr", { key: `n${space.name}` },
       el("td", {}, el("a", { href: address("keys", space.name) }, space.name)), el("td", {}, state),
-      labelled(columns, number(space.keys), [bytes(space.bytes), " ", limit], number(rate?.reads), number(rate?.writes), number(rate?.failures), seconds(rate?.p99)));
+      labelled(columns, keys, size, rateText(rate, "reads"), rateText(rate, "writes"), rateText(rate, "failures"), latencyText(rate)));
   };
   return el("section.sheet", { key: "namespaces", "aria-label": "Namespaces" },
     el("header", {}, el("h2", {}, "Namespaces"), el("span.faint.small", {}, "client requests, averaged over the last 10 s")),
@@ -196,9 +210,10 @@ function namespaces(doc) {
 
 /**
  * Shows what uses the disk of each node.
- * @param {{ disks?: Record<string, number>[] }} doc
+ * @param {{ disks?: Record<string, number>[], load: { node: number }[] }} doc
  */
-function disks({ disks: nodes = [] }) {
+function disks(doc) {
+  const { disks: nodes = [] } = doc;
   if (nodes.length === 0) return null;
   const kinds = ["keys", "history", "log", "retired", "resharding", "reserved", "available"];
   const row = (/** @type {Record<string, number>} */ disk) => {
@@ -207,20 +222,24 @@ function disks({ disks: nodes = [] }) {
     const meter = el("meter", { min: 0, max, high: max * 0.9, value: max - disk.available_bytes, "aria-label": `Used or reserved on node ${disk.node}` });
     return el("tr", { key: `d${disk.node}` }, el("td", {}, `Node ${disk.node} `, meter), labelled(kinds, ...sizes.map((size) => bytes(size))));
   };
+  const unknownRow = (/** @type {number} */ id) =>
+    el("tr", { key: `d${id}` }, el("td", {}, `Node ${id}`), el("td.number.faint", { colspan: kinds.length }, NOT_KNOWN));
   return el("section.sheet", { key: "disks", "aria-label": "Disk space" },
     el("header", {}, el("h2", {}, "Disk space"), el("span.faint.small", {}, "writes take what is available; deletions, renewals and compaction also what is reserved")),
-    el("div.table.wraps", {}, el("table", {}, heads("node", ...kinds), nodes.map(row))));
+    el("div.table.wraps", {}, el("table", {}, heads("node", ...kinds), nodes.map(row), silentNodes(doc).map(unknownRow))));
 }
 
 /**
  * Shows the transactions across groups, if there have been any.
- * @param {{ transactions?: { committed: number, conflicts: number, oldest_ms: number | null }[] }} doc
+ * @param {{ transactions?: { committed: number, conflicts: number, oldest_ms: number | null }[], load: { node: number }[] }} doc
  */
-function transactions({ transactions: nodes = [] }) {
+function transactions(doc) {
+  const { transactions: nodes = [] } = doc;
+  const isPartial = silentNodes(doc).length > 0;
   const ages = nodes.flatMap((node) => node.oldest_ms ?? []);
   if (ages.length === 0 && nodes.every((node) => node.committed + node.conflicts === 0)) return null;
-  const rate = (/** @type {"committed" | "conflicts"} */ kind) => `${number(transactionRate(kind))}/s`;
-  const oldest = ages.length > 0 ? seconds(Math.max(1, ...ages) / 1000) : "none";
+  const rate = (/** @type {"committed" | "conflicts"} */ kind) => sumText(transactionRate(kind), isPartial, "/s");
+  const oldest = ages.length > 0 ? seconds(Math.max(1, ...ages) / 1000) : isPartial ? NOT_KNOWN : "none";
   return el("section.sheet", { key: "transactions", "aria-label": "Transactions across groups" },
     el("header", {}, el("h2", {}, "Transactions across groups"), el("span.faint.small", {}, "averaged over the last 10 s")),
     el("div.table", {}, el("table", {},

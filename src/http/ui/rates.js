@@ -1,6 +1,10 @@
 // The current rates and latencies: differences between two documents of the cluster's state.
 
 const WINDOW_MS = 10_000;
+/** The most namespaces whose requests a node reports. */
+const REPORTED_NAMESPACES_MAX = 50;
+
+/** @typedef {{ reads: number, writes: number, failures: number, p99: number | null, isPartial: boolean }} Rates */
 
 /** The documents of about the last `WINDOW_MS`, and at least two. */
 const samples = [];
@@ -14,16 +18,25 @@ function addSample(doc) {
 
 /**
  * Adds up the requests of the last period: of all nodes or one, of all namespaces or one; `null` if they are not known.
+ * With `isPartial`, the share of some node is not known.
  * @param {{ node?: number, namespace?: string }} [of]
+ * @returns {Rates | null}
  */
 function currentRequests({ node, namespace } = {}) {
   const [first, last] = [samples[0], samples.at(-1)];
   if (isOld() || !first || last.at <= first.at) return null;
   const total = { reads: 0, writes: 0, failures: 0, buckets: last.ends.map(() => 0).concat(0) };
+  let isPartial = silentNodes(state.doc).some((id) => !node || id === node);
+  const leavesOut = (/** @type {{ namespaces: { name: string }[] }} */ { namespaces }) =>
+    namespace && namespaces.length >= REPORTED_NAMESPACES_MAX && !namespaces.some(({ name }) => name === namespace);
   for (const [id, now] of last.load) {
+    if (node && id !== node) continue;
     const then = first.load.get(id);
     // A node that has restarted counts from zero again.
-    if (!then || now.reads < then.reads || now.writes < then.writes || (node && id !== node)) continue;
+    if (!then || now.reads < then.reads || now.writes < then.writes || leavesOut(then) || leavesOut(now)) {
+      isPartial = true;
+      continue;
+    }
     for (const after of now.namespaces) {
       if (namespace && after.name !== namespace) continue;
       const earlier = then.namespaces.find(({ name }) => name === after.name);
@@ -39,8 +52,23 @@ function currentRequests({ node, namespace } = {}) {
     writes: total.writes * scale,
     failures: total.failures * scale,
     p99: percentile(total.buckets, last.ends, 0.99),
+    isPartial,
   };
 }
+
+/**
+ * Returns a sum over the nodes as text. Without the share of some of them it is a lower bound, and zero says nothing.
+ * @param {number | null | undefined} sum
+ * @param {boolean | undefined} isPartial
+ */
+function sumText(sum, isPartial, unit = "") {
+  if (!isPartial || !isShown(sum)) return number(sum) + unit;
+  return number(sum) === "0" ? NOT_KNOWN : `≥ ${number(sum)}${unit}`;
+}
+
+const rateText = (/** @type {Rates | null} */ rates, /** @type {"reads" | "writes" | "failures"} */ kind) => sumText(rates?.[kind], rates?.isPartial);
+
+const latencyText = (/** @type {Rates | null} */ rates) => (rates?.isPartial && rates.p99 === null ? NOT_KNOWN : seconds(rates?.p99));
 
 /**
  * Returns how fast a count of the transactions across groups has grown in the last period, per second.

@@ -42,13 +42,14 @@ const hasNewLeader = ({ id, leader }, now) =>
   timeline.listing?.items[0]?.events.some((event) => event.group === id && event.node === leader && now - event.at_ms < NEW_MS);
 
 /**
- * Returns the line through a figure of each step. It breaks where the figure is not known.
+ * Returns the line through a figure of each step. It breaks where the figure is not known. While nodes are missing, zero is not known.
  * @param {Timeline} view
  * @param {keyof LoadPoint} figure
  * @param {number} max the figure at the top of the graph
  */
-function curve({ from_ms, to_ms, step_ms, load }, figure, max) {
-  return load.filter((point) => point[figure] !== null).map((point, at, known) => {
+function curve({ from_ms, to_ms, step_ms, load, missing_nodes }, figure, max) {
+  const isKnown = (/** @type {LoadPoint} */ point) => point[figure] !== null && (point[figure] > 0 || missing_nodes.length === 0);
+  return load.filter(isKnown).map((point, at, known) => {
     const x = ((point.at_ms + step_ms / 2 - from_ms) / (to_ms - from_ms)) * 1000;
     const position = `${x.toFixed(1)} ${(100 - (point[figure] / max) * 100).toFixed(1)}`;
     // A line without length shows a lone step as a dot.
@@ -92,12 +93,17 @@ function loadGraphs() {
   };
   /** @type {("reads" | "writes" | "failures")[]} */
   const kinds = view?.load.some((point) => point.failures_per_s > 0) ? ["reads", "writes", "failures"] : ["reads", "writes"];
+  const caption = (/** @type {"reads" | "writes" | "failures"} */ kind) => {
+    const rate = rateText(now, kind);
+    return rate === NOT_KNOWN ? `${kind}/s ${rate}` : `${rate} ${kind}/s`;
+  };
+  const title = view?.missing_nodes.length > 0 ? "Requests per second, at least" : "Requests per second";
   return el("section.sheet", { key: "load", "aria-label": "Load" },
     el("header", {}, el("h2", {}, "Load"), el("div.ranges.small", { role: "group", "aria-label": "Time range" }, Object.entries(RANGES).map(rangeButton))),
     failure && !isOld() && el("p.message.bad", { key: "unread" }, `The graphs and events cannot be updated: ${failure.message}.`),
     view && el(failure ? "div.split.old" : "div.split", { key: "graphs" },
-      graph(view, { title: "Requests per second", least: 1, format: number, lines: kinds.map((kind) => [kind, `${kind}_per_s`, `${number(now?.[kind])} ${kind}/s`]) }),
-      graph(view, { title: "Latency", least: 0.001, format: seconds, lines: [["latency", "p99_seconds", `p99 below ${seconds(now?.p99)}`]] })),
+      graph(view, { title, least: 1, format: number, lines: kinds.map((kind) => [kind, `${kind}_per_s`, caption(kind)]) }),
+      graph(view, { title: "Latency", least: 0.001, format: seconds, lines: [["latency", "p99_seconds", latencyText(now) === NOT_KNOWN ? `p99 ${NOT_KNOWN}` : `p99 below ${latencyText(now)}`]] })),
     view?.missing_nodes.length > 0 && el("p.message.warning.small", { key: "missing" },
       `No data from ${nodeNames(view.missing_nodes)}: the graphs lack the requests that clients sent there, including earlier ones.`));
 }

@@ -38,7 +38,12 @@ pub(super) async fn wait_for_output(
 }
 
 /// Waits until a URL responds with a status, and returns the body.
-async fn wait_for_status(cluster: &Cluster, base: &str, path: &str, status: u16) -> String {
+pub(crate) async fn wait_for_status(
+    cluster: &Cluster,
+    base: &str,
+    path: &str,
+    status: u16,
+) -> String {
     wait_until(&format!("{base}{path} responds with {status}"), async || {
         let answer = cluster.api.get_path(base, path).await;
         let answer = answer.map_err(|error| format!("{error:?}"))?;
@@ -171,8 +176,11 @@ async fn region_that_is_cut_off_is_ready_for_its_homes() {
     wait_for_status(&cluster, &cluster.etcd_url(4, "patroni"), "/readyz/node_ready", 503).await;
     wait_for_status(&cluster, &far, "/readyz?ns=default", 200).await;
     wait_for_status(&cluster, &far, "/readyz", 200).await;
-    let outside = ["Namespace orders in zone eu", "Namespace patroni in zone eu", "All other keys"];
-    wait_for_output(&cluster, 4, "cluster health", &outside).await;
+    let outside = ["Region eu does not answer", "Not served here: homes orders and patroni."];
+    let shown = wait_for_output(&cluster, 4, "cluster health", &outside).await;
+    assert!(!shown.contains("Node 1 does not answer"), "{shown}");
+    let inside = ["Region eu reaches no other region", "Served here: homes orders and patroni."];
+    wait_for_output(&cluster, 1, "cluster health", &inside).await;
 
     cluster.kill(1);
     wait_until_homes_are_ready(&cluster, &[2, 3]).await;

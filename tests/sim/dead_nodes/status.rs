@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tetrarch::model::{GroupId, NodeId};
-use tetrarch::wire::{CLUSTER_PATH, ClusterOverview, ClusterStatus, OVERVIEW_PATH};
+use tetrarch::wire::{CLUSTER_PATH, ClusterOverview, ClusterStatus, OVERVIEW_PATH, ProblemView};
 
 use super::census::Census;
 use super::expected::{Obstacle, Obstacles};
@@ -43,6 +43,29 @@ pub async fn check_problems(world: &World, census: &Census, node: NodeId) -> Res
     if is_reported == census.without_majority.is_empty() {
         let groups = &census.without_majority;
         return Err(format!("{groups:?} have no majority, and node {node} reports {problems:?}"));
+    }
+    check_regions(census, problems)
+        .map_err(|error| format!("{error}: node {node} has {problems:?}"))
+}
+
+/// Checks that several dead members that are a whole zone follow from one problem, and that none of them is given up.
+fn check_regions(census: &Census, problems: &[ProblemView]) -> Result<(), String> {
+    let catalog = &census.catalog;
+    for problem in problems.iter().filter(|problem| problem.code == "node_unreachable") {
+        let Some(dead) = problem.node.map(NodeId) else { continue };
+        let zone = catalog.zone(dead);
+        let members = catalog.present_nodes().map(|(node, _)| node);
+        let members: Vec<NodeId> = members.filter(|node| catalog.zone(*node) == zone).collect();
+        let is_missed = |node: &NodeId| census.dead.contains(node) && !catalog.is_leaving(*node);
+        if zone.is_empty() || members.len() < 2 || !members.iter().all(is_missed) {
+            continue;
+        }
+        let is_cause = |other: &ProblemView| {
+            other.code == "region_unreachable" && other.region == problem.region
+        };
+        if !problems.iter().any(is_cause) || problem.command.is_some() {
+            return Err(format!("the loss of zone {zone} is not one problem"));
+        }
     }
     Ok(())
 }

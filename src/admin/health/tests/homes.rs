@@ -52,7 +52,7 @@ pub(crate) fn delete(catalog: &mut Catalog) {
 }
 
 /// Returns the facts of that cluster without these nodes. The other groups are on the nodes 1 to 3.
-fn facts_of(catalog: &Catalog, dead: &[u64]) -> Facts {
+pub(super) fn facts_of(catalog: &Catalog, dead: &[u64]) -> Facts {
     let mut facts = healthy();
     for id in 4..=6 {
         facts.view.nodes.push(node(id));
@@ -76,7 +76,7 @@ fn facts_of(catalog: &Catalog, dead: &[u64]) -> Facts {
     facts
 }
 
-fn find(facts: &Facts, code: &str) -> Problem {
+pub(super) fn find(facts: &Facts, code: &str) -> Problem {
     let found = problems(facts);
     found.iter().find(|one| one.code == code).unwrap_or_else(|| panic!("{found:#?}")).clone()
 }
@@ -97,11 +97,13 @@ fn zone_of_a_home_can_be_lost_and_names_it() {
 
 #[test]
 fn unavailable_home_is_named_and_needs_no_recovery() {
-    let facts = facts_of(&catalog(), &[4, 5, 6]);
+    let facts = facts_of(&catalog(), &[4, 5]);
     let problem = find(&facts, "home_unavailable");
     assert_eq!(problem.title, "Namespace carts in zone eu is unavailable");
     assert_eq!((problem.severity, problem.since_ms), (Severity::Critical, Some(NOW - 60_000)));
-    assert!(problem.remedy.contains("--drop-writes` for nodes 4, 5 and 6"), "{problem:?}");
+    assert!(problem.remedy.contains("--drop-writes` for nodes 4 and 5"), "{problem:?}");
+    let (before_deletion, _) = problem.remedy.split_once("ns delete").unwrap();
+    assert!(before_deletion.contains("save the copy on node 6"), "{problem:?}");
     let effect = find(&facts, "node_unreachable").effect;
     assert!(effect.starts_with("1 home is unavailable. All other keys can be"), "{effect}");
     for problem in problems(&facts) {
@@ -115,7 +117,7 @@ fn unavailable_home_is_named_and_needs_no_recovery() {
 
 #[test]
 fn cut_off_node_advises_no_deletion() {
-    let facts = facts_of(&catalog(), &[2, 3, 4, 5, 6]);
+    let facts = facts_of(&catalog(), &[2, 3, 4, 5]);
     let effect = find(&facts, "no_majority").effect;
     assert!(effect.starts_with("No key of namespaces without a home can be"), "{effect}");
     assert!(find(&facts, "home_unavailable").remedy.ends_with("ask a node in zone eu."));
@@ -135,7 +137,7 @@ fn deleted_home_without_a_majority_is_a_warning() {
     assert_eq!(codes(&facts_of(&catalog, &[])), [""; 0]);
     let facts = facts_of(&catalog, &[4, 5, 6]);
     assert!(find(&facts, "home_deletion_waits").remedy.ends_with("remove nodes 4, 5 and 6."));
-    let command = find(&facts, "node_unreachable").command;
+    let command = find(&facts_of(&catalog, &[4, 5]), "node_unreachable").command;
     assert_eq!(command.unwrap(), "tetrarch cluster remove 4 --drop-writes");
     assert_eq!(crate::overview::health(&problems(&facts)), "warning");
 }
