@@ -218,6 +218,7 @@ deterministic_steps() {
     local others='not test(/^planted::/) & not test(=sweeps::replay)'
     sweep sweeps::random_runs TETRARCH_SIM_SEEDS 12 200
     sweep sweeps::swarm_runs TETRARCH_SIM_SEEDS 40 1000
+    sweep sweeps::runs_with_regions TETRARCH_SIM_SEEDS 50 500
     sweep sweeps::runs_with_dead_nodes TETRARCH_SIM_SEEDS 12 200
     sweep scenarios::transactions_pass_with_many_seeds TETRARCH_TXN_SEEDS 50 1000
     sweep scenarios::reshardings_pass_with_many_seeds TETRARCH_RESHARD_SEEDS 20 1000
@@ -291,6 +292,9 @@ home_steps() {
   once "homes in two regions" matrix homes "${home[@]}" "${many[@]}" -n "$faults,kill"
   once "homes in three regions, with TLS" matrix homes-secure "${home[@]}" -w register,lock --nodes 9 --secure \
     -n "$faults,pause,reshard"
+  # Only with tokens does a change of the users fence the homes.
+  once "a region that flaps and restarts" matrix homes-flapping "${home[@]}" -w register,lease,watch --nodes 9 --secure \
+    -n partition:flapping-region
 }
 
 # Followers answer writes only if the nodes are far apart. A run in which none does is not valid.
@@ -372,6 +376,7 @@ last_steps() {
   once "failover when packets are dropped" tests/measure/dropped_packets.sh
   once "simulated and real delay" tests/measure/outside_delay.py --binary "$TETRARCH_BINARY"
   once "homes in three regions: latency, a cut and a move" tests/measure/regions.py "$TETRARCH_BINARY"
+  once "a region alone: near reads, a restart and flaps" tests/measure/regions.py "$TETRARCH_BINARY" alone
   once "advice of replays against real runs" tests/measure/advice.py "$TETRARCH_BINARY"
   once "goodput under overload" tests/measure/overload.py "$TETRARCH_BINARY"
   once "cost of eventual namespaces" tests/measure/eventual_figures.sh

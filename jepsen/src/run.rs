@@ -28,6 +28,7 @@ use crate::api::{Api, Variations, VariationsCount};
 use crate::availability;
 use crate::checker::access::AccessFindings;
 use crate::checker::coverage::{Evidence, FinalReads, coverage};
+use crate::checker::cut_off;
 use crate::checker::logs;
 use crate::checker::moves::Moves;
 use crate::checker::recovery::RecoveryProbes;
@@ -35,7 +36,7 @@ use crate::checker::repeats::Repeats;
 use crate::checker::verdict::{Validity, Verdict};
 use crate::checker::voters::Voters;
 use crate::clock::Clock;
-use crate::cluster::{Cluster, log_file};
+use crate::cluster::{Cluster, HOME_REGION, log_file};
 use crate::failover::Failovers;
 use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
@@ -49,7 +50,7 @@ use crate::run::output_dir::RunDirectory;
 use crate::workload::{self, Workload};
 use after_faults::{final_state, recovery};
 use counters::Counters;
-use start::{HOME, check_usage, run_name, start};
+use start::{check_usage, run_name, start};
 use verdicts::{after_error, finding, judge};
 
 /// How long open operations may continue after all faults are healed.
@@ -195,6 +196,7 @@ async fn check(
     verdicts.push(seen.recovery);
     verdicts.extend(seen.final_state);
     verdicts.extend(known);
+    verdicts.extend(cut_off::verdict(&history, &evidence.faults));
     verdicts.extend(seen.access.map(|access| access.verdict(&history)));
     let mut cases = workload.cases(&history);
     cases.extend(seen.counted);
@@ -281,7 +283,9 @@ async fn prepare(
     let mut api = Api::new(cluster.urls(), options.request_timeout)?;
     api.has_older_release = matches!(options.target, Target::Start { older_binary: Some(_), .. });
     let api = api.with_credentials(cluster.credentials()).with_topology(options.target.topology());
-    let api = api.with_command_line(cluster.command_line()).with_home(options.home.then_some(HOME));
+    let api = api
+        .with_command_line(cluster.command_line())
+        .with_home(options.home.then_some(HOME_REGION));
     let api = Arc::new(api.named(run_name(options, run_dir)));
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();

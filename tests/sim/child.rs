@@ -15,7 +15,7 @@ use tetrarch_testkit::SEED_VARIABLE;
 
 use super::plan::{Mix, Plan};
 use super::run::{Outcome, run};
-use super::{dead_nodes, swarm};
+use super::{dead_nodes, regions, swarm};
 
 const SEED: &str = "TETRARCH_SIM_SEED";
 const MIX: &str = "TETRARCH_SIM_MIX";
@@ -71,6 +71,7 @@ impl RunSpec {
             Mix::Faults => Plan::of(self.seed).sometimes_distant().sometimes_in_old_format(),
             Mix::DeadNodes => dead_nodes::draw::plan(self.seed),
             Mix::Swarm => swarm::draw::plan(self.seed),
+            Mix::Regions => regions::draw::plan(self.seed),
         };
         match &self.faults {
             Some(numbers) => plan.only(numbers),

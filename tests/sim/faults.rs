@@ -11,8 +11,10 @@ use futures_util::future::join_all;
 use tetrarch::model::{GroupId, NodeId};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::calm::Disturbance;
 use super::membership_faults;
 use super::plan::{CrashKind, Fault, FaultKind, Target};
+use super::regions::faults::{change_catalog, cut_at_change, flap};
 use super::swarm::lost_disks;
 use super::world::World;
 
@@ -72,7 +74,9 @@ async fn inject_and_note(world: Arc<World>, fault: Fault) {
         }
     };
     note_end(Duration::MAX);
+    let disturbance = Disturbance::of_fault(&world, &fault.kind);
     let injected = inject(&world, &fault).await;
+    drop(disturbance);
     note_end(world.trace.now());
     if injected.is_some() {
         // A command or a join has its effects after it has returned.
@@ -87,6 +91,9 @@ async fn inject(world: &Arc<World>, fault: &Fault) -> Option<()> {
     match &fault.kind {
         FaultKind::Partition(side) => cut(world, &links_across(world, side), sleep(lasts)).await,
         FaultKind::CutOffZone(zone) => cut_off_zone(world, zone, sleep(lasts)).await,
+        FaultKind::FlapZone(zone) => flap(world, zone, fault).await,
+        FaultKind::CutAtChange(zone, change) => cut_at_change(world, zone, *change, fault).await,
+        FaultKind::ChangeCatalog(zone, change) => change_catalog(world, zone, *change, fault).await,
         FaultKind::Isolate(target) => isolate(world, world.resolve(*target)?, sleep(lasts)).await,
         FaultKind::OneWay(from, to) => cut(world, &[(*from, *to)], sleep(lasts)).await,
         FaultKind::Mute(target) => {
@@ -260,11 +267,13 @@ pub async fn isolate<T>(world: &World, id: u64, work: impl Future<Output = T>) -
 /// Disconnects the nodes of a zone from all others while some work runs.
 pub async fn cut_off_zone<T>(world: &World, zone: &str, work: impl Future<Output = T>) -> T {
     let side: Vec<u64> =
-        world.plan.ids().into_iter().filter(|id| world.plan.zone(*id) == zone).collect();
+        world.plan.ids().into_iter().filter(|id| world.plan.region(*id) == zone).collect();
     cut(world, &links_across(world, &side), Box::pin(work)).await
 }
 
-async fn cut<T>(world: &World, pairs: &[(u64, u64)], work: impl Future<Output = T>) -> T {
+/// Cuts links while some work runs.
+pub async fn cut<T>(world: &World, pairs: &[(u64, u64)], work: impl Future<Output = T>) -> T {
+    let _disturbance = Disturbance::of_links(world, pairs.to_vec());
     for (from, to) in pairs {
         world.network.cut(NodeId(*from), NodeId(*to));
     }
@@ -275,7 +284,8 @@ async fn cut<T>(world: &World, pairs: &[(u64, u64)], work: impl Future<Output = 
     result
 }
 
-async fn transfer_leader(world: &World, group: u64, to: u64) -> Option<()> {
+/// Hands a group to a node. Returns `None` if it has no leader, or that refuses.
+pub async fn transfer_leader(world: &World, group: u64, to: u64) -> Option<()> {
     let leader = world.resolve(Target::LeaderOf(group))?;
     let node = world.node_run(leader).and_then(|node_run| node_run.up())?;
     let group = node.groups().group(GroupId(group))?;

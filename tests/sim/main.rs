@@ -31,7 +31,9 @@ use std::process::Command;
 
 use simulation::child::{self, RunSpec};
 use simulation::entropy;
+use simulation::home_progress::SERVED_AFTER_RESTARTS;
 use simulation::plan::{FaultKind, Mix, Plan};
+use simulation::regions;
 use simulation::swarm;
 use simulation::sweep::Sweep;
 use sweeps::check_seeds;
@@ -109,6 +111,22 @@ fn one_seed_with_all_features_keeps_all_guarantees() {
     let candidates = seeds(u64::MAX).filter(|seed| swarm::draw::may_have_all_features(*seed));
     let total = check_seeds(Mix::Swarm, candidates.filter(is_small_and_complete).take(1));
     assert!(!total.coverage.0.is_empty(), "no feature has met a fault");
+}
+
+#[test]
+fn one_seed_with_outages_of_a_region_keeps_all_guarantees() {
+    let has_aimed_cut_and_restarts = |seed: &u64| {
+        let plan = regions::draw::plan(*seed);
+        let count = |is_wanted: fn(&FaultKind) -> bool| {
+            plan.faults.iter().filter(|fault| is_wanted(&fault.kind)).count()
+        };
+        plan.nodes == 7
+            && count(|kind| matches!(kind, FaultKind::CutAtChange(..))) == 2
+            && count(|kind| matches!(kind, FaultKind::Crash(..))) == 6
+    };
+    let total =
+        check_seeds(Mix::Regions, seeds(u64::MAX).filter(has_aimed_cut_and_restarts).take(1));
+    sweeps::check_counted(&total, &[SERVED_AFTER_RESTARTS, regions::faults::CHANGES]);
 }
 
 #[test]

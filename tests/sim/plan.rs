@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::availability::Sickness;
 use super::draw::{draw_faults, draw_gray_failure, draw_membership_faults};
 use super::old_format::OldFormat;
+use super::regions::faults::CatalogChange;
 use super::sites::Sites;
 
 /// The kind of a run.
@@ -25,11 +26,13 @@ pub enum Mix {
     DeadNodes,
     /// Any features under any faults, which may cost one disk.
     Swarm,
+    /// Homes under outages of their regions.
+    Regions,
 }
 
 impl Mix {
     /// All kinds.
-    pub const ALL: [Self; 3] = [Self::Faults, Self::DeadNodes, Self::Swarm];
+    pub const ALL: [Self; 4] = [Self::Faults, Self::DeadNodes, Self::Swarm, Self::Regions];
 
     /// Returns the name by which a replay chooses it.
     pub fn name(self) -> &'static str {
@@ -37,6 +40,7 @@ impl Mix {
             Self::Faults => "faults",
             Self::DeadNodes => "dead-nodes",
             Self::Swarm => "swarm",
+            Self::Regions => "regions",
         }
     }
 }
@@ -60,6 +64,8 @@ pub struct Plan {
     pub replace_after: Option<Duration>,
     /// The zones of the nodes from id 0 on, repeated as often as needed; empty if they name none.
     pub zones: Vec<u64>,
+    /// Whether these zones are regions, in which each node has a narrower zone of its own.
+    pub has_racks: bool,
     /// The time between two heartbeats.
     pub heartbeat: Duration,
     /// The time after which an unused group quiesces.
@@ -161,6 +167,12 @@ pub enum FaultKind {
     Partition(Vec<u64>),
     /// The nodes of this zone and the others are disconnected.
     CutOffZone(String),
+    /// The links between these nodes and the others fail and return again and again.
+    FlapZone(String),
+    /// These links fail one by one, during a change of the catalog.
+    CutAtChange(String, CatalogChange),
+    /// A node outside this zone changes the catalog.
+    ChangeCatalog(String, CatalogChange),
     /// The node is disconnected from all others.
     Isolate(Target),
     /// Nothing is delivered from the first node to the second.
@@ -260,6 +272,7 @@ impl Plan {
             replicas,
             replace_after: None,
             zones: Vec::new(),
+            has_racks: false,
             heartbeat: ms(*pick(&mut rng, &[60, 100, 150, 300])),
             quiesce: None,
             segment_bytes: *pick(&mut rng, &[64 << 10, 128 << 10, 512 << 10]),
@@ -302,6 +315,12 @@ impl Plan {
 
     /// Returns the zone of a node.
     pub fn zone(&self, node: u64) -> String {
+        let region = self.region(node);
+        if self.has_racks { format!("{region}/rack-{node}") } else { region }
+    }
+
+    /// Returns the widest part of that zone.
+    pub fn region(&self, node: u64) -> String {
         let zone = self.zones.iter().cycle().nth(usize::try_from(node).unwrap());
         zone.map(|zone| format!("zone-{zone}")).unwrap_or_default()
     }
@@ -310,7 +329,7 @@ impl Plan {
     pub fn home_zones(&self) -> Vec<String> {
         let mut founders: BTreeMap<String, u64> = BTreeMap::new();
         for node in 1..=self.nodes {
-            *founders.entry(self.zone(node)).or_default() += 1;
+            *founders.entry(self.region(node)).or_default() += 1;
         }
         founders.retain(|zone, count| !zone.is_empty() && *count >= self.replicas);
         founders.into_keys().collect()

@@ -16,6 +16,9 @@ use crate::simulation::sweep::Sweep;
 /// The number of seeds that may detect a bug.
 const SEEDS_OF_A_BUG: u64 = 6;
 
+/// The same for the runs with regions, which are not chosen to suit the bug.
+const REGION_SEEDS_OF_A_BUG: u64 = 20;
+
 /// Planted bugs with a seed of the random simulation that detects each.
 const FOUND_BY_SEED: &[(&str, u64)] = &[
     ("ack-before-flush", 1),
@@ -200,6 +203,38 @@ fn swarm_finds_a_deadline_by_one_wrong_clock() {
     let has_wrong_clock = |plan: &Plan| (1..=plan.nodes).any(|node| plan.has_wrong_clock(node));
     let suits = |plan: &Plan| is_quiet_and_long(plan) && has_wrong_clock(plan);
     plans_find(COPY_ORACLE, "own-clock-decides", suits, "copy_oracle: Variant");
+}
+
+/// Fails unless one of the first runs with regions violates a guarantee with this message.
+fn regions_find(bug: &'static str, message: &str) {
+    let sweep = Sweep { mix: Mix::Regions, ..Sweep::new(crate::command) };
+    let found = (1..=REGION_SEEDS_OF_A_BUG).any(|seed| {
+        let outcome = sweep.one(&RunSpec { bug: Some(bug), ..sweep.spec(seed) });
+        let violation = outcome.violation.unwrap_or_else(|| "not found".to_owned());
+        println!("{bug}, seed {seed}: {violation}");
+        violation.contains(message)
+    });
+    assert!(found, "not found: {bug}");
+}
+
+#[test]
+fn regions_find_a_fence_without_its_catalog() {
+    regions_find("fence-without-catalog", "progress of homes");
+}
+
+#[test]
+fn regions_find_a_restart_that_waits_for_other_regions() {
+    regions_find("home-awaits-system-group", "progress of homes");
+}
+
+#[test]
+fn regions_find_a_stale_read_that_leaves_its_region() {
+    regions_find("zones-compared-whole", "a stale read leaves the region");
+}
+
+#[test]
+fn regions_find_a_ceiling_that_forgets_a_silent_home() {
+    regions_find("silent-group-uses-nothing", "the ceiling is exceeded");
 }
 
 #[test]

@@ -24,6 +24,7 @@ use super::clients::{Client, Oracle};
 use super::counters::{self, Counters};
 use super::dead_nodes::{self, Rest, data};
 use super::faults;
+use super::home_progress;
 use super::members::Changes;
 use super::observer::{self, Observer};
 use super::old_format;
@@ -105,7 +106,7 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
     }
     let interval = match world.plan.mix {
         Mix::Faults => CHECK_EVERY,
-        Mix::DeadNodes | Mix::Swarm => CHECK_EVERY_IN_LONG_RUNS,
+        Mix::DeadNodes | Mix::Swarm | Mix::Regions => CHECK_EVERY_IN_LONG_RUNS,
     };
     drop(tokio::spawn(Observer::new(Arc::clone(&world)).run(interval)));
     tokio::select! {
@@ -188,7 +189,7 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
         return Some(format!("the cluster does not come to rest: {work}"));
     }
     world.trace.log("at rest");
-    if world.plan.mix == Mix::Swarm {
+    if matches!(world.plan.mix, Mix::Swarm | Mix::Regions) {
         swarm.check().await;
     }
     if let Some(difference) = compare(world) {
@@ -237,12 +238,13 @@ async fn repeat_gray_failure(world: &Arc<World>) -> Option<Result<String, String
     Some(availability::check(world, sickness, &[sick], async {}).await)
 }
 
-/// Injects the faults of the plan, and follows the nodes' counters meanwhile.
+/// Injects the faults of the plan, and follows the nodes' counters and the homes meanwhile.
 async fn run_faults(world: &Arc<World>) {
     tokio::select! {
         biased;
         () = faults::run(world) => {}
         () = counters::follow(world) => {}
+        () = home_progress::follow(world) => {}
     }
 }
 

@@ -11,6 +11,7 @@ use tetrarch_testkit::{number, seed};
 use crate::simulation::child::RunSpec;
 use crate::simulation::counters::{self, FOLLOWER_REPLIES};
 use crate::simulation::plan::Mix;
+use crate::simulation::regions;
 use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
 use crate::simulation::swarm::features::{
@@ -95,7 +96,8 @@ fn chosen_seeds() -> impl Iterator<Item = u64> + Send {
         .take_while(move |_| started.elapsed() < Duration::from_secs(seconds))
 }
 
-fn check_counted(total: &Total, names: &[&str]) {
+/// Fails unless these counters have risen.
+pub fn check_counted(total: &Total, names: &[&str]) {
     for name in names {
         assert!(total.counters.get(*name) > Some(&0), "{name} never rose during the faults");
     }
@@ -178,6 +180,16 @@ fn swarm_runs_with_homes() {
     let count = usize::try_from(number("TETRARCH_SIM_SEEDS", 2)).unwrap();
     let total = check_seeds(Mix::Swarm, seeds(u64::MAX).filter(has_homes).take(count));
     check_counted(&total, &homes::COUNTED);
+}
+
+#[test]
+#[ignore = "long: cuts regions off beside restarts and changes of the catalog, with `TETRARCH_SIM_SEEDS` seeds"]
+fn runs_with_regions() {
+    let total = check_seeds(Mix::Regions, chosen_seeds());
+    assert!(total.seeds > 0, "no seed has run");
+    if total.seeds >= COVERING_SEEDS {
+        check_counted(&total, &regions::COUNTED);
+    }
 }
 
 #[test]

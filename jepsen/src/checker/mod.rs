@@ -6,6 +6,7 @@
 pub mod access;
 pub(crate) mod anomalies;
 pub mod coverage;
+pub mod cut_off;
 pub mod cycles;
 pub mod eventual;
 pub mod linear;

@@ -14,6 +14,7 @@ mod network;
 mod node;
 #[cfg(test)]
 mod prerequisites;
+mod probe_home;
 mod regions;
 mod release;
 mod resharding;
@@ -44,7 +45,7 @@ pub use corrupt_files::{DAMAGES, Damage};
 pub use inject::InjectError;
 pub use membership::ReplicaMove;
 pub use network::links::{LinkBlock, LinkCounts, LinkShape};
-pub use regions::HomeMove;
+pub use regions::{HOME_REGION, HomeMove};
 pub use shim::{ClockFault, DiskFault, ShimCounts, StallFault};
 pub use start::log_file;
 

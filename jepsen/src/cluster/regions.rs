@@ -11,8 +11,12 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::{sleep, timeout};
 
+use super::probe_home::PROBE_HOME;
 use super::status::{ChangeError, View};
 use super::{Cluster, InjectError};
+
+/// The region in which a run with `--home` creates its namespaces.
+pub const HOME_REGION: &str = "eu";
 
 /// The time limit for the first voter of a home to arrive in its new region.
 const ARRIVED_WITHIN: Duration = Duration::from_secs(20);
@@ -74,7 +78,11 @@ impl Cluster {
         let Some((before, url)) = before.zip(url) else {
             return InjectError::skipped("no node answers");
         };
-        let homes: Vec<_> = before.homes.iter().filter(|home| !home.deleted).collect();
+        let homes: Vec<_> = before
+            .homes
+            .iter()
+            .filter(|home| !home.deleted && home.namespace != PROBE_HOME)
+            .collect();
         let Some(home) = rng.choice(homes) else {
             return InjectError::skipped("no namespace has a home");
         };

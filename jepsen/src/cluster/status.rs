@@ -240,9 +240,33 @@ impl StatusClient {
         self.ask(asked.json(&json!({ "home": zone }))).await
     }
 
+    /// Sends any request, which must succeed within a time.
+    pub(super) async fn request(
+        &self,
+        method: Method,
+        url: String,
+        body: Option<&Json>,
+        within: Duration,
+    ) -> Result<(), ChangeError> {
+        let mut asked = self.http.request(method, url);
+        if let Some(body) = body {
+            asked = asked.json(body);
+        }
+        self.ask_within(asked, within).await
+    }
+
     async fn ask(&self, request: reqwest::RequestBuilder) -> Result<(), ChangeError> {
-        let timeout = format!("{}ms", CHANGE_WITHIN.as_millis());
-        let asked = request.timeout(CHANGE_WITHIN).header("request-timeout", timeout);
+        self.ask_within(request, CHANGE_WITHIN).await
+    }
+
+    async fn ask_within(
+        &self,
+        request: reqwest::RequestBuilder,
+        within: Duration,
+    ) -> Result<(), ChangeError> {
+        let timeout = format!("{}ms", within.as_millis());
+        // The node's own error at its deadline says more than the client's.
+        let asked = request.timeout(within + ANSWER_WITHIN).header("request-timeout", timeout);
         let answer = self.http.send(asked).await;
         let answer = answer.map_err(|error| ChangeError::Unknown(words(&error)))?;
         if answer.status().is_success() {

@@ -12,6 +12,7 @@
 mod clocks;
 mod covering;
 mod disks;
+mod flapping_region;
 pub(crate) mod gray;
 mod homes;
 mod membership;
@@ -37,6 +38,7 @@ use crate::cluster::{Cluster, InjectError};
 use crate::history::{Event, Kind, Process, Value};
 
 pub use covering::covering_plans;
+pub use flapping_region::{FLAPPING_REGION, RESTARTED, SERVED_MS, STALLED};
 pub use homes::MOVE_HOME;
 pub use membership::MOVING;
 pub use registry::{FaultKind, FaultRequirements, faults, parse};

@@ -9,18 +9,29 @@ use fastrand::Rng;
 use tetrarch_boxed::boxed;
 use tokio::time::sleep;
 
-use super::{Fault, FaultEffect, keyword, map, nodes, targets};
-use crate::cluster::{Cluster, LinkBlock};
+use super::{Fault, FaultEffect, flapping_region, keyword, map, nodes, targets};
+use crate::cluster::{Cluster, HOME_REGION, LinkBlock};
 use crate::history::Value;
 
 /// The number of shapes from which an unnamed shape is chosen at random. `leaders` isolates the
 /// node that leads most groups, `elected` the node that has just replaced it as the leader.
 const USUAL: usize = 9;
 /// All shapes. `alone`, which isolates every node, must be named in the plan, since only eventual
-/// namespaces work then. So must `region`, which cuts off the nodes of one region, since it needs zones.
+/// namespaces work then. So must `region` and `flapping-region`, which cut off the nodes of one region, since they
+/// need zones.
 pub(super) const VARIANTS: &[&str] = &[
-    "one", "majority", "halves", "bridge", "ring", "one-way", "flapping", "leaders", "elected",
-    "alone", "region",
+    "one",
+    "majority",
+    "halves",
+    "bridge",
+    "ring",
+    "one-way",
+    "flapping",
+    "leaders",
+    "elected",
+    "alone",
+    "region",
+    flapping_region::VARIANT,
 ];
 
 /// The time within which data in flight arrives after a link was blocked.
@@ -46,9 +57,16 @@ impl Partition {
         Self { fixed, shape: "", block: LinkBlock::Open, cuts: Cuts::new() }
     }
 
-    fn block_all(&self, cluster: &Cluster, block: LinkBlock) {
+    pub(super) fn block_all(&self, cluster: &Cluster, block: LinkBlock) {
         for (from, to) in &self.cuts {
             cluster.set_block(*from, *to, block);
+        }
+    }
+
+    /// Blocks those of the cut links that begin or end at a node.
+    pub(super) fn block_links_of(&self, cluster: &Cluster, node: u32) {
+        for (from, to) in self.cuts.iter().filter(|(from, to)| *from == node || *to == node) {
+            cluster.set_block(*from, *to, self.block);
         }
     }
 
@@ -108,6 +126,9 @@ impl Fault for Partition {
             }
             "region" => {
                 apart(&rng.choice(cluster.regions().into_values()).unwrap_or_default(), &all)
+            }
+            flapping_region::VARIANT => {
+                apart(&cluster.regions().remove(HOME_REGION).unwrap_or_default(), &all)
             }
             shape => cuts(shape, &all),
         };

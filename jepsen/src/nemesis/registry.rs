@@ -2,6 +2,7 @@
 
 use super::clocks::Clock;
 use super::disks::{Disk, Files, Power};
+use super::flapping_region::{self, FlappingRegion};
 use super::gray::{self, GRAY, Gray};
 use super::homes::{HOME, MoveHome};
 use super::membership::{Join, Leave, Move, Replace};
@@ -58,7 +59,10 @@ static FAULTS: &[FaultKind] = &[
         what: "cuts links between nodes: one node, halves, bridge, ring, one way, flapping, leaders, a region",
         requirements: NOTHING,
         variants: partition::VARIANTS,
-        make: |variant| Box::new(Partition::new(variant)),
+        make: |variant| match variant {
+            Some(flapping_region::VARIANT) => Box::new(FlappingRegion::new()),
+            _ => Box::new(Partition::new(variant)),
+        },
     },
     FaultKind {
         name: "packet",

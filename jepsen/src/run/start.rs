@@ -8,18 +8,16 @@ use std::sync::Arc;
 use super::output_dir::RunDirectory;
 use crate::api::ETCD_NAMESPACE;
 use crate::availability;
-use crate::cluster::{Cluster, ClusterOptions};
-use crate::nemesis::{MOVE_HOME, Plan};
+use crate::cluster::{Cluster, ClusterOptions, HOME_REGION};
+use crate::nemesis::{FLAPPING_REGION, MOVE_HOME, Plan};
 use crate::options::{self, RunError, Target, TestOptions};
 use crate::workload::Workload;
 
 /// Groups per node. They are few, so that each has many writes and takes several checkpoints.
 const GROUPS_A_NODE: u32 = 2;
 
-/// The region in which a run with `--home` creates its namespaces.
-pub(super) const HOME: &str = "eu";
-/// The regions of such a run, as far as it has nodes for them.
-const REGIONS: [&str; 3] = [HOME, "us", "ap"];
+/// The regions of a run with `--home`, as far as it has nodes for them.
+const REGIONS: [&str; 3] = [HOME_REGION, "us", "ap"];
 /// The zones within a region: one for each voter of a home.
 const ZONES: [&str; 3] = ["a", "b", "c"];
 
@@ -39,8 +37,10 @@ pub(super) fn check_usage(
     }
     if options.home {
         check_home(&options.target, workload)?;
-    } else if plan.names().iter().any(|fault| fault == MOVE_HOME) {
-        return Err(format!("{MOVE_HOME} needs --home"));
+    } else if let Some(fault) =
+        plan.names().into_iter().find(|fault| fault == MOVE_HOME || fault == FLAPPING_REGION)
+    {
+        return Err(format!("{fault} needs --home"));
     }
     availability::check_usage(options, plan)
 }

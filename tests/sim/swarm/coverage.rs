@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::features;
+use crate::simulation::calm::Disturbances;
 use crate::simulation::counters::Counters;
 use crate::simulation::plan::FaultKind;
 
@@ -29,11 +30,18 @@ pub struct Activity {
     pub counters: Counters,
     /// When each fault that fills or damages a disk has ended, by its number; `Duration::MAX` while it lasts.
     pub disk_faults: BTreeMap<usize, Duration>,
+    /// The nodes and links that faults affect.
+    pub disturbances: Disturbances,
     steps: Vec<(&'static str, Period)>,
     faults: Vec<(String, Period)>,
 }
 
 impl Activity {
+    /// Adds 1 to a counter.
+    pub fn count(&mut self, counter: &str) {
+        *self.counters.entry(counter.to_owned()).or_default() += 1;
+    }
+
     /// Records a successful step of a feature.
     pub fn note_step(&mut self, feature: &'static str, period: Period) {
         self.steps.push((feature, period));

@@ -106,6 +106,14 @@ fn add_homes(plan: &mut Plan, rng: &mut Rng) {
         let zone = plan.zone(rng.u64(1..=plan.nodes));
         add(plan, FaultKind::CutOffZone(zone), rng);
     }
+    if rng.u8(0..3) == 0 {
+        // It lasts for longer than a home may stall.
+        let zone = plan.zone(rng.u64(1..=plan.nodes));
+        let kind = if rng.bool() { FaultKind::FlapZone(zone) } else { FaultKind::CutOffZone(zone) };
+        let number = plan.faults.iter().map(|fault| fault.number + 1).max().unwrap_or(0);
+        let at = Duration::from_millis(rng.u64(200..1_000));
+        plan.faults.push(Fault { number, at, lasts: plan.lasts - at, kind });
+    }
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
 }
 

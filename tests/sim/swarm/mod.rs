@@ -41,8 +41,8 @@ impl Swarm {
     /// Sets up the features of the plan.
     pub async fn set_up(world: &Arc<World>) -> Self {
         let mut swarm = Self { user: User::new(world), features: Vec::new() };
-        for (name, set_up) in features::ALL.iter().filter(|it| world.plan.features.contains(&it.0))
-        {
+        let known = features::ALL.iter().chain(features::OF_REGIONS);
+        for (name, set_up) in known.filter(|(name, _)| world.plan.features.contains(name)) {
             let feature = swarm.require(name, "the setup", set_up(&swarm.user)).await;
             swarm.features.push((name, feature));
         }

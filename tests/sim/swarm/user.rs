@@ -199,7 +199,7 @@ impl User {
 
     /// Adds 1 to a counter of the run.
     pub fn count(&self, counter: &str) {
-        *self.world.activity.lock().counters.entry(counter.to_owned()).or_default() += 1;
+        self.world.activity.lock().count(counter);
     }
 
     /// Reads all keys of a namespace at a node.

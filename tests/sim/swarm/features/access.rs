@@ -27,7 +27,8 @@ fn with_token(call: Call, name: &str) -> Call {
     call.header("authorization", &format!("Bearer {}", token(name)))
 }
 
-fn create_token(user: &str, name: &str) -> Call {
+/// Returns the request that gives a user the token with this name.
+pub fn create_token(user: &str, name: &str) -> Call {
     Call::post("/v1/auth/tokens", &json!({"user": user, "token": token(name)}))
 }
 

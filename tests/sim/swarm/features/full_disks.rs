@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::{Feature, Step};
 use crate::simulation::call::{Call, duration_text};
+use crate::simulation::calm::Disturbance;
 use crate::simulation::plan::pick;
 use crate::simulation::swarm::user::{RETRY, User, Verdict, ensure};
 
@@ -132,6 +133,7 @@ impl Feature for FullDisks {
         let used = world.used().into_iter().map(|id| world.disk(id).used_bytes()).max().unwrap();
         let capacity = used + FREE_SEGMENTS * world.plan.segment_bytes;
         user.filled_until.set(Some(Duration::MAX));
+        let _disturbance = Disturbance::of_nodes(world, world.plan.ids());
         let ended = tokio::select! {
             ended = fill_and_free(user, &name, capacity) => ended,
             () = exhausted_beside_lost_disk(user) => Ok(Step::Failed("a disk is enlarged".into())),

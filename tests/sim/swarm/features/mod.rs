@@ -20,11 +20,14 @@ mod large_keys;
 pub mod late_batches;
 mod locks;
 pub mod long_readers;
+pub mod near_reads;
 mod overload;
 mod quotas;
+pub mod regional_homes;
 mod resharding;
 mod scans;
 pub mod siblings;
+pub mod silent_ceiling;
 mod sites;
 pub mod successors;
 mod switches;
@@ -125,6 +128,9 @@ pub const ALL: &[(&str, SetUp)] = features![
     long_readers,
     successors
 ];
+
+/// The features that only the runs with regions have.
+pub const OF_REGIONS: &[(&str, SetUp)] = features![regional_homes, near_reads, silent_ceiling];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.
 #[boxed(?Send)]

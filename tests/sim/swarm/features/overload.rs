@@ -13,6 +13,7 @@ use tetrarch::runtime::boxed;
 
 use super::{Feature, REFUSED_FOR_OVERLOAD, Step};
 use crate::simulation::call::Call;
+use crate::simulation::calm::Disturbance;
 use crate::simulation::request::RequestOutcome;
 use crate::simulation::swarm::user::{User, Verdict, ensure};
 
@@ -65,6 +66,7 @@ impl Feature for Overload {
 
     async fn step(&self, user: &User) -> Verdict<Step> {
         let node = user.node();
+        let _disturbance = Disturbance::of_nodes(&user.world, [node]);
         limit_links(user, node, Some(LINK_BYTES_PER_S));
         let written = join_all((0..BURST).map(|_| self.write(user, node))).await;
         limit_links(user, node, user.world.plan.bandwidth);
