@@ -1,15 +1,18 @@
 //! `tetrarch kv export`: writes keys and their values to standard output, as NDJSON or TSV.
 //!
 //! Promises: export writes the listed keys, or those with a prefix, and in a linearizable namespace each transaction whole
-//! or not at all. It fails if a key would lose its expiry or the types of its fields, unless a flag accepts that. It
+//! or not at all, unless it reads stale replicas.
+//! It fails if a key would lose its expiry or the types of its fields, unless a flag accepts that. It
 //! reports each key that differs from that state because its lease ended during the export.
 
 mod listed;
 
+use std::future::ready;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
@@ -21,7 +24,7 @@ use super::records::{Format, OCTETS, Record, bytes_of, record_json};
 use super::tsv::{self, table};
 use super::{CommandError, ConnectionArgs, print, quote};
 use crate::limits;
-use tetrarch_client::{Client, Exported, MapPage, Row, ScanRequest};
+use tetrarch_client::{Client, ClientError, Exported, Item, ItemExpiry, MapPage, Row, ScanRequest};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{NamespaceView, Sibling};
 
@@ -49,6 +52,10 @@ pub(super) struct ExportArgs {
     /// Writes keys that expire as permanent ones.
     #[arg(long)]
     drop_expiry: bool,
+    /// Reads the nearest replicas, which needs no leader, for example to save the last copy of a home. Recent writes
+    /// and a part of a transaction across groups may be missing.
+    #[arg(long, conflicts_with = "keys")]
+    stale: bool,
     /// Concurrent requests.
     #[arg(long, default_value_t = 64)]
     concurrency: usize,
@@ -68,9 +75,13 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
     if args.raw && args.format != Format::Tsv {
         return Err(CommandError::usage("--raw applies only to --format tsv"));
     }
-    let client = args.connection.client(env)?;
-    // An error is ignored here: the first read meets it again, and reports it.
-    let namespace = client.namespace_document(&args.ns).await.ok().map(|found| found.view);
+    let client = args.connection.client(env)?.with_range_reads(super::scan::read_mode(args.stale));
+    let namespace = match args.stale {
+        // Reading the settings needs a leader.
+        true => None,
+        // An error is ignored here: the first read meets it again, and reports it.
+        false => client.namespace_document(&args.ns).await.ok().map(|found| found.view),
+    };
     let source =
         Source { clock: DeadlineClock::new(client.clone(), env), client, namespace, args: &args };
     let mut output = ExportOutput::default();
@@ -277,6 +288,31 @@ impl Source<'_> {
         output.add(key, self.args)
     }
 
+    /// Returns the keys of a scan. A deadline can need a leader, so a stale export reads none that it would drop.
+    fn scan(&self, request: ScanRequest) -> BoxStream<'static, Result<Exported, CommandError>> {
+        let ExportArgs { ns, stale, drop_expiry, .. } = self.args;
+        if *stale && *drop_expiry {
+            let permanent = |item| match item {
+                Item::Row(row) => ready(Ok(Some(Exported::Value(row, ItemExpiry::default())))),
+                Item::Prefix(_) => ready(Ok(None)),
+            };
+            let keys = self.client.scan(ns, request).try_filter_map(permanent);
+            return keys.map_err(|error| CommandError::read(&error)).boxed();
+        }
+        let advice = match stale {
+            true => {
+                "\nif keys expire, their deadlines may need a leader: --drop-expiry exports them without"
+            }
+            false => "",
+        };
+        let failed = move |error: ClientError| {
+            let failure = CommandError::read(&error);
+            let advice = if error.is_retryable() { advice } else { "" };
+            CommandError { text: format!("{}{advice}", failure.text), ..failure }
+        };
+        self.client.export(ns, request, self.concurrency()).map_err(failed).boxed()
+    }
+
     async fn export_all(&self, output: &mut ExportOutput) -> Result<(), CommandError> {
         let prefix = self.args.prefix.clone().into();
         let request = ScanRequest { prefix, ..ScanRequest::default() };
@@ -293,8 +329,7 @@ impl Source<'_> {
                 return Ok(());
             }
         }
-        let keys = self.client.export(&self.args.ns, request, self.concurrency()).boxed();
-        let mut keys = keys.map_err(|error| CommandError::read(&error));
+        let mut keys = self.scan(request);
         while let Some(exported) = keys.try_next().await? {
             self.add(exported, output).await?;
             bar.inc(1);

@@ -13,7 +13,8 @@ use super::watch_command::WatchCommand;
 use super::watch_status::{report_outages, watch_client};
 use super::{CommandError, print, quote};
 use tetrarch_client::{
-    ChangeKind, Client, ClientError, Event, Item, ScanRequest, Since, Unit, WatchRequest, to_text,
+    ChangeKind, Client, ClientError, Event, Item, ReadMode, ScanRequest, Since, Unit, WatchRequest,
+    to_text,
 };
 use tetrarch_runtime::Env;
 
@@ -56,6 +57,9 @@ pub(super) struct ScanArgs {
     /// Only keys that have several values, in a namespace of the type `mv`.
     #[arg(long, conflicts_with = "snapshot")]
     siblings: bool,
+    /// Accepts the data of the nearest replicas, which needs no leader.
+    #[arg(long, conflicts_with = "snapshot")]
+    stale: bool,
 }
 
 #[derive(Debug, Args)]
@@ -72,6 +76,9 @@ pub(super) struct CountArgs {
     /// Only keys that have several values, in a namespace of the type `mv`.
     #[arg(long, conflicts_with = "snapshot")]
     siblings: bool,
+    /// Accepts the data of the nearest replicas, which needs no leader.
+    #[arg(long, conflicts_with = "snapshot")]
+    stale: bool,
 }
 
 #[derive(Debug, Args)]
@@ -98,6 +105,9 @@ pub(super) struct WatchArgs {
     /// Prints whole transactions, each followed by a line `commit`.
     #[arg(long)]
     units: bool,
+    /// Starts and goes on without a leader, and warns while its view is stale.
+    #[arg(long)]
+    stale: bool,
     /// Exits after this many changes, or runs of COMMAND; with --units, at the end of their unit.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
@@ -124,6 +134,11 @@ impl WatchArgs {
                 "a command gets the present keys with a prefix: leave out --start, --end, --since, --prev and --kinds",
             ));
         }
+        if self.stale && self.patience.is_some() {
+            return Err(CommandError::usage(
+                "with --stale a command keeps its keys through any outage: leave out --patience",
+            ));
+        }
         let is_one_key = self.key.is_some();
         let prefix = match (self.key, self.range.selection.get()?) {
             (Some(prefix), _) | (_, Selection::Key(prefix) | Selection::Prefix(prefix)) => prefix,
@@ -138,12 +153,18 @@ impl WatchArgs {
             as_json: self.namespace.json,
             prefix: prefix.into(),
             is_one_key,
+            read: read_mode(self.stale),
             settle: self.settle.unwrap_or(SETTLE),
             outage_max: self.patience.unwrap_or(Duration::MAX),
             runs: self.count.unwrap_or(u64::MAX),
             words: self.command,
         })
     }
+}
+
+/// Returns the read mode for the flag `--stale`.
+pub(super) const fn read_mode(is_stale: bool) -> ReadMode {
+    if is_stale { ReadMode::Stale } else { ReadMode::Usual }
 }
 
 fn kind(text: &str) -> Result<ChangeKind, String> {
@@ -197,7 +218,7 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
         ..args.range.scan_request()?
     };
     let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
-    let client = client.with_sibling_scans(args.siblings);
+    let client = client.with_sibling_scans(args.siblings).with_range_reads(read_mode(args.stale));
     print_items(&client, &args.namespace, request).await
 }
 
@@ -241,7 +262,7 @@ pub(super) async fn count_keys(
 
 pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError> {
     let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
-    let client = client.with_sibling_scans(args.siblings);
+    let client = client.with_sibling_scans(args.siblings).with_range_reads(read_mode(args.stale));
     let count = count_keys(&client, &args.namespace.ns, &args.range.scan_request()?).await?;
     if args.namespace.json {
         print::json(&json!({"count": count}));
@@ -281,7 +302,8 @@ pub(super) async fn watch(mut args: WatchArgs, env: &Env) -> Result<(), CommandE
         patience: args.patience,
         ..watched
     };
-    let client = watch_client(&args.namespace.connection, env)?;
+    let client =
+        watch_client(&args.namespace.connection, env)?.with_range_reads(read_mode(args.stale));
     let (ns, as_json, count) =
         (&args.namespace.ns, args.namespace.json, args.count.unwrap_or(u64::MAX));
     let (status, shown) = if args.units {

@@ -24,7 +24,7 @@ use super::limits::{WATCH_CHECK_EVERY, WATCH_SETTLE_TIMES_MAX};
 use super::lock::signals::Signals;
 use super::watch_status::{report_outages, watch_client};
 use super::{CommandError, ConnectionArgs, quote};
-use tetrarch_client::{Mirror, Row};
+use tetrarch_client::{Mirror, ReadMode, Row};
 use tetrarch_runtime::Env;
 
 /// What is watched, and what is run.
@@ -37,6 +37,7 @@ pub(super) struct WatchCommand {
     pub(super) prefix: Bytes,
     /// Whether only the key that equals the prefix counts.
     pub(super) is_one_key: bool,
+    pub(super) read: ReadMode,
     pub(super) settle: Duration,
     pub(super) outage_max: Duration,
     pub(super) runs: u64,
@@ -94,7 +95,7 @@ impl WatchCommand {
 
     /// Loads the keys, and waits for a cluster or proxy that is down.
     async fn load(&self) -> Result<Mirror, CommandError> {
-        let client = watch_client(&self.connection, &self.env)?;
+        let client = watch_client(&self.connection, &self.env)?.with_range_reads(self.read);
         let began = tokio::time::Instant::now();
         loop {
             match client.mirror(&self.ns, &self.prefix).await {

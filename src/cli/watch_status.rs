@@ -25,6 +25,13 @@ pub(super) async fn report_outages(mut status: WatchStatus, as_json: bool) -> ! 
         if let Some(error) = status.error() {
             print_warning(&format!("the watch is out of date: {error}"));
             has_warned = true;
+        } else if let Some(view) = status.stale_view() {
+            let age = view.age.map_or_else(
+                || "of unknown age".to_owned(),
+                |age| format!("that is up to {:.1} s old", age.as_secs_f64()),
+            );
+            print_warning(&format!("the watch shows a stale view {age}"));
+            has_warned = true;
         } else if has_warned && !status.is_stale() {
             match as_json {
                 true => print::note(serde_json::json!({"note": RECOVERED})),

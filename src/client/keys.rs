@@ -55,7 +55,12 @@ pub enum ReadMode {
 }
 
 impl ReadMode {
-    fn add_to(self, query: &mut Query) {
+    /// Returns whether a watch in this mode may start from a stale view.
+    pub(crate) const fn accepts_stale(self) -> bool {
+        matches!(self, Self::Stale | Self::Bounded(_))
+    }
+
+    pub(crate) fn add_to(self, query: &mut Query) {
         match self {
             Self::Usual => {}
             Self::Linearizable => query.add("read", "linearizable"),

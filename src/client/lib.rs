@@ -155,7 +155,9 @@ pub use trace::TraceRequest;
 pub use transact::Transaction;
 pub use ttl::Expiry;
 pub use txn::{Txn, ops};
-pub use watch::{Change, ChangeKind, Event, Since, Unit, Watch, WatchRequest, WatchStatus};
+pub use watch::{
+    Change, ChangeKind, Event, Since, StaleView, Unit, Watch, WatchRequest, WatchStatus,
+};
 
 pub use tetrarch_runtime::Env;
 use tetrarch_runtime::Instant;
@@ -215,6 +217,7 @@ pub struct Client {
     relayed_to: Option<u64>,
     scans_snapshots: bool,
     scans_siblings: bool,
+    range_reads: ReadMode,
     has_minimal_patches: bool,
     throttle: Option<Arc<overload::Throttle>>,
     in_sequence: Option<batch::InSequence>,
@@ -331,6 +334,7 @@ impl Client {
             relayed_to: None,
             scans_snapshots: false,
             scans_siblings: false,
+            range_reads: ReadMode::Usual,
             has_minimal_patches: false,
             throttle: None,
             in_sequence: None,

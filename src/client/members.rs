@@ -43,6 +43,7 @@ async fn follow(inner: Weak<Inner>) {
         pause = Client {
             scans_snapshots: false,
             scans_siblings: false,
+            range_reads: crate::ReadMode::Usual,
             has_minimal_patches: false,
             throttle: None,
             in_sequence: None,

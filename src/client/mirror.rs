@@ -3,7 +3,8 @@
 //! The task follows a watch in *units*: batches of changes that never split a transaction. A watch resumes from a
 //! *cursor*, which works only while the nodes still have the changes after it, the *history*.
 //!
-//! Promises: a snapshot never has a part of a transaction. While the cluster is unavailable, or the copy is loaded
+//! Promises: a snapshot never has a part of a transaction, unless it is a stale view that the client has accepted.
+//! While the cluster is unavailable, or the copy is loaded
 //! again because its history is gone, the last state stays readable. The task ends with the last clone of the mirror,
 //! or with an error that a node has declared permanent.
 
@@ -22,6 +23,7 @@ use crate::limits::CLIENT_MIRROR_BYTES_MAX;
 use tetrarch_runtime::{Env, Instant};
 
 const MODE_UNSUPPORTED: &str = "mode_unsupported";
+const NOT_LOADED: &str = "not_loaded";
 const NAMESPACE_NOT_FOUND: &str = "namespace_not_found";
 
 /// The rows of a [`Mirror`] at one moment, by their whole keys.
@@ -55,18 +57,44 @@ impl Mirror {
     pub async fn changed(&mut self) -> Result<(), ClientError> {
         let changed = self.state.changed().await;
         self.snapshot()?;
-        changed.map_err(|_closed| {
-            ClientError::not_applied(410, "closed", "the mirror's task was stopped")
-        })
+        changed.map_err(|_closed| stopped())
+    }
+
+    /// Waits until the mirror is not [stale](Mirror::is_stale). Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// The error that has ended the mirror.
+    pub async fn wait_current(&self) -> Result<(), ClientError> {
+        let (mut state, mut status) = (self.state.clone(), self.status.clone());
+        let mut is_running = true;
+        loop {
+            match self.snapshot() {
+                Err(error) if error.code() != Some(NOT_LOADED) => return Err(error),
+                Ok(_) if !self.is_stale() => return Ok(()),
+                _ if !is_running => return Err(stopped()),
+                _ => {}
+            }
+            is_running = tokio::select! {
+                biased;
+                changed = state.changed() => changed.is_ok(),
+                has_changed = status.changed() => has_changed,
+            };
+        }
     }
 
     /// Returns the time since a node last sent changes or a bookmark, which it does about once a second. This shows an
     /// outage, but not a backlog on a slow link.
+    ///
+    /// If the client [accepts a stale view](Client::with_range_reads), it returns the greatest possible age of the rows
+    /// instead, and [`Duration::MAX`] while that is unknown.
     pub fn age(&self) -> Duration {
-        self.env.clock.now().since(self.state.borrow().confirmed_at)
+        let (now, state) = (self.env.clock.now(), self.state.borrow());
+        let silence = now.since(state.confirmed_at);
+        self.status.reported_age(now).map_or(silence, |age| age.max(silence))
     }
 
-    /// Whether the rows may be out of date: the mirror is not connected, is loading, or has ended.
+    /// Whether the rows may be out of date: the mirror is not connected, is loading, has a stale view, or has ended.
     pub fn is_stale(&self) -> bool {
         self.status.is_stale() || self.state.borrow().is_loading
     }
@@ -81,6 +109,10 @@ impl Mirror {
     pub fn status(&self) -> WatchStatus {
         self.status.clone()
     }
+}
+
+fn stopped() -> ClientError {
+    ClientError::not_applied(410, "closed", "the mirror's task was stopped")
 }
 
 #[derive(Debug)]
@@ -310,7 +342,7 @@ impl Client {
     pub fn mirror_in_background(&self, ns: &str, prefix: &[u8]) -> Mirror {
         let detail =
             "the mirror is not loaded yet: wait with `changed`, and see `error` for the cause";
-        let rows = Err(ClientError::not_applied(503, "not_loaded", detail));
+        let rows = Err(ClientError::not_applied(503, NOT_LOADED, detail));
         let state = State::new(rows, self.inner.env.clock.now());
         Source::new(self, ns, prefix).spawn(state, None)
     }

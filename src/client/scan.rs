@@ -35,7 +35,7 @@ use super::call::{Call, Repeat};
 use super::encoding::{Query, space_path};
 use super::lines::Lines;
 use super::row::{Fields, Item, Malformed};
-use super::{Client, ClientError, LogPosition};
+use super::{Client, ClientError, LogPosition, ReadMode};
 use crate::limits::{CLIENT_STEP_MS, EXPORT_PAGE_ITEMS};
 use tetrarch_wire::{
     KV_CONFIRM, KV_STEP_CURSOR, KV_STEP_MS, NDJSON, Outcome, PrefixDeleted, Problem,
@@ -164,6 +164,7 @@ impl ScanRequest {
         if client.scans_siblings {
             query.add("siblings", "1");
         }
+        client.range_reads.add_to(&mut query);
         query.add("fields", fields);
         if let Some(limit) = limit {
             query.add("limit", limit.to_string());
@@ -185,6 +186,17 @@ impl Client {
     #[must_use]
     pub fn with_snapshot_scans(self, scans_snapshots: bool) -> Self {
         Self { scans_snapshots, ..self }
+    }
+
+    /// Returns a client whose scans, counts, exports, watches and mirrors read in this mode.
+    ///
+    /// With [`ReadMode::Stale`] they need no leader, and so work in a region that is cut off. They may then show a part
+    /// of a transaction across groups. [`WatchStatus::stale_view`](crate::WatchStatus::stale_view) tells whether a watch
+    /// or mirror is behind. [`ReadMode::Bounded`] is only for watches and mirrors, and [`ReadMode::Session`] has no
+    /// effect on them.
+    #[must_use]
+    pub fn with_range_reads(self, range_reads: ReadMode) -> Self {
+        Self { range_reads, ..self }
     }
 
     /// Returns a client whose scans and counts find only the keys that have several values. They need a

@@ -41,12 +41,13 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use serde::Deserialize;
 
-use super::Client;
 use super::encoding::{Query, space_path};
 use super::row::{Fields, Row};
+use super::{Client, ReadMode};
 pub(crate) use reconnect::ReceiveOptions;
+use status::Report;
 pub(crate) use status::StatusSender;
-pub use status::{Watch, WatchStatus};
+pub use status::{StaleView, Watch, WatchStatus};
 pub use units::Unit;
 
 /// The start of a watch.
@@ -176,6 +177,8 @@ struct Line {
     initial: bool,
     previous: Option<Row>,
     reason: Option<String>,
+    stale: Option<bool>,
+    age_ms: Option<u64>,
     #[serde(flatten)]
     fields: Fields,
 }
@@ -195,6 +198,8 @@ struct Position {
     has_units: bool,
     /// Whether the last try to read the existing rows has taken longer than the history.
     was_too_slow: bool,
+    /// What the last line has said about the returned rows, until the status has it.
+    report: Option<Report>,
 }
 
 /// Why a connection has no further event.
@@ -213,6 +218,10 @@ impl Position {
     fn take(&mut self, line: Line) -> Result<Option<Received>, Stop> {
         let cursor = line.cursor.clone();
         let passed = cursor.clone().filter(|_| !line.initial);
+        if line.kind == "synced" || (line.kind == "bookmark" && !self.returns_existing) {
+            let age = line.age_ms.map(Duration::from_millis);
+            self.report = Some(Report { is_stale: line.stale, age });
+        }
         let received = match line.kind.as_str() {
             "commit" => Ok(cursor.map(Received::Commit)),
             "synced" => {
@@ -277,7 +286,7 @@ impl WatchRequest {
         Self { start: Some(start), end: Some(end), ..Self::default() }
     }
 
-    fn path(&self, ns: &str, position: &Position) -> String {
+    fn path(&self, ns: &str, position: &Position, read: ReadMode) -> String {
         let mut query = Query::after(format!("{}/watch", space_path(ns)));
         if !self.prefix.is_empty() {
             query.add_bytes("prefix", &self.prefix);
@@ -300,6 +309,9 @@ impl WatchRequest {
         }
         if position.has_units {
             query.add("units", "1");
+        }
+        if read.accepts_stale() {
+            read.add_to(&mut query);
         }
         if self.previous {
             query.add("prev", "1");
@@ -336,7 +348,7 @@ mod tests {
 
     #[test]
     fn key_watch_asks_for_the_range_of_one_key() {
-        let path = WatchRequest::of_key("k").path("default", &Position::default());
+        let path = WatchRequest::of_key("k").path("default", &Position::default(), ReadMode::Usual);
         assert_eq!(path, "/v1/ns/default/watch?start=k&end=k%00&since=now");
     }
 }

@@ -134,3 +134,14 @@ async fn missing_namespace_ends_a_mirror_only_after_its_first_load() {
     assert_eq!(mirror.changed().await.unwrap_err().code(), Some("namespace_not_found"));
     assert!(mirror.is_stale() && mirror.error().is_some());
 }
+
+#[tokio::test]
+async fn mirror_of_a_stale_view_has_no_age_until_a_node_reports_one() {
+    let synced = json!({"type": "synced", "cursor": "s", "stale": true});
+    let (url, _script) =
+        serve(vec![Step::Lines(vec![synced.to_string()], false), Step::Hang]).await;
+    let client = client(&[&url], 60_000).with_range_reads(ReadMode::Stale);
+    let mirror = client.mirror("n", b"").await.unwrap();
+    assert_eq!((mirror.is_stale(), mirror.age()), (true, Duration::MAX));
+    assert_eq!(mirror.status().stale_view(), Some(StaleView { age: None }));
+}

@@ -83,6 +83,9 @@ impl Client {
                             };
                             has_event = true;
                             last_event_at = env.clock.now();
+                            if let Some(report) = position.report.take() {
+                                status.set_report(report, last_event_at);
+                            }
                             status.set_connected(position.returns_existing);
                             yield Ok(received);
                         };
@@ -173,7 +176,7 @@ impl Client {
         request: &WatchRequest,
         position: &mut Position,
     ) -> Result<Lines, ClientError> {
-        let path = request.path(ns, position);
+        let path = request.path(ns, position, self.range_reads);
         let answer = self.call(Call::read(path).header("accept", NDJSON).stream()).await?;
         if answer.header("content-type").is_some_and(|found| !found.starts_with(NDJSON)) {
             return Err(invalid(&answer));

@@ -5,12 +5,30 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use tokio::sync::watch;
 
 use crate::failure_log::{FailureLog, cause_of};
 use crate::{Client, ClientError};
+use tetrarch_runtime::Instant;
+
+/// The state of a watch or mirror that is connected, but behind the leaders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StaleView {
+    /// Its greatest possible age when the node last reported it, about once a second; `None` if that is unknown.
+    pub age: Option<Duration>,
+}
+
+/// What `synced` or a bookmark says about the rows that were returned before it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Report {
+    /// `None` unless the watch accepts a stale view of a linearizable namespace.
+    pub(super) is_stale: Option<bool>,
+    pub(super) age: Option<Duration>,
+}
 
 #[derive(Debug)]
 struct State {
@@ -18,6 +36,11 @@ struct State {
     error: Option<ClientError>,
     /// The causes since it was last connected.
     causes: BTreeSet<String>,
+    accepts_stale: bool,
+    /// Whether a node has called the rows stale; `None` if none has reported since the last failure.
+    is_behind: Option<bool>,
+    /// The last report of a node, and when it arrived.
+    report: Option<(Report, Instant)>,
 }
 
 /// The status of a [`Watch`] or [`Mirror`](crate::Mirror), for another task such as a health check.
@@ -25,10 +48,26 @@ struct State {
 pub struct WatchStatus(watch::Receiver<State>);
 
 impl WatchStatus {
-    /// Whether it is not connected, has not loaded the existing rows, or has ended.
+    /// Whether it is not connected, has not loaded the existing rows, has a [stale view](Self::stale_view), or has
+    /// ended.
     pub fn is_stale(&self) -> bool {
         let is_dropped = self.0.has_changed().is_err();
-        is_dropped || self.0.borrow().is_stale
+        let state = self.0.borrow();
+        is_dropped || state.is_stale || state.is_behind.unwrap_or(state.accepts_stale)
+    }
+
+    /// Returns the stale view that it shows while its node is behind. See [`Client::with_range_reads`].
+    pub fn stale_view(&self) -> Option<StaleView> {
+        let state = self.0.borrow();
+        let (report, _) = state.report.filter(|_| state.is_behind == Some(true))?;
+        Some(StaleView { age: report.age })
+    }
+
+    /// Returns the age of the rows by the last report of a node, if that has one; `Duration::MAX` if it is unknown.
+    pub(crate) fn reported_age(&self, now: Instant) -> Option<Duration> {
+        let (report, at) =
+            self.0.borrow().report.filter(|(report, _)| report.is_stale.is_some())?;
+        Some(report.age.unwrap_or(Duration::MAX).saturating_add(now.since(at)))
     }
 
     /// Returns the last failure; `None` while it is connected.
@@ -55,7 +94,14 @@ impl StatusSender {
     pub(crate) fn new(client: &Client, kind: &str, ns: &str, prefix: &[u8]) -> Self {
         let prefix = String::from_utf8_lossy(prefix);
         let effect = format!("the {kind} of {prefix:?} in {ns} is out of date");
-        let state = State { is_stale: true, error: None, causes: BTreeSet::new() };
+        let state = State {
+            is_stale: true,
+            error: None,
+            causes: BTreeSet::new(),
+            accepts_stale: client.range_reads.accepts_stale(),
+            is_behind: None,
+            report: None,
+        };
         Self { state: watch::Sender::new(state), log: Arc::new(FailureLog::new(client, effect)) }
     }
 
@@ -72,10 +118,19 @@ impl StatusSender {
         });
     }
 
+    pub(super) fn set_report(&self, report: Report, now: Instant) {
+        self.state.send_if_modified(|state| {
+            state.report = Some((report, now));
+            let is_behind = Some(report.is_stale == Some(true));
+            std::mem::replace(&mut state.is_behind, is_behind) != is_behind && state.accepts_stale
+        });
+    }
+
     pub(crate) fn set_failed(&self, error: &ClientError) {
         let is_logged = self.log.warn(error);
         self.state.send_if_modified(|state| {
             state.is_stale = true;
+            state.is_behind = None;
             state.error = Some(error.clone());
             state.causes.insert(cause_of(error)) || is_logged
         });

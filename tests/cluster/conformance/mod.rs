@@ -81,6 +81,7 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(OneNode, each transactions::applied_transaction_is_no_plain_failure),
     scenario!(OneNode, each watches::watch_starts_at_once_and_resumes),
     scenario!(OneNode, each watches::mirror_shows_whole_transactions),
+    scenario!(OneNode, each watches::stale_start_becomes_current),
     scenario!(OneNode, each outages::streams_and_leases_outlast_a_proxy),
     scenario!(OneNode, each outages::mirror_waits_for_its_namespace),
     scenario!(OneNode, each leases::keys_end_with_their_lease),

@@ -101,6 +101,9 @@ impl RustDriver {
             (Handle::Client(connection), _) => connection.call(request).await,
             (Handle::Watch(events), "next") => next_events(events, request.count).await,
             (Handle::Mirror(mirror), "snapshots") => snapshots(mirror, request).await,
+            (Handle::Mirror(mirror), "wait_current") => {
+                mirror.wait_current().await.map(|()| json!(true))
+            }
             (Handle::Mirror(mirror), "status") => {
                 let error = mirror.error();
                 let code = error.as_ref().map(|error| code_of(error).unwrap_or("no_response"));
@@ -169,6 +172,7 @@ fn code_of(error: &ClientError) -> Option<&str> {
 async fn open_at(connection: &Connection, request: &Request) -> Result<Handle, ClientError> {
     let Connection { client, ns, .. } = connection;
     let ttl = Duration::from_millis(request.ttl_ms.unwrap_or_default());
+    let reader = client.clone().with_range_reads(request.read_mode());
     Ok(match request.op.as_str() {
         "session" => Handle::Client(Box::new(connection.session(request.token.as_deref()))),
         "watch" => {
@@ -179,14 +183,14 @@ async fn open_at(connection: &Connection, request: &Request) -> Result<Handle, C
                 ..WatchRequest::default()
             };
             // The stream connects only when it is read.
-            let mut events: Events = client.watch(ns, watch).boxed();
+            let mut events: Events = reader.watch(ns, watch).boxed();
             let first = events.next().await.expect("a watch ends only after an error")?;
             Handle::Watch(iter([Ok(first)]).chain(events).boxed())
         }
         "mirror" if request.wait == Some(false) => {
-            Handle::Mirror(client.mirror_in_background(ns, &request.prefix))
+            Handle::Mirror(reader.mirror_in_background(ns, &request.prefix))
         }
-        "mirror" => Handle::Mirror(client.mirror(ns, &request.prefix).await?),
+        "mirror" => Handle::Mirror(reader.mirror(ns, &request.prefix).await?),
         "lease" => Handle::Lease(Box::new(client.keep_lease_in(ns, ttl).await?)),
         "lock" => {
             let wait = request.wait_ms.map_or(GIVE_UP_AFTER, Duration::from_millis);

@@ -53,6 +53,22 @@ pub(super) async fn mirror_shows_whole_transactions(_: &Cluster, driver: &Driver
     tokio::join!(expect_balanced_until(driver, "mirror/debt", -MOVES), write);
 }
 
+pub(super) async fn stale_start_becomes_current(_: &Cluster, driver: &Driver) {
+    driver.call("put", json!({"key": "stale/old", "value": "0"})).await;
+    driver.call("mirror", json!({"as": "stale", "prefix": "stale/", "read": "stale"})).await;
+    driver.expect("wait_current", json!({"on": "stale"}), json!(true)).await;
+    driver.expect("status", json!({"on": "stale"}), json!({"is_stale": false})).await;
+    let watch = json!({"as": "stale watch", "prefix": "stale/", "initial": true, "read": "stale"});
+    driver.call("watch", watch).await;
+    driver.call("put", json!({"key": "stale/new", "value": "1"})).await;
+    let events = json!([{"key": "stale/old"}, {"type": "synced"}, {"key": "stale/new"}]);
+    driver.expect("next", json!({"on": "stale watch", "count": 3}), events).await;
+    let request = json!({"on": "stale", "key": "stale/new", "value": "1"});
+    let snapshots = driver.call("snapshots", request).await;
+    let both = json!({"stale/old": "0", "stale/new": "1"});
+    assert_eq!(snapshots.as_array().unwrap().last(), Some(&both));
+}
+
 /// Follows the handle `mirror` until a key has a value. Each snapshot must add up to zero.
 pub(super) async fn expect_balanced_until(driver: &Driver, key: &str, value: i64) {
     let request = json!({"on": "mirror", "key": key, "value": value.to_string()});
