@@ -33,7 +33,7 @@ impl Cluster {
     /// The request, and what has become of it.
     pub async fn create_probe_home(&self, node: u32) -> Result<(), String> {
         let settings = json!({ "name": PROBE_HOME, "home": HOME_REGION });
-        self.request(node, Method::POST, "/v1/namespaces", Some(&settings)).await
+        self.ask_node(node, Method::POST, "/v1/namespaces", Some(&settings)).await
     }
 
     /// Waits until each of these nodes has taken a write and a linearizable read of the home, and is ready for it.
@@ -57,9 +57,9 @@ impl Cluster {
 
     async fn use_probe_home(&self, node: u32) -> Result<(), String> {
         let key = format!("/v1/ns/{PROBE_HOME}/keys/at-{node}");
-        self.request(node, Method::PUT, &key, Some(&json!(node))).await?;
-        self.request(node, Method::GET, &key, None).await?;
-        self.request(node, Method::GET, &format!("/readyz?ns={PROBE_HOME}"), None).await
+        self.ask_node(node, Method::PUT, &key, Some(&json!(node))).await?;
+        self.ask_node(node, Method::GET, &key, None).await?;
+        self.ask_node(node, Method::GET, &format!("/readyz?ns={PROBE_HOME}"), None).await
     }
 
     /// Makes a random change of the catalog that fences the home: a new quota, or in a secure cluster the deletion of a user.
@@ -70,15 +70,15 @@ impl Cluster {
     pub async fn fence_probe_home(&self, node: u32, rng: &mut Rng) -> Result<(), String> {
         if self.credentials().is_some() && rng.bool() {
             let user = format!("/v1/auth/users/{PROBE_USER}");
-            self.request(node, Method::PUT, &user, Some(&json!({ "roles": ["monitor"] }))).await?;
-            return self.request(node, Method::DELETE, &user, None).await;
+            self.ask_node(node, Method::PUT, &user, Some(&json!({ "roles": ["monitor"] }))).await?;
+            return self.ask_node(node, Method::DELETE, &user, None).await;
         }
         let setting = json!({ "quota": rng.u64(QUOTAS) });
-        self.request(node, Method::PATCH, &format!("/v1/namespaces/{PROBE_HOME}"), Some(&setting))
+        self.ask_node(node, Method::PATCH, &format!("/v1/namespaces/{PROBE_HOME}"), Some(&setting))
             .await
     }
 
-    async fn request(
+    async fn ask_node(
         &self,
         node: u32,
         method: Method,
