@@ -164,13 +164,6 @@ fn any_command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-fn only_a_fence_has_a_fence_epoch() {
-    let fence = Command::SetOwnership { ranges: Vec::new(), epoch: 300 };
-    assert_eq!(Command::fence_epoch(&fence.encode()), Some(300));
-    assert_eq!(Command::fence_epoch(&Command::StartLeaseLog.encode()), None);
-}
-
-#[test]
     fn a_command_reads_back_as_written(command in any_command()) {
         prop_assert_eq!(Command::decode(&command.encode()), Ok(command));
     }
@@ -271,4 +264,11 @@ fn command_bytes_match_earlier_releases() {
     assert_eq!(write(WriteOp::Delete).encode().as_ref(), [&head[..], &[1, 0]].concat());
     let work = Maintenance { idempotency_up_to: 300, ..Maintenance::default() };
     assert_eq!(Command::Maintenance(work).encode().as_ref(), [1, 3, 0, 0, 0xac, 2, 0]);
+}
+
+#[test]
+fn only_a_fence_has_a_fence_epoch() {
+    let fence = Command::SetOwnership { ranges: Vec::new(), epoch: 300 };
+    assert_eq!(Command::fence_epoch(&fence.encode()), Some(300));
+    assert_eq!(Command::fence_epoch(&Command::StartLeaseLog.encode()), None);
 }
