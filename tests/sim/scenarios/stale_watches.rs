@@ -112,7 +112,7 @@ fn mirror_loads_at_a_node_that_has_restarted_alone() {
         cluster.expect(200, &Call::put(&key_path("old"), "w")).await;
         sleep(NOTICED).await;
         let outage = cluster.fail(ALONE, Failure::Partition);
-        cluster.fail(ALONE, Failure::Crash);
+        let _ends_with_the_partition = cluster.fail(ALONE, Failure::Crash);
         cluster.world.start_node(ALONE);
 
         let (keys, synced) = poll_until(cluster, ALONE, "read=stale", "initial=1", "synced").await;
