@@ -71,6 +71,16 @@ class Homes(Case):
             self.assertEqual([len(node.requests) for node in nodes], expected)
 
     @simulated
+    async def test_stale_scans_and_counts_stay_at_an_endpoint(self) -> None:
+        far, _, _ = nodes = await self.cluster()
+        kv = await self.with_routes(nodes, far)
+        far.script = [reply({"items": [], "count": 0})]
+        self.assertEqual([entry async for entry in kv.scan(read="stale")], [])
+        self.assertEqual([key async for key in kv.keys(read="stale")], [])
+        self.assertEqual(await kv.count(read="stale"), 0)
+        self.assertEqual(["read=stale" in request.line for request in far.requests], [True] * 3)
+
+    @simulated
     async def test_voter_comes_before_an_endpoint_also_if_other_namespaces_fail_there(self) -> None:
         far, leader, voter = nodes = await self.cluster()
         kv = await self.with_routes(nodes, far, voter)

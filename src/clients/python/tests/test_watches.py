@@ -251,6 +251,11 @@ class StaleViews(Case):
         self.assertEqual(queries(node), ["read=stale&initial=1&units=1", "read=stale&since=s&units=1"])
 
     @simulated
+    async def test_mirror_has_no_age_before_its_first_load(self) -> None:
+        mirror = await self.client(await self.node(lines(then="hang"))).mirror(read="stale", wait=False)
+        self.assertEqual(mirror.age, float("inf"))
+
+    @simulated
     async def test_watch_sends_its_bound_and_is_stale_until_a_node_says_otherwise(self) -> None:
         current = {"type": "bookmark", "cursor": "b", "stale": False, "age_ms": 5}
         node = await self.node(lines(put("a", 1), current, put("b", 2), then="hang"))

@@ -20,7 +20,7 @@ from ._encoding import (
 from ._errors import closed
 from ._feed import Feed, staleness_query
 from ._history import read_versions, roll_back
-from ._keys import IfMatch, Write
+from ._keys import IfMatch, ReadMode, Write, check_read, is_weak
 from ._lease import BaseLease, Lease, grant_in_namespace, lease_id, read_holder
 from ._lock import Acquisition, BaseLock, Lock
 from ._mirror import Mirror, Replica
@@ -45,7 +45,7 @@ class Client(BaseClient):
     """
 
     async def get(
-        self, key: Key, *, read: Literal["linearizable", "session", "stale"] | None = None,
+        self, key: Key, *, read: ReadMode | None = None,
         max_staleness: Duration | None = None, at: datetime | Duration | None = None, version: int | None = None,
     ) -> Entry | None:
         """Reads a key, and returns None if it does not exist.
@@ -54,8 +54,7 @@ class Client(BaseClient):
         """
         if len(present(read=read, max_staleness=max_staleness, at=at, version=version)) > 1:
             raise ValueError("give at most one of read, max_staleness, at and version")
-        if read not in (None, "linearizable", "session", "stale"):
-            raise ValueError("read is one of linearizable, session and stale")
+        check_read(read)
         bound = None if max_staleness is None else duration_text(max_staleness)
         found = await _keys.read(
             self._view, key_bytes(key), read="bounded" if bound else read, max_staleness=bound, at=time_text(at),
@@ -150,29 +149,34 @@ class Client(BaseClient):
 
     def scan(
         self, prefix: Key = "", *, start: Key | None = None, end: Key | None = None, reverse: bool = False,
-        limit: int | None = None, snapshot: bool = False, page_size: int | None = None,
+        limit: int | None = None, snapshot: bool = False, page_size: int | None = None, read: ReadMode | None = None,
     ) -> Pages[Entry]:
         """Iterates in byte order over at most `limit` entries, from `start` up to but excluding `end`.
 
-        With `snapshot`, all groups are read at the same point in time.
+        With `snapshot`, all groups are read at the same point in time. With `read="stale"`, it needs no leader.
         """
+        check_read(read)
         query = scan_query(prefix, start, end, limit, page_size)
-        path = self._view.path("keys", **query, reverse=reverse, snapshot=snapshot)
-        return Pages(self._view, path, lambda page: [read_entry(item) for item in page["items"]], limit)
+        path = self._view.path("keys", **query, reverse=reverse, snapshot=snapshot, read=read)
+        return Pages(self._view, path, lambda page: [read_entry(item) for item in page["items"]], limit, is_weak(read))
 
     def keys(
         self, prefix: Key = "", *, start: Key | None = None, end: Key | None = None, reverse: bool = False,
-        limit: int | None = None, snapshot: bool = False, page_size: int | None = None,
+        limit: int | None = None, snapshot: bool = False, page_size: int | None = None, read: ReadMode | None = None,
     ) -> Pages[str]:
         """Like `scan`, but transfers only the keys."""
+        check_read(read)
         query = scan_query(prefix, start, end, limit, page_size)
-        path = self._view.path("keys", **query, reverse=reverse, snapshot=snapshot, fields="key")
-        return Pages(self._view, path, lambda page: [key_text(read_key(item)) for item in page["items"]], limit)
+        path = self._view.path("keys", **query, reverse=reverse, snapshot=snapshot, read=read, fields="key")
+        return Pages(
+            self._view, path, lambda page: [key_text(read_key(item)) for item in page["items"]], limit, is_weak(read),
+        )
 
-    async def count(self, prefix: Key = "") -> int:
-        """Counts the keys with a prefix."""
-        path = self._view.path("keys", prefix=to_bytes(prefix) or None, fields="count")
-        return await run_steps(self._view, Call("GET", path), "count")
+    async def count(self, prefix: Key = "", *, read: ReadMode | None = None) -> int:
+        """Counts the keys with a prefix. With `read="stale"`, it needs no leader."""
+        check_read(read)
+        path = self._view.path("keys", prefix=to_bytes(prefix) or None, read=read, fields="count")
+        return await run_steps(self._view, Call("GET", path, is_weak_read=is_weak(read)), "count")
 
     def history(self, key: Key) -> Pages[Version]:
         """Iterates over the retained versions of a key, the newest first."""

@@ -129,6 +129,8 @@ class Feed:
     def age(self) -> float:
         """Any thread may ask."""
         report = self._report
+        if report is None and self._accepts_stale:
+            return math.inf
         return report.age + report.since.elapsed() if report and report.age is not None else self.last_line.elapsed()
 
     def note_taken(self, item: Item) -> None:

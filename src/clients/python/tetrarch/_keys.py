@@ -3,6 +3,7 @@
 import math
 from dataclasses import dataclass, replace
 from types import EllipsisType
+from typing import Literal, get_args
 
 from . import _limits as limits
 from ._call import Call, Reply
@@ -13,6 +14,8 @@ from ._retry import may_be_duplicate, send, send_unless
 
 # `...` means no condition. None is refused, but is in the type so that `Entry.etag` can be passed as it is.
 IfMatch = str | None | EllipsisType
+
+ReadMode = Literal["linearizable", "session", "stale"]
 
 _PATCH_TYPES = {"merge": "application/merge-patch+json", "json": "application/json-patch+json"}
 
@@ -25,9 +28,19 @@ class Found:
     expires_in_ms: int | None
 
 
+def check_read(mode: ReadMode | None) -> None:
+    if mode not in (None, *get_args(ReadMode)):
+        raise ValueError("read is one of linearizable, session and stale")
+
+
+def is_weak(mode: Parameter) -> bool:
+    """Whether any replica may serve a read in this mode."""
+    return mode not in (None, "linearizable")
+
+
 async def read(view: View, key: bytes, **parameters: Parameter) -> Found | None:
-    is_weak = parameters.get("read") not in (None, "linearizable")
-    call = Call("GET", view.path(key_route(key), **parameters), keys=[key], is_weak_read=is_weak)
+    path = view.path(key_route(key), **parameters)
+    call = Call("GET", path, keys=[key], is_weak_read=is_weak(parameters.get("read")))
     reply = await send_unless("key_not_found", view, call)
     if reply is None:
         return None

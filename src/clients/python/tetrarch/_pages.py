@@ -16,11 +16,15 @@ T = TypeVar("T")
 class Pages(AsyncIterator[T]):
     """The items of a paginated route, at most `limit` in total. Each page has the whole timeout."""
 
-    def __init__(self, view: View, path: str, read: Callable[[Document], list[T]], limit: int | None = None) -> None:
+    def __init__(
+        self, view: View, path: str, read: Callable[[Document], list[T]], limit: int | None = None,
+        is_weak_read: bool = False,
+    ) -> None:
         self._view = view
         self._path = path
         self._read = read
         self._left = limit
+        self._is_weak_read = is_weak_read
         self._cursor: str | None = None
         self._items: deque[T] = deque()
 
@@ -35,7 +39,8 @@ class Pages(AsyncIterator[T]):
         """Returns the next page that has items, or an empty list at the end."""
         items: list[T] = []
         while not items and self._left != 0:
-            reply = await send(self._view, Call("GET", with_query(self._path, cursor=self._cursor)))
+            call = Call("GET", with_query(self._path, cursor=self._cursor), is_weak_read=self._is_weak_read)
+            reply = await send(self._view, call)
             items, self._cursor = reply.parse(lambda page: (self._read(page)[:self._left], page.get("next")))
             if self._cursor is None:
                 self._left = 0

@@ -16,7 +16,7 @@ import { patchFields, type Op, type Patch } from "./ops.js";
 import { checkOptions, OPTIONS } from "./options.js";
 import { checkNamespace } from "./paths.js";
 import { get, ttlMs, type GetOptions } from "./reads.js";
-import { count, deletePrefix, keys, scan, type ScanOptions } from "./scans.js";
+import { count, deletePrefix, keys, scan, type CountOptions, type ScanOptions } from "./scans.js";
 import { Session } from "./session.js";
 import { loadSettings, type ConnectOptions } from "./settings.js";
 import { Shared, type View } from "./shared.js";
@@ -155,8 +155,8 @@ export class Client implements AsyncDisposable {
   }
 
   /** Counts the keys with a prefix. */
-  async count(prefix: Key = "", options: CallOptions = {}): Promise<number> {
-    checkOptions(options, OPTIONS.call);
+  async count(prefix: Key = "", options: CountOptions = {}): Promise<number> {
+    checkOptions(options, OPTIONS.count);
     return count(this.#view, prefix, options);
   }
 

@@ -31,7 +31,7 @@ export type { Holder, Lock, LockOptions } from "./lock.js";
 export type { Mirror, MirrorOptions, Snapshot } from "./mirror.js";
 export type { Comparison, Condition, Op, Patch, PatchOpOptions, TtlOptions, ValueOptions } from "./ops.js";
 export type { GetOptions } from "./reads.js";
-export type { ScanOptions } from "./scans.js";
+export type { CountOptions, ScanOptions } from "./scans.js";
 export type { ConnectOptions } from "./settings.js";
 export type { OpResult, Transaction, TransactOptions, TxnOptions, TxnResult } from "./txn.js";
 export type { Watch, WatchOptions } from "./watch.js";

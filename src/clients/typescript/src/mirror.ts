@@ -39,7 +39,7 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   /** Aborts when the mirror is current, if someone waits for that. */
   #nextCurrent: AbortController | null = null;
   /** Returns the age of the entries, if nodes report it. */
-  #reportedAge: (() => number) | null = null;
+  #reportedAge: (() => number) | null;
   #snapshot: Snapshot | null = null;
   #hasUnits = true;
   #isLoaded = false;
@@ -53,7 +53,9 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     this.#view = view;
     this.#query = { ...prefixQuery(prefix), ...staleness };
     const subject = `the mirror of "${decodeKey(encodePrefix(prefix))}"`;
-    this.#status = new FeedStatus(view.shared.clock, subject, staleness["read"] !== undefined);
+    const acceptsStale = staleness["read"] !== undefined;
+    this.#status = new FeedStatus(view.shared.clock, subject, acceptsStale);
+    this.#reportedAge = acceptsStale ? () => Infinity : null;
     this.#state = new MirrorState(maxBytes);
     this.#scope = new Scope(view.shared.closed);
     this.#sinceLine = stopwatch(view.shared.clock);

@@ -36,6 +36,11 @@ export async function ttlMs(view: View, key: Key, { signal }: CallOptions): Prom
   return lease?.parse((body: wire.Lease) => required(body.expires_in_ms ?? body.ttl_ms)) ?? 0;
 }
 
+/** Returns whether any replica may serve a read in this mode. */
+export function isWeak(read: string | undefined): boolean {
+  return read !== undefined && read !== "linearizable";
+}
+
 export function readKey(view: View, key: Uint8Array, options: GetOptions): Promise<Reply | null> {
   const { read, maxStalenessMs, signal } = options;
   const past = pastFields(options);
@@ -47,8 +52,7 @@ export function readKey(view: View, key: Uint8Array, options: GetOptions): Promi
       ? { read, ...past }
       : { read: "bounded", max_staleness: durationText("maxStalenessMs", maxStalenessMs) };
   const path = keyPath(view.namespace, key, query);
-  const mayUseCopy = query.read !== undefined && query.read !== "linearizable";
-  const routing = { keys: [key], mayUseCopy, isKeyRead: true };
+  const routing = { keys: [key], mayUseCopy: isWeak(query.read), isKeyRead: true };
   return nullIf("key_not_found", send(view, { path, headers: { accept: "*/*" }, ...routing, signal }));
 }
 

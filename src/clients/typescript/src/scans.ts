@@ -6,13 +6,20 @@ import { entryOf, keyOf, type Entry } from "./entry.js";
 import { amend, TetrarchError } from "./errors.js";
 import { PAGE_SIZE_DEFAULT, STEP_MS } from "./limits.js";
 import { keyQuery, namespacePath, withQuery, type Query } from "./paths.js";
+import { isWeak } from "./reads.js";
 import { abortedWrite, idempotent, send, type Call } from "./retry.js";
 import type { View } from "./shared.js";
 import { required } from "./wire.js";
 import type * as wire from "./wire.js";
 
+/** The options of `count`. */
+export interface CountOptions extends CallOptions {
+  /** The consistency. With `stale`, the call needs no leader. */
+  read?: "linearizable" | "session" | "stale" | undefined;
+}
+
 /** The options of `scan` and `keys`. */
-export interface ScanOptions extends CallOptions {
+export interface ScanOptions extends CountOptions {
   /** Only keys from this one on. */
   start?: Key | undefined;
   /** Only keys before this one. */
@@ -31,12 +38,12 @@ export interface ScanOptions extends CallOptions {
 export async function* paginate<Page, Item>(
   view: View,
   path: string,
-  { signal }: CallOptions,
+  { read, signal }: CountOptions,
   itemsOf: (page: Page) => Item[],
 ): AsyncGenerator<Item> {
   let cursor: string | undefined;
   do {
-    const reply = await send(view, { path: withQuery(path, { cursor }), signal });
+    const reply = await send(view, { path: withQuery(path, { read, cursor }), mayUseCopy: isWeak(read), signal });
     const page = reply.parse((body: Page & { next?: string }) => ({ items: itemsOf(body), next: body.next }));
     yield* page.items;
     cursor = page.next;
@@ -51,9 +58,9 @@ export function keys(view: View, prefix: Key, options: ScanOptions): AsyncGenera
   return scanRows(view, { ...prefixQuery(prefix), fields: "key" }, options, (row) => decodeKey(keyOf(row)));
 }
 
-export async function count(view: View, prefix: Key, { signal }: CallOptions): Promise<number> {
-  const path = namespacePath(view.namespace, "keys", { ...prefixQuery(prefix), fields: "count" });
-  return runSteps(view, { path, signal }, "count");
+export async function count(view: View, prefix: Key, { read, signal }: CountOptions): Promise<number> {
+  const path = namespacePath(view.namespace, "keys", { ...prefixQuery(prefix), read, fields: "count" });
+  return runSteps(view, { path, mayUseCopy: isWeak(read), signal }, "count");
 }
 
 export async function deletePrefix(view: View, prefix: Key, { signal }: CallOptions): Promise<number> {

@@ -63,6 +63,19 @@ for (const [endpoints, host] of Object.entries({ "far:1": "far", "far:1,voter:1"
   });
 }
 
+test("stale scans and counts stay at an endpoint", async (t) => {
+  const { kv, nodes } = await withRoutes(t, "far:1");
+  const requests: [string, boolean][] = [];
+  nodes.script = ({ host, path }) => {
+    requests.push([host, path.includes("read=stale")]);
+    return { json: { items: [], count: 0 } };
+  };
+  await kv.scan("", { read: "stale" }).next();
+  await kv.keys("", { read: "stale" }).next();
+  await kv.count("", { read: "stale" });
+  assert.deepEqual(requests, Array(3).fill(["far", true]));
+});
+
 test("a voter comes before an endpoint, also if other namespaces fail there", async (t) => {
   const { kv, nodes, takeHosts } = await withRoutes(t, "far:1,voter:1");
   nodes.script = () => NO_MAJORITY;

@@ -171,6 +171,11 @@ test("a mirror reports its stale view until it is current", async (t) => {
   assert.deepEqual(queries(sent), ["read=stale&units=1&initial=1", "read=stale&units=1&since=synced"]);
 });
 
+test("a mirror that accepts a stale view has no age before its first load", async (t) => {
+  const { kv } = await simulate(t, inTurn(stream(Infinity)));
+  assert.equal((await kv.mirror("", { read: "stale", wait: false })).ageMs, Infinity);
+});
+
 test("a watch sends its bound, and is stale until a node says otherwise", async (t) => {
   const current = { ...mark("bookmark"), stale: false, age_ms: 5 };
   const { kv, sent } = await simulate(t, inTurn(stream(put("a", 1), current, put("b", 2), Infinity)));
