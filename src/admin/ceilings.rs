@@ -1,6 +1,6 @@
 //! Lists and sets ceilings: quotas on the sum of all namespaces whose names match a pattern.
 
-use tetrarch_placement::{Catalog, CatalogCommand, Mode, check_ceiling_pattern};
+use tetrarch_placement::{Catalog, CatalogCommand, Mode, check_ceiling_pattern, matches_pattern};
 use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::quota::Charge;
@@ -36,9 +36,9 @@ impl Ceilings<'_> {
     pub fn unreported(self, catalog: &Catalog, pattern: &str) -> Vec<String> {
         let mut names = Vec::new();
         for (name, entry) in &catalog.namespaces {
-            let is_silent =
-                entry.mode == Mode::Linearizable && !self.0.usage().is_reported(entry.id);
-            if is_silent && catalog.ceilings_over(name).any(|over| over == pattern) {
+            let has_groups = entry.mode == Mode::Linearizable;
+            if has_groups && matches_pattern(pattern, name) && !self.0.usage().is_reported(entry.id)
+            {
                 names.push(name.clone());
             }
         }

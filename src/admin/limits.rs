@@ -83,8 +83,11 @@ pub const HEALTH_DISK_DATA_PERCENT: u64 = 250;
 /// a hundredth of a processor, unless the pause is capped.
 pub const OVERVIEW_PAUSE_FACTOR: u32 = 100;
 
-/// The longest such pause. On a busy machine the work includes waits for the processor.
+/// The cap of such a pause. On a busy machine the work includes waits for the processor.
 pub const OVERVIEW_PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// How many times longer than its work that pause is even beyond the cap: viewers cost at most a fifth of a processor.
+pub const OVERVIEW_PAUSE_FACTOR_MIN: u32 = 4;
 
 /// The share of a quota in percent from which on this is a problem.
 pub const HEALTH_QUOTA_PERCENT: u64 = 90;

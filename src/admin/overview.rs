@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Promises: nothing is computed while nobody asks. All viewers of a node share one computation, and
-//! after each one there is a pause of [`OVERVIEW_PAUSE_FACTOR`] times the work that it took, and of at most
-//! [`OVERVIEW_PAUSE_MAX`].
+//! after each one there is a pause of [`OVERVIEW_PAUSE_FACTOR`] times the work that it took. It ends after
+//! [`OVERVIEW_PAUSE_MAX`], but not before [`OVERVIEW_PAUSE_FACTOR_MIN`] times the work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use crate::health::{
     BackupReport, Facts, HealthReport, NamespaceFacts, Problem, Severity, Sickness, problems,
 };
 use crate::limits::{
-    HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, OVERVIEW_PAUSE_MAX, STATUS_TIMEOUT,
+    HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, OVERVIEW_PAUSE_FACTOR_MIN, OVERVIEW_PAUSE_MAX,
+    STATUS_TIMEOUT,
 };
 use crate::rpc_server::{HEALTH_REPORT, STATUS};
 use crate::{Admin, BackupRecords, ClusterView};
@@ -345,7 +346,8 @@ fn keep_start_times(problems: &mut [Problem], before: &[Problem]) {
 
 /// Returns the pause after work that viewers have caused.
 pub(crate) fn pause_after(work: Duration) -> Duration {
-    work.saturating_mul(OVERVIEW_PAUSE_FACTOR).min(OVERVIEW_PAUSE_MAX)
+    let capped = work.saturating_mul(OVERVIEW_PAUSE_FACTOR).min(OVERVIEW_PAUSE_MAX);
+    capped.max(work.saturating_mul(OVERVIEW_PAUSE_FACTOR_MIN))
 }
 
 /// Returns how well the cluster is, by its problems.

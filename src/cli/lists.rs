@@ -1,6 +1,7 @@
 //! `tetrarch lease list`, `lease keys` and `locks`. They print each page as it arrives, one item a line.
 //!
-//! Promises: a list that lacks a group shows the rest, names what is missing, and fails.
+//! Promises: a list waits for a failover. If it then still lacks a group, it shows the rest, names what is missing, and
+//! fails.
 
 use clap::Args;
 use serde_json::json;
@@ -27,9 +28,29 @@ fn failure(error: &ClientError) -> CommandError {
     if error.is_missing_lease() { super::lease::failure(error) } else { CommandError::read(error) }
 }
 
-/// Returns whether a node has not understood a request, as one that is not upgraded yet does for a partial list.
-fn is_not_understood(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { problem, .. } if problem.status == 400)
+/// The error after which a listing has gone on with partial pages. These wait too briefly for some failovers.
+#[derive(Debug, Default)]
+struct Outage(Option<ClientError>);
+
+impl Outage {
+    const fn has_begun(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns a page that was read, or `None` if it must be read again as a partial one.
+    fn check<Page>(
+        &mut self,
+        read: Result<Page, ClientError>,
+    ) -> Result<Option<Page>, CommandError> {
+        match read {
+            Ok(page) => Ok(Some(page)),
+            Err(error) if error.is_retryable() && !self.has_begun() => {
+                self.0 = Some(error);
+                Ok(None)
+            }
+            Err(error) => Err(failure(self.0.as_ref().unwrap_or(&error))),
+        }
+    }
 }
 
 /// Fails if a list lacks something, so that no script takes it for whole.
@@ -46,12 +67,13 @@ fn check_whole(missing: &[MissingPart]) -> Result<(), CommandError> {
 
 pub(super) async fn leases(cluster: ClusterArgs, env: &Env) -> Result<(), CommandError> {
     let (client, mut cursor, mut is_first) = (cluster.connection.client(env)?, None, true);
+    let mut outage = Outage::default();
     loop {
-        let mut page = client.partial_leases_page(cursor.as_deref()).await;
-        if page.as_ref().is_err_and(is_not_understood) {
-            page = client.leases_page(cursor.as_deref()).await;
-        }
-        let page = page.map_err(|error| failure(&error))?;
+        let read = match outage.has_begun() {
+            true => client.partial_leases_page(cursor.as_deref()).await,
+            false => client.leases_page(cursor.as_deref()).await,
+        };
+        let Some(page) = outage.check(read)? else { continue };
         for found in page.leases {
             if cluster.json {
                 print::json(&json!(found));
@@ -118,12 +140,13 @@ pub(super) async fn lease_keys(
 
 pub(super) async fn locks(args: LocksArgs, env: &Env) -> Result<(), CommandError> {
     let (client, mut cursor) = (args.cluster.connection.client(env)?, None);
+    let mut outage = Outage::default();
     loop {
-        let mut page = client.partial_locks_page(&args.ns, &args.prefix, cursor.as_deref()).await;
-        if page.as_ref().is_err_and(is_not_understood) {
-            page = client.locks_page(&args.ns, &args.prefix, cursor.as_deref()).await;
-        }
-        let page = page.map_err(|error| failure(&error))?;
+        let read = match outage.has_begun() {
+            true => client.partial_locks_page(&args.ns, &args.prefix, cursor.as_deref()).await,
+            false => client.locks_page(&args.ns, &args.prefix, cursor.as_deref()).await,
+        };
+        let Some(page) = outage.check(read)? else { continue };
         for lock in page.locks {
             match lock.holder.as_ref().filter(|_| !args.cluster.json) {
                 None => print::json(&json!(lock)),
@@ -150,6 +173,18 @@ pub(super) async fn locks(args: LocksArgs, env: &Env) -> Result<(), CommandError
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn list_becomes_partial_only_after_an_outage_and_keeps_its_cause() {
+        let mut outage = Outage::default();
+        assert_eq!(outage.check(Ok(1)).unwrap(), Some(1));
+        outage.check::<()>(Err(ClientError::Key)).unwrap_err();
+        assert!(!outage.has_begun());
+        assert_eq!(outage.check::<()>(Err(ClientError::TimeUp)).unwrap(), None);
+        assert!(outage.has_begun());
+        let error = outage.check::<()>(Err(ClientError::Key)).unwrap_err();
+        assert_eq!(error.text, failure(&ClientError::TimeUp).text);
+    }
 
     #[test]
     fn incomplete_list_fails_and_names_what_is_missing() {

@@ -48,6 +48,7 @@ pub(crate) async fn status(
         (status.leader.is_none(), "etcdserver: no leader"),
         (is_full == Some(true), "alarm:NOSPACE"),
         (is_full.is_none(), "the usage of the quota is unknown"),
+        (!status.is_size_known, "the size is unknown: a group has not reported it"),
     ];
     // Clients take a size of 0 for a missing one.
     let bytes = status.bytes.max(1).cast_signed();

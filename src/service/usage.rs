@@ -8,8 +8,9 @@
 //!
 //! Promises: the size of a namespace is published only when each of its groups has reported; it is about a
 //! second old. For limits, a *silent* group, which has not reported, counts with its last known usage
-//! ([`last_known`]). A namespace can exceed its quota by what arrives in a second, or in a silent group. A caller that needs a namespace without a sum can wait for
-//! the first one, which is then computed at once. Relies on [`UsageSource`].
+//! ([`last_known`]). A namespace can exceed its quota by what arrives in a second, or in a silent group. A caller that
+//! needs a namespace without a sum can wait for the first one, which is then computed at once. Relies on
+//! [`UsageSource`].
 
 pub mod last_known;
 #[cfg(test)]

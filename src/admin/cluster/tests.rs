@@ -88,9 +88,11 @@ fn replica_that_is_being_copied_does_not_hide_the_voters() {
 async fn slow_overview_is_followed_by_a_bounded_pause() {
     let world = World::inline();
     let overview = admin(&world, world.service(1, true)).overview(Duration::ZERO).await;
-    overview.add_work(Duration::from_secs(1));
-    let pause = overview.next_at(Duration::ZERO).since(overview.computed_at);
-    assert_eq!(pause, crate::limits::OVERVIEW_PAUSE_MAX);
+    let pause = || overview.next_at(Duration::ZERO).since(overview.computed_at);
+    overview.add_work(Duration::from_millis(200));
+    assert_eq!(pause(), crate::limits::OVERVIEW_PAUSE_MAX);
+    overview.add_work(Duration::from_secs(5));
+    assert!(pause() > Duration::from_secs(20), "many viewers take a whole processor");
 }
 
 #[test]

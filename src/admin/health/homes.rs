@@ -66,7 +66,8 @@ fn unavailable(
     } else {
         format!(
             "{start} again, or restore the network. Only if their disks are destroyed: {}run `tetrarch ns delete \
-             {name}`, after the same steps for each other home that is unavailable with them; then `tetrarch cluster remove NODE --drop-writes` for {}; then \
+             {name}`, after the same steps for each other home that is unavailable with them; then \
+             `tetrarch cluster remove NODE --drop-writes` for {}; then \
              `tetrarch backup restore --ns {name} --home ZONE LOCATION`. Writes since that backup are lost.",
             save_first(name, group),
             nodes(silent)

@@ -48,7 +48,8 @@ pub struct GroupUsage {
 /// `wanted` is empty.
 pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
     let wanted: BTreeSet<NamespaceId> = wanted.iter().copied().collect_btree();
-    let replicas = groups.all().into_iter().map(|group| group.id());
+    // In a region that restarts while it is cut off, only replicas that are not accepted know the shared groups.
+    let replicas = groups.replicas().into_iter().map(|group| group.id());
     let catalog = groups.catalog().borrow().clone();
     let mut limited = BTreeSet::new();
     if let Some(catalog) = &catalog {

@@ -39,8 +39,10 @@ pub struct EtcdStatus {
     pub leader: Option<NodeId>,
     /// The applied index of that group.
     pub index: u64,
-    /// The bytes of keys and history.
+    /// The bytes of keys and history. A group that has not reported counts with its last known size.
     pub bytes: u64,
+    /// Whether every group has reported its size.
+    pub is_size_known: bool,
 }
 
 impl EtcdNamespace {
@@ -129,8 +131,10 @@ impl EtcdNamespace {
             Freshness::Linearizable | Freshness::Any => (None, 0),
         };
         self.service.wait_for_usage(&[self.id], context).await;
-        let bytes = self.service.usage().of(self.id).map_or(0, |(bytes, _)| bytes);
-        Ok(EtcdStatus { revision: answer.state.revision, leader, index, bytes })
+        let usage = self.service.usage();
+        let bytes = usage.charge(self.id).unwrap_or_default().data;
+        let is_size_known = usage.is_reported(self.id);
+        Ok(EtcdStatus { revision: answer.state.revision, leader, index, bytes, is_size_known })
     }
 }
 

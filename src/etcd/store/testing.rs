@@ -65,8 +65,10 @@ impl TestEtcd {
 
     async fn of(world: Arc<World>, service: Service, full_disks: Arc<Mutex<Vec<u64>>>) -> Self {
         let (node, full) = (service.node(), Arc::clone(&full_disks));
+        let is_full = move || full.lock().contains(&node.0);
         let machine = move || MachineReport {
-            disk_usage: full.lock().contains(&node.0).then(Default::default),
+            disk_usage: is_full().then(Default::default),
+            disk_free_bytes: is_full().then_some(0),
             ..Default::default()
         };
         let admin = Admin::new(service.clone(), Box::new(|| None), Box::new(machine));

@@ -102,10 +102,8 @@ fn text(state: &ApiState, overview: &Arc<Overview>, access: &Access) -> Bytes {
     [fields, format!(",\"age_ms\":{age_ms}}}\n").as_bytes()].concat().into()
 }
 
-/// Returns a line with the document, and adds the time for this to the work of the overview.
+/// Returns a line with the document.
 fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
-    let clock = &state.service.env().clock;
-    let began = clock.now();
     let mut text = Vec::new();
     let tolerance = tolerance::view(&overview.facts.view);
     let mut whole = OverviewDocument::new(document(overview, access), tolerance);
@@ -135,7 +133,6 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
     whole.homes = cluster_json::homes(&overview.facts.view, access);
     whole.name = state.admin.cluster_name();
     line(&mut text, &whole);
-    overview.add_work(clock.now().since(began));
     text.into()
 }
 
@@ -146,9 +143,16 @@ fn follow(
 ) -> impl futures_util::Stream<Item = Result<Bytes, std::convert::Infallible>> {
     async_stream::stream! {
         let env = state.service.env().clone();
+        let mut last_sent = None;
         while !env.tasks.are_waits_ended() {
             let overview = state.admin.overview(OVERVIEW_EVERY_MIN).await;
-            yield Ok(text(&state, &overview, &access));
+            // The work for other viewers lengthens the pause, so this may be the same overview again.
+            if last_sent.replace(overview.computed_at) != Some(overview.computed_at) {
+                let began = env.clock.now();
+                let document = text(&state, &overview, &access);
+                overview.add_work(env.clock.now().since(began));
+                yield Ok(document);
+            }
             // All viewers wait for the same moment, and the first one computes for all.
             let next = overview.next_at(OVERVIEW_EVERY_MIN);
             drop(overview);

@@ -61,8 +61,9 @@ impl Obstacle {
                 listed("node", nodes)
             ),
             Self::HomeDown(nodes) => format!(
-                "{groups} {has} no majority, since {}; if that region is lost for good, delete the namespaces whose \
-                 home it is, and remove its nodes with --drop-writes",
+                "{groups} {has} no majority, since {}; if that region is lost for good, save any copies that are left \
+                 with `tetrarch kv export --ns NAME --stale`, then delete the namespaces whose home it is, \
+                 and remove its nodes with --drop-writes",
                 silent(nodes)
             ),
             Self::NoNodeInZone(zone) => format!(

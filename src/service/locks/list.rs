@@ -86,14 +86,12 @@ impl OwnedIds {
     }
 }
 
-/// Returns the groups that a page of a partial list from an id on may need. The first page asks all, so that it can
-/// name all that are missing.
-fn groups_for_page(catalog: &Catalog, from: LeaseId, silent: &SilentGroups) -> BTreeSet<GroupId> {
+/// Returns the groups that a page of a partial list from an id on may need. These are all that are left, since silent
+/// groups do not count for the length of a page.
+fn groups_for_page(catalog: &Catalog, from: LeaseId) -> BTreeSet<GroupId> {
     let first = OwnedIds::from(catalog, from);
     let owned = successors(Some(first), |ids| Some(OwnedIds::from(catalog, ids.next?)));
-    let owners = owned.filter_map(|ids| ids.group).filter(|group| !silent.contains(group));
-    let count = if from == LeaseId::default() { usize::MAX } else { LIST_READS_MAX };
-    let mut groups: BTreeSet<GroupId> = owners.take(count).collect_btree();
+    let mut groups: BTreeSet<GroupId> = owned.filter_map(|ids| ids.group).collect_btree();
     if !from.is_of_home() {
         groups.extend(catalog.shared_groups());
         groups.insert(GroupId::SYSTEM);
@@ -120,7 +118,7 @@ impl Service {
         let (is_partial, mut no_groups) = (partial.is_some(), SilentGroups::new());
         let silent = partial.unwrap_or(&mut no_groups);
         if is_partial {
-            let groups = groups_for_page(&routes.catalog, from, silent);
+            let groups = groups_for_page(&routes.catalog, from);
             self.find_silent_groups(groups, silent, context).await;
         } else if !from.is_of_home() {
             // This node's catalog may lack a home that has leases already.
@@ -352,4 +350,51 @@ fn add_locks(
     *next = ends.into_iter().flatten().min();
     locks.retain(|name, _| next.as_ref().is_none_or(|next| name < next));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tetrarch_model::{ClusterId, Incarnation, NodeId};
+    use tetrarch_placement::{
+        CATALOG_FORMAT, CatalogCommand, HomeChange, Layout, Mode, NamespaceLimits, Topology,
+    };
+
+    fn creation_of_home(name: String) -> CatalogCommand {
+        let command = CatalogCommand::CreateNamespace {
+            name: name.clone(),
+            mode: Mode::Linearizable,
+            layout: Layout::Home,
+            limits: NamespaceLimits::default(),
+            quota: None,
+            history_ms: 1_000,
+            data_type: None,
+            topology: Topology::Mesh,
+        };
+        let homes = [(name, HomeChange { zone: Some("eu".to_owned()), read_zones: None })].into();
+        CatalogCommand::WithHomes {
+            homes,
+            unreachable: BTreeSet::new(),
+            command: Box::new(command),
+        }
+    }
+
+    #[test]
+    fn later_page_asks_every_home_that_it_may_read() {
+        let mut catalog = Catalog::default();
+        catalog.apply(&CatalogCommand::FoundInZones {
+            format: CATALOG_FORMAT,
+            cluster: ClusterId(1),
+            nodes: (1..=3).map(|id| (NodeId(id), format!("n{id}:1"), Incarnation(id))).collect(),
+            groups: 2,
+            replicas: 3,
+            zones: (1..=3).map(|id| (NodeId(id), format!("eu/{id}"))).collect(),
+        });
+        for number in 0..LIST_READS_MAX * 2 {
+            catalog.apply(&creation_of_home(format!("home-{number}")));
+        }
+        let first = catalog.live_homes().next().unwrap();
+        let from = LeaseId::new(Slot::of_home(first.namespace.0), 0);
+        assert_eq!(groups_for_page(&catalog, from).len(), LIST_READS_MAX * 2);
+    }
 }

@@ -71,7 +71,7 @@ impl LastKnown {
         earlier: Vec<GroupCharges>,
     ) {
         for charges in earlier {
-            self.record(charges);
+            self.record_earlier(charges);
         }
         // These come last, since a history can expire without a new index.
         for report in reports {
@@ -89,6 +89,18 @@ impl LastKnown {
                 || unreported.iter().any(|slots| slots.overlaps(charges.slots));
             catalog.groups.contains_key(group) || Some(group) > newest || has_unreported_successor()
         });
+    }
+
+    /// At the same index, figures from elsewhere only add namespaces: each node has only those that it has asked for.
+    fn record_earlier(&mut self, charges: GroupCharges) {
+        match self.groups.get_mut(&charges.group) {
+            Some(known) if known.applied == charges.applied => {
+                for (namespace, charge) in charges.namespaces {
+                    known.namespaces.entry(namespace).or_insert(charge);
+                }
+            }
+            _ => self.record(charges),
+        }
     }
 
     fn record(&mut self, charges: GroupCharges) {

@@ -233,3 +233,17 @@ async fn replaced_group_counts_once_until_all_its_successors_have_reported() {
     change(&source, |catalog| catalog.namespaces.clear());
     assert_eq!(counted(&source, &usage, Vec::new()).await, 0, "a deleted namespace");
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_never_asked_for_a_namespace_does_not_erase_its_usage() {
+    let (source, usage, other) = (at_ceiling(), Usage::default(), Usage::default());
+    refresh(&*source, &NoLocalShards::default(), &usage).await;
+    let without_namespace = GroupUsage { namespaces: Vec::new(), ..report(2, 9, 0, 0) };
+    assert_eq!(counted(&source, &other, vec![without_namespace]).await, 0);
+    let catalog = source.catalog.borrow().clone().unwrap();
+    let silent = [catalog.groups[&GroupId(2)].range().unwrap()];
+    *source.of_other_node.lock() = other.last_known_of(&silent);
+    assert_eq!(counted(&source, &usage, Vec::new()).await, 100);
+    *source.of_other_node.lock() = usage.last_known_of(&silent);
+    assert_eq!(counted(&source, &other, Vec::new()).await, 40);
+}

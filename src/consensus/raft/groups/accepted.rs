@@ -73,7 +73,7 @@ impl Groups {
     }
 
     /// Returns all open replicas, even those that are not accepted, in the order of their ids.
-    pub(super) fn replicas(&self) -> Vec<Arc<Group>> {
+    pub(crate) fn replicas(&self) -> Vec<Arc<Group>> {
         self.open.read().values().cloned().collect()
     }
 }

@@ -41,12 +41,18 @@ impl EtcdNamespace {
         slot: Slot,
         context: &Context,
     ) -> Result<(), ServiceError> {
+        let Some(free) = self.least_free_bytes(slot).await else { return Ok(()) };
         self.service.wait_for_usage(&[self.id], context).await;
-        let (bytes, keys) = self.service.usage().of(self.id).unwrap_or_default();
-        let needed = bytes + keys * DELETED_KEY_BYTES;
-        let Some(free) = self.least_free_bytes(slot).await.filter(|free| *free < needed) else {
-            return Ok(());
+        let Some((bytes, keys)) = self.service.usage().of(self.id) else {
+            let reason = "a group has not reported the size of the namespace, so a deletion of this size may not fit \
+                on the disks: retry, or delete smaller ranges"
+                .to_owned();
+            return Err(ErrorKind::Rejected { code: ErrorCode::NotReady, reason }.into());
         };
+        let needed = bytes + keys * DELETED_KEY_BYTES;
+        if free >= needed {
+            return Ok(());
+        }
         let reason = format!(
             "a deletion of this size may need {needed} bytes of disk for the history, and a node has {free}: \
              delete smaller ranges, and compact after each"

@@ -129,3 +129,17 @@ async fn a_result_that_is_too_large_deletes_in_no_partition() {
     assert_eq!(delete(&etcd, of_prefix("/r/", true)).await, Err(Refusal::ResultTooLarge.into()));
     assert_eq!(delete(&etcd, of_prefix("/r/", false)).await, Ok((209, vec![])));
 }
+
+#[tokio::test(start_paused = true)]
+async fn unknown_size_is_not_taken_for_zero() {
+    let etcd = TestEtcd::new(Layout::Etcd).await;
+    etcd.full_disks.lock().push(1);
+    let (namespace, slot) = (&etcd.namespace, etcd.namespace.main_slot());
+    let refusal = Box::pin(namespace.admit_deletion(slot, &etcd.context())).await.unwrap_err();
+    assert!(refusal.to_string().contains("has not reported the size"), "{refusal}");
+    assert!(!namespace.status(&etcd.context()).await.unwrap().is_size_known);
+
+    etcd.service.usage().set([(namespace.id, (0, 0))].into());
+    Box::pin(namespace.admit_deletion(slot, &etcd.context())).await.unwrap();
+    assert!(namespace.status(&etcd.context()).await.unwrap().is_size_known);
+}

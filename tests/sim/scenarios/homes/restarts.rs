@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tetrarch::app::Node;
+use tetrarch::consensus::maintenance::usage_reports;
 use tetrarch::model::GroupId;
 use tetrarch::storage::disk::SimDisk;
 use tokio::time::{sleep, timeout};
@@ -81,6 +82,12 @@ fn region_that_restarts_while_cut_off_serves_its_home() {
                 assert_eq!(cluster.decide_at(node, &Call::get(&order_path("k"))).await.text(), "v");
                 check_stale_read(cluster, node, &key_path("shared")).await;
             }
+            let has_shared_usage = nodes
+                .iter()
+                .filter_map(|node| running(cluster, *node))
+                .flat_map(|node| usage_reports::here(node.groups(), &[]))
+                .any(|report| report.group.0 != group);
+            assert!(has_shared_usage, "the shared groups count for no ceiling");
             let expired = cluster.decide_at(4, &Call::get(&order_path("short"))).await;
             assert_eq!(expired.status, 404, "a key outlives its TTL");
             let mut client = Client::new(cluster, 4);
