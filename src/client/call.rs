@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 
-use super::ClientError;
 use super::endpoints::HomeNumber;
+use super::{ClientError, ReadMode};
 use tetrarch_runtime::Env;
 use tetrarch_types::limits;
 use tetrarch_wire::Outcome;
@@ -170,6 +170,13 @@ impl<'a> Call<'a> {
 
     pub(super) fn target(mut self, ns: &'a str, key: &'a [u8]) -> Self {
         self.target = Target::Key(ns, key);
+        self
+    }
+
+    /// Lets a read in this mode carry the session, and stay at the endpoints, if the mode asks for that.
+    pub(super) fn in_mode(mut self, mode: ReadMode) -> Self {
+        self.session = mode == ReadMode::Session;
+        self.is_weak_read = !matches!(mode, ReadMode::Usual | ReadMode::Linearizable);
         self
     }
 

@@ -267,10 +267,7 @@ impl Client {
     ) -> Call<'a> {
         let mut query = Query::after(key_path(ns, key));
         mode.add_to(&mut query);
-        let mut call = Call::new(method, query.path(), Repeat::Free).target(ns, key);
-        call.session = mode == ReadMode::Session;
-        call.is_weak_read = !matches!(mode, ReadMode::Usual | ReadMode::Linearizable);
-        call
+        Call::new(method, query.path(), Repeat::Free).target(ns, key).in_mode(mode)
     }
 
     async fn read(

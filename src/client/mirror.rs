@@ -185,13 +185,9 @@ impl Source {
 
     /// Returns the present rows, and the units after them.
     async fn load(&self) -> Result<(State, Units), ClientError> {
-        match self.load_with(true).await {
-            Err(error) if error.code() == Some(MODE_UNSUPPORTED) => {}
-            loaded => return loaded,
-        }
-        // Only a namespace without transactions can do without units.
-        if self.client.namespace_document(&self.ns).await?.view.mode == "eventual" {
-            match self.load_with(false).await {
+        // An eventual namespace refuses units. Its settings would tell that too, but need the system group.
+        for has_units in [true, false] {
+            match self.load_with(has_units).await {
                 Err(error) if error.code() == Some(MODE_UNSUPPORTED) => {}
                 loaded => return loaded,
             }

@@ -206,6 +206,11 @@ impl Client {
         Self { scans_siblings, ..self }
     }
 
+    /// Returns the call for the path of a scan or a count.
+    fn range_call(&self, path: String) -> Call<'static> {
+        Call::read(path).in_mode(self.range_reads)
+    }
+
     /// Reads one page of a scan, with at most `request.limit` items. `cursor` is the `next` of the
     /// previous page.
     ///
@@ -273,7 +278,7 @@ impl Client {
         try_stream! {
             let path = request.path(&client, &ns, request.fields(), request.limit, None);
             let path = if deadlines { format!("{path}&deadlines=1") } else { path };
-            let call = Call::read(path).header("accept", NDJSON).stream();
+            let call = client.range_call(path).header("accept", NDJSON).stream();
             let mut lines = Lines::of(client.call(call).await?)?;
             let mut seen = 0_u64;
             let count = loop {
@@ -317,7 +322,7 @@ impl Client {
         request: &ScanRequest,
         mut progress: impl FnMut(u64),
     ) -> Result<u64, ClientError> {
-        let mut call = Call::read(request.path(self, ns, "count", request.limit, None));
+        let mut call = self.range_call(request.path(self, ns, "count", request.limit, None));
         let mut cursor = None;
         loop {
             let answer = self.call(step(&call, cursor.as_deref())).await?;

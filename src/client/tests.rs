@@ -75,6 +75,8 @@ struct Script {
     tried_elsewhere: Arc<Mutex<Vec<bool>>>,
     /// Whether each request had `Prefer: return=minimal`.
     minimal: Arc<Mutex<Vec<bool>>>,
+    /// Whether each request had `KV-Session`.
+    in_session: Arc<Mutex<Vec<bool>>>,
     view: Arc<Mutex<Option<ClusterView>>>,
     /// The number of requests for the cluster view.
     view_requests: Arc<Mutex<u64>>,
@@ -123,6 +125,7 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
     script.keys.lock().push(key);
     let is_minimal = request.headers().get("prefer").is_some_and(|it| it == "return=minimal");
     script.minimal.lock().push(is_minimal);
+    script.in_session.lock().push(request.headers().contains_key(wire::KV_SESSION));
     script.tried_elsewhere.lock().push(request.headers().contains_key(wire::KV_TRIED_ELSEWHERE));
     let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
     script.bodies.lock().push(String::from_utf8_lossy(&body).into_owned());

@@ -5,7 +5,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Call, Client, ClientError, ScanRequest};
+use super::{Client, ClientError, ScanRequest};
 use crate::Row;
 
 /// A page of a scan of a namespace of the type `map`.
@@ -46,7 +46,7 @@ impl Client {
     ) -> Result<MapPage, ClientError> {
         let path = request.path(self, ns, "value", request.limit, cursor);
         let body: MapPageBody =
-            self.call(Call::read(format!("{path}&field_types=1"))).await?.json()?;
+            self.call(self.range_call(format!("{path}&field_types=1"))).await?.json()?;
         let maps = body.items.into_iter().map(|item| (item.row, item.field_types));
         Ok(MapPage { maps: maps.collect(), next: body.next })
     }

@@ -10,7 +10,7 @@ use futures_util::Stream;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Call, Client, ClientError, PageBody, ScanRequest};
+use super::{Client, ClientError, PageBody, ScanRequest};
 use crate::limits::SCAN_VIEW_RENEW_EVERY;
 
 /// The most items that a server returns in a page.
@@ -64,7 +64,7 @@ impl Client {
         &self,
         path: String,
     ) -> Result<PageBody<T>, ClientError> {
-        let answer = self.call(Call::read(path)).await?;
+        let answer = self.call(self.range_call(path)).await?;
         let body: PageBody<T> = answer.json()?;
         answer.check_origin(body.items.is_some())?;
         if body.items.is_some() { Ok(body) } else { Err(answer.unusable()) }
@@ -85,7 +85,7 @@ impl Client {
     async fn repeat_until_refused(&self, path: String) {
         loop {
             tokio::time::sleep(SCAN_VIEW_RENEW_EVERY).await;
-            let answer = Box::pin(self.call(Call::read(path.clone()))).await;
+            let answer = Box::pin(self.call(self.range_call(path.clone()))).await;
             if answer.is_err_and(|error| self.is_permanent(&error)) {
                 return;
             }

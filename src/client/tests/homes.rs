@@ -36,6 +36,22 @@ async fn home_is_routed_without_the_view_of_the_cluster() {
         client.get("home", b"k", ReadMode::Stale).await.unwrap();
     }
     assert_eq!(at_follower.seen.lock().len(), 1, "weak reads go to the endpoints in turn");
+    let stale = client.with_range_reads(ReadMode::Stale);
+    for _ in 0..2 {
+        stale.scan_page("home", &ScanRequest::default(), None).await.unwrap();
+    }
+    assert_eq!(at_follower.seen.lock().len(), 2, "weak scans do so too");
+}
+
+#[tokio::test]
+async fn session_scans_and_counts_send_the_session() {
+    let page = || Step::Answer(200, r#"{"items":[],"count":0}"#);
+    let (url, script) = serve(vec![page(), page()]).await;
+    let client = client(&[&url], 60_000).with_range_reads(ReadMode::Session);
+    client.adopt_session("s");
+    client.scan_page("n", &ScanRequest::default(), None).await.unwrap();
+    client.count("n", &ScanRequest::default()).await.unwrap();
+    assert_eq!(*script.in_session.lock(), [true, true]);
 }
 
 #[tokio::test]

@@ -21,12 +21,6 @@ fn no_units() -> Step {
     Step::Problem(422, "mode_unsupported", "not_applied")
 }
 
-fn namespace(mode: &str) -> Step {
-    let namespace = json!({"name": "n", "id": 2, "mode": mode, "layout": "spread", "history": "1h", "groups": 0,
-        "limits": {}});
-    Step::Lines(vec![namespace.to_string()], false)
-}
-
 fn keys(mirror: &Mirror) -> Vec<Bytes> {
     mirror.snapshot().unwrap().keys().cloned().collect()
 }
@@ -69,14 +63,13 @@ async fn every_read_returns_the_final_error() {
 }
 
 #[tokio::test]
-async fn only_an_eventual_namespace_is_mirrored_without_units() {
-    let steps =
-        vec![no_units(), namespace("eventual"), loaded(), stream(&[("put", "b")]), Step::Hang];
+async fn eventual_namespace_is_mirrored_without_units_and_without_its_settings() {
+    let steps = vec![no_units(), loaded(), stream(&[("put", "b")]), Step::Hang];
     let (mut mirror, script) = mirror_of(steps).await;
     mirror.changed().await.unwrap();
     assert_eq!(keys(&mirror), ["a", "b"]);
-    assert_eq!(script.queries.lock()[3], "since=s");
-    let (url, _) = serve(vec![no_units(), namespace("linearizable"), no_units()]).await;
+    assert_eq!(script.queries.lock()[2], "since=s");
+    let (url, _) = serve(vec![no_units(), no_units(), no_units()]).await;
     let error = client(&[&url], 60_000).mirror("n", b"").await.unwrap_err();
     assert_eq!(error.code(), Some("mode_unsupported"));
 }
@@ -87,11 +80,7 @@ async fn mirror_asks_for_units_after_a_switch_during_its_load() {
         .to_string();
     let synced = json!({"type": "synced", "cursor": "s"}).to_string();
     let rows = |lines: &[&String]| Step::Lines(lines.iter().copied().cloned().collect(), false);
-    for switch in [
-        vec![namespace("linearizable")],
-        vec![namespace("eventual"), rows(&[&half, &synced])],
-        vec![namespace("eventual"), rows(&[&synced]), rows(&[&half])],
-    ] {
+    for switch in [vec![rows(&[&half, &synced])], vec![rows(&[&synced]), rows(&[&half])]] {
         let reload = switch.len() + 1;
         let steps = [no_units()].into_iter().chain(switch).chain([loaded(), Step::Hang]);
         let (mut mirror, script) = mirror_of(steps.collect()).await;
@@ -141,6 +130,8 @@ async fn mirror_of_a_stale_view_has_no_age_until_a_node_reports_one() {
     let (url, _script) =
         serve(vec![Step::Lines(vec![synced.to_string()], false), Step::Hang]).await;
     let client = client(&[&url], 60_000).with_range_reads(ReadMode::Stale);
+    // It is dropped before its task can send a request.
+    assert_eq!(client.mirror_in_background("n", b"").age(), Duration::MAX);
     let mirror = client.mirror("n", b"").await.unwrap();
     assert_eq!((mirror.is_stale(), mirror.age()), (true, Duration::MAX));
     assert_eq!(mirror.status().stale_view(), Some(StaleView { age: None }));

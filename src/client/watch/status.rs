@@ -63,11 +63,14 @@ impl WatchStatus {
         Some(StaleView { age: report.age })
     }
 
-    /// Returns the age of the rows by the last report of a node, if that has one; `Duration::MAX` if it is unknown.
+    /// Returns the age of the rows, if nodes report one for this watch; `Duration::MAX` if it is unknown.
     pub(crate) fn reported_age(&self, now: Instant) -> Option<Duration> {
-        let (report, at) =
-            self.0.borrow().report.filter(|(report, _)| report.is_stale.is_some())?;
-        Some(report.age.unwrap_or(Duration::MAX).saturating_add(now.since(at)))
+        let state = self.0.borrow();
+        let Some((report, at)) = state.report else {
+            return state.accepts_stale.then_some(Duration::MAX);
+        };
+        let age = report.age.unwrap_or(Duration::MAX).saturating_add(now.since(at));
+        report.is_stale.is_some().then_some(age)
     }
 
     /// Returns the last failure; `None` while it is connected.

@@ -74,8 +74,9 @@ impl Coordinator {
     ) -> FirstPages {
         query.shorten(groups.len());
         let timeout = deadline.since(self.env.clock.now()).min(REPLICA_READ_ATTEMPT_MAX);
-        let (groups, remote): (Vec<_>, Vec<_>) =
-            groups.into_iter().partition(|(group, _)| self.groups.hosts(*group));
+        let (groups, remote): (Vec<_>, Vec<_>) = groups.into_iter().partition(|(group, _)| {
+            self.groups.hosts(*group) && (is_linearizable || !self.is_unready_read_replica(*group))
+        });
         let local = FirstPagesRequest { groups, query, is_linearizable, timeout };
         let calls = self.nodes_for(remote, is_linearizable).into_iter().map(|(node, groups)| {
             self.request_pages(

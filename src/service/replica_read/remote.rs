@@ -82,8 +82,12 @@ impl RoutedReplicaReader {
         let Some(catalog) = catalog else { return Vec::new() };
         let Some(entry) = catalog.hosted_group(group) else { return Vec::new() };
         let is_local = self.local_groups.hosts(group);
+        let is_unready = catalog.is_reader(self.node)
+            && !self.leaders.has_readable_replica(&catalog, self.node, group);
         let is_behind = is_local
-            && (self.leaders.is_cut_off(self.node, group) || self.is_far_behind(group, query));
+            && (is_unready
+                || self.leaders.is_cut_off(self.node, group)
+                || self.is_far_behind(group, query));
         let needs_leader = matches!(query, ReplicaQuery::ReadIndex);
         let leader = self.leaders.known(group).filter(|_| needs_leader);
         let first =

@@ -23,6 +23,7 @@ use tetrarch_consensus::Detours;
 use tetrarch_consensus::fitness::Assessment;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{CallChannel, Encoded, PeerError, Suspicion, Transport};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Instant};
 
@@ -163,6 +164,23 @@ impl Leaders {
         }
         let is_link_broken = self.transport.suspicion(leader).is_some();
         self.assessment.borrow().is_cut_off(here, leader, is_link_broken)
+    }
+
+    /// Returns whether this node has a replica of a group that should serve weak reads.
+    pub(crate) fn has_readable_replica(
+        &self,
+        catalog: &Catalog,
+        here: NodeId,
+        group: GroupId,
+    ) -> bool {
+        let voters = catalog.hosted_group(group).map_or(&[][..], |entry| &entry.replicas);
+        if voters.contains(&here) {
+            return true;
+        }
+        // The age of a read replica is unknown while it receives its rows, and after a restart without the voters.
+        catalog.is_reader_of(group, here)
+            && (self.groups.staleness(group).is_some()
+                || voters.iter().all(|voter| self.has_failed(*voter)))
     }
 
     /// Returns whether a node is tried after all others, for a group with this leader.

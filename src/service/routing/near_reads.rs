@@ -77,23 +77,11 @@ impl Coordinator {
         })
     }
 
-    /// Returns whether this node has a replica of a group that should serve weak reads.
-    pub(super) fn has_readable_replica(&self, catalog: &Catalog, group: GroupId) -> bool {
-        let voters = catalog.hosted_group(group).map_or(&[][..], |entry| &entry.replicas);
-        if voters.contains(&self.node) {
-            return true;
-        }
-        let is_reached = |voter: &NodeId| !self.leaders.has_failed(*voter);
-        // The age of a read replica is unknown while it receives its rows, and after a restart without the voters.
-        catalog.is_reader_of(group, self.node)
-            && (self.groups.staleness(group).is_some() || !voters.iter().any(is_reached))
-    }
-
-    /// Returns whether this node is a read replica that leaves the weak reads of other nodes to the voters for now.
+    /// Returns whether this node is a read replica that leaves weak reads to the voters for now.
     pub(crate) fn is_unready_read_replica(&self, group: GroupId) -> bool {
         self.routing_table().is_some_and(|routes| {
             routes.catalog.is_reader(self.node)
-                && !self.has_readable_replica(&routes.catalog, group)
+                && !self.leaders.has_readable_replica(&routes.catalog, self.node, group)
         })
     }
 }

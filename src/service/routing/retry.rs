@@ -330,7 +330,7 @@ impl<'a> RetryLoop<'a> {
             && coordinator.leaders.is_cut_off(here, group);
         if self.rotation.is_fresh()
             && request.is_local()
-            && coordinator.has_readable_replica(&routes.catalog, group)
+            && coordinator.leaders.has_readable_replica(&routes.catalog, here, group)
             && !waits_in_vain
         {
             return Some(here);

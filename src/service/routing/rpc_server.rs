@@ -15,9 +15,7 @@ use super::peer_memory::{PeerMemory, RequestSize, query_bytes, request_size};
 use super::shortcut::Shortcut;
 use crate::Service;
 use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE, STOP_FORWARDED_WRITES_MAX};
-use crate::replica_read::messages::{
-    ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse,
-};
+use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
 use crate::rpc_channels::{self, FIRST_PAGES, FORWARD, FORWARD_BATCH, LAST_USAGE, REPLICA_READ};
@@ -190,9 +188,7 @@ impl ServiceRpcServer {
     /// Serves a read of a scan or a watch from the local replica. Cancel-safe.
     async fn replica_read(&self, request: ReplicaRequest) -> Bytes {
         let coordinator = &self.service.coordinator;
-        if matches!(request.query, ReplicaQuery::Page(_) | ReplicaQuery::Count(_))
-            && coordinator.is_unready_read_replica(request.group)
-        {
+        if coordinator.is_unready_read_replica(request.group) {
             let rejection = ReplicaRejection::Failed("a read replica is still catching up".into());
             return REPLICA_READ.encode_reply(&ReplicaResponse::Rejected(rejection));
         }

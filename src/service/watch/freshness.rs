@@ -27,13 +27,22 @@ type Commits = Vec<(GroupId, ConfirmedCommit)>;
 impl WatchRegistration {
     /// Returns what the hub has confirmed of the watch's groups; nothing for an ordinary watch.
     pub(super) fn confirmed_commits(&self) -> Commits {
-        let groups = self.groups.iter().filter(|_| accepts_stale(self.read));
-        let commits = groups.filter_map(|followed| {
+        if !accepts_stale(self.read) {
+            return Commits::new();
+        }
+        let commits = self.groups.iter().filter_map(|followed| {
             // The position only grows, so it is read last.
             let at = self.hub.confirmed_at(followed)?;
             Some((followed.group, ConfirmedCommit { index: followed.reached()?, at }))
         });
-        commits.collect()
+        let mut commits: Commits = commits.collect();
+        // A retired parent counts as confirmed for good, but the newer changes are in its children. The catalog is read
+        // last, so that it has every retirement that the hub has seen.
+        let catalog = self.hub.local_groups.catalog().borrow().clone();
+        if let Some(catalog) = catalog {
+            commits.retain(|(group, _)| catalog.retired(*group).is_none());
+        }
+        commits
     }
 }
 
@@ -55,10 +64,6 @@ impl Watch {
 
     /// Compares the delivered changes with commits that the hub has confirmed.
     pub(super) fn note_commits(&mut self, commits: Commits) {
-        // A retired parent counts as confirmed for good, but the newer changes are in its children.
-        if self.handover.is_some() {
-            return;
-        }
         for (group, commit) in commits {
             let is_idle = self.units.is_none()
                 && !self.notifier.has(group)

@@ -55,11 +55,32 @@ impl WatchStart<'_> {
         if self.request.since == Since::Start {
             return Ok((Position::at(self.floors(&now).await?), None, None));
         }
-        let first = now.into_iter().map(|(group, index)| (group, index.max(self.min_index(group))));
-        Ok((Position::at(first.collect_btree()), None, None))
+        let mut first = self.min_indexes().await?;
+        for (group, index) in &mut first {
+            *index = now.get(group).copied().unwrap_or(0).max(*index);
+        }
+        Ok((Position::at(first), None, None))
     }
 
-    /// Returns the lowest index at which a new watch may begin. A stale replica can be from before the history.
+    /// Returns the lowest indexes at which a new watch may begin. A stale replica can be from before the history, and
+    /// until the catalog has the start of that, only the leaders know indexes that follow it.
+    async fn min_indexes(&self) -> Result<SnapshotPosition, ServiceError> {
+        let Self { service, namespace, request, context } = *self;
+        let needs_leaders = accepts_stale(request.read)
+            && namespace.recorded_since > 0
+            && !service.has_history_start(namespace);
+        let read_indexes = match needs_leaders {
+            true => service.indexes(&namespace.groups, context).await?,
+            false => SnapshotPosition::new(),
+        };
+        let lowest = |group: &GroupId| {
+            let read_index = read_indexes.get(group).copied().unwrap_or(0);
+            (*group, read_index.max(self.min_index(*group)))
+        };
+        Ok(namespace.groups.iter().map(lowest).collect_btree())
+    }
+
+    /// Returns the lowest index of a group by the session and the catalog.
     fn min_index(&self, group: GroupId) -> u64 {
         let seen = self.context.session.of(group);
         if !accepts_stale(self.request.read) {
@@ -165,9 +186,11 @@ impl WatchStart<'_> {
     async fn stale_view(&self, now: &SnapshotPosition) -> Result<(Position, u64), ServiceError> {
         let reader = self.service.query_context.reader.as_ref();
         let is_bounded = matches!(self.request.read, ReadMode::Bounded(_));
+        let min_indexes = self.min_indexes().await?;
         let mut reads = Vec::new();
         for (&group, &confirmed) in now {
-            let at_least = self.min_index(group).max(if is_bounded { confirmed } else { 0 });
+            let lowest = min_indexes.get(&group).copied().unwrap_or(0);
+            let at_least = lowest.max(if is_bounded { confirmed } else { 0 });
             let keys = self.request.range.row_bounds(self.namespace.id);
             let query = ReplicaQuery::Page(PageQuery::of_keys(keys, at_least));
             reads.push(read_page(reader, group, query, self.context.deadline));

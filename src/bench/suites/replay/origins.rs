@@ -15,6 +15,7 @@ use std::str::FromStr;
 use super::super::trace_file::{Topology, TraceSummary};
 use super::requests::{Kind, Request, TraceReader};
 use crate::mode::Mode;
+use tetrarch_types::zone;
 
 /// Clients may route to leaders if this percentage of the requests fits that. By chance, half of
 /// them do at two nodes.
@@ -181,7 +182,7 @@ fn regions(reader: &TraceReader, summary: &TraceSummary) -> BTreeMap<u64, String
 
 /// Returns the first part of a node's zone. A node without a zone is a region of its own.
 fn region_of(node: u64, topology: &Topology) -> String {
-    match topology.zones.get(&node).and_then(|zone| zone.split('/').next()) {
+    match topology.zones.get(&node).map(String::as_str).map(zone::region) {
         None | Some("") => format!("the region of node {node}"),
         Some(region) => region.to_owned(),
     }
