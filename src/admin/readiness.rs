@@ -153,11 +153,7 @@ impl Admin {
 
     /// Returns whether a quorum has lately confirmed a leader of a group, of which this node may have no replica.
     fn has_confirmed_leader(&self, group: GroupId) -> bool {
-        let coordinator = &*self.coordinator;
-        let reported = coordinator.groups.newest_commit(group);
-        let reported_age = reported.map(|commit| coordinator.env.clock.now().since(commit.at));
-        let mut ages = reported_age.into_iter().chain(coordinator.groups.confirmation_age(group));
-        ages.any(|age| age <= READY_AGE_MAX)
+        self.coordinator.leader_confirmed_ago(group).is_some_and(|age| age <= READY_AGE_MAX)
     }
 
     /// Names those of these groups whose voter or read replica here is far behind. A learner that is being added does
@@ -350,7 +346,7 @@ impl Admin {
             let others = entry.replicas.iter().filter(|node| **node != self.coordinator.node);
             let (connected, silent): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(is_reached);
             let reached = connected.len();
-            unserved.any_unreadable |= reached == 0 && status.is_none();
+            unserved.any_unreadable |= reached == 0 && !self.coordinator.groups.hosts(*group);
             if entry.replicas.contains(&self.coordinator.node) && !is_quarantined(*group) {
                 unserved.held += 1;
                 // A leader that is only remembered from before a restart may lead no more: the replica

@@ -4,6 +4,7 @@
 //! The node that responds knows which nodes it reaches, and adds them and the remedy to the error.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, Home, weakest_voters};
@@ -26,6 +27,14 @@ impl Coordinator {
             || vec![recorded.iter().copied().collect_btree()],
             |status| status.voter_sets(),
         ))
+    }
+
+    /// Returns how long ago a quorum last confirmed a leader of a group, of which this node may have no replica. `None`
+    /// if this process has heard of none.
+    pub fn leader_confirmed_ago(&self, group: GroupId) -> Option<Duration> {
+        let reported = self.groups.newest_commit(group);
+        let reported_age = reported.map(|commit| self.env.clock.now().since(commit.at));
+        reported_age.into_iter().chain(self.groups.confirmation_age(group)).min()
     }
 
     /// Returns whether this node is connected to no majority of a group.

@@ -59,7 +59,9 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
         let catalog = groups.catalog().borrow().clone();
         let catalog = catalog.as_deref();
         let epoch = catalog.map(|catalog| catalog.epoch);
-        if epoch != stored_epoch && checkpoint(&groups, GroupId::SYSTEM, u64::MAX).await {
+        // A catalog that was copied from another node is in no checkpoint before the system group brings it.
+        let is_due = epoch != stored_epoch && epoch <= Some(groups.applied_epoch());
+        if is_due && checkpoint(&groups, GroupId::SYSTEM, u64::MAX).await {
             catalog_stored(epoch.unwrap_or(0));
             // The stored catalog is what keeps an older release from this directory.
             if catalog.is_some_and(Catalog::has_serving_format) {

@@ -48,6 +48,16 @@ pub enum BootstrapError {
         /// The reason, and what to do.
         rejection: HandshakeRejection,
     },
+    /// This node has served a home without the other regions, and one of them has known another copy of its directory.
+    #[error(
+        "node {by} has seen writes of this node that its data directory lacks, so the homes here may have served \
+         an old state: the directory is a snapshot, or a copy of it has run elsewhere. Keep the directory, and run \
+         `tetrarch cluster health` at node {by}"
+    )]
+    Forked {
+        /// The node that rejected this one.
+        by: NodeId,
+    },
     /// This node would create a cluster, and has found a member of an existing one.
     #[error(
         "this node creates no cluster, because {url} is a member of cluster {cluster}: check first that \

@@ -184,7 +184,7 @@ async fn admit(
             Ok(()) => decided = decide(),
             Err(error) if is_change => return Err(error.into()),
             // A node that has just started may know nothing of a new user.
-            Err(error) if !service.has_confirmed_access() && !is_allowed(&decided) => {
+            Err(error) if !is_allowed(&decided) && service.expects_confirmation() => {
                 return Err(error.into());
             }
             Err(_cut_off) if !is_allowed(&decided) && is_unknown(state, request) => {

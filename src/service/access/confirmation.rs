@@ -34,6 +34,12 @@ impl Service {
         self.coordinator.access_confirmation.is_done.load(Ordering::Relaxed)
     }
 
+    /// Returns whether this node has just started, and should call no credentials wrong before the system group has
+    /// confirmed its catalog. In a region that is cut off, that could take days.
+    pub fn expects_confirmation(&self) -> bool {
+        !self.has_confirmed_access() && !self.is_known_to_be_cut_off()
+    }
+
     /// Returns the time for one confirmation. It takes two round trips, and may wait for an earlier one.
     fn confirmation_limit(&self) -> Duration {
         let catalog = self.catalog();
@@ -117,12 +123,21 @@ impl Service {
         Ok(())
     }
 
-    /// Returns whether the system group has been silent for a while, and too few of its voters are connected.
+    /// Returns whether too few voters of the system group are connected, and not just for a moment: the group has been
+    /// silent for a while, or a home has begun to work without it after a start.
     fn is_known_to_be_cut_off(&self) -> bool {
-        let age = self.coordinator.groups.staleness(GroupId::SYSTEM);
-        self.has_confirmed_access()
-            && age.is_some_and(|age| age > ACCESS_CONFIRM_PAUSE)
-            && self.coordinator.lacks_majority(GroupId::SYSTEM)
+        let is_lasting = if self.has_confirmed_access() {
+            let age = self.coordinator.groups.staleness(GroupId::SYSTEM);
+            age.is_some_and(|age| age > ACCESS_CONFIRM_PAUSE)
+        } else {
+            self.has_heard_from_a_home()
+        };
+        is_lasting && self.coordinator.lacks_majority(GroupId::SYSTEM)
+    }
+
+    fn has_heard_from_a_home(&self) -> bool {
+        let Some(catalog) = self.catalog() else { return false };
+        catalog.live_homes().any(|home| self.coordinator.leader_confirmed_ago(home.group).is_some())
     }
 
     /// Makes one attempt that no client's timeout ends. On slow links, every request would otherwise spend half of

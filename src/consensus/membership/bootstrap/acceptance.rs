@@ -11,7 +11,8 @@
 //! A *home* is a namespace with a group of its own in one zone. The node counts itself where it votes. Its other
 //! replicas are open meanwhile, and serve stale reads (`raft::groups::accepted`).
 //!
-//! Promises: if all peers are present, nothing waits. docs/internals/decisions/membership.md has the argument.
+//! Promises: if all peers are present, nothing waits. A node that has opened a home stops when a peer turns out to know
+//! writes that its directory lacks. docs/internals/decisions/membership.md has the argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use super::{Bootstrap, BootstrapError};
 use crate::limits::{MEMBER_LIST_PAUSE, PEER_ABSENT_AFTER};
 use crate::membership::gate;
 use crate::raft::groups::Groups;
+use crate::refusals::Refusal;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{HandshakeRejection, PeerPool};
 use tetrarch_placement::{Catalog, weakest_voters};
@@ -38,6 +40,7 @@ pub struct Acceptance<'a> {
     started: Instant,
     /// When the peers were last asked for the members.
     asked: Instant,
+    has_opened_home: bool,
 }
 
 /// How far a start has come.
@@ -59,7 +62,7 @@ impl<'a> Acceptance<'a> {
         transport: &'a dyn PeerPool,
     ) -> Self {
         let started = bootstrap.env.clock.now();
-        Self { bootstrap, groups, transport, started, asked: started }
+        Self { bootstrap, groups, transport, started, asked: started, has_opened_home: false }
     }
 
     /// Waits until the node should open its replicas. Without a catalog that passes the gate it could serve nothing,
@@ -118,15 +121,18 @@ impl<'a> Acceptance<'a> {
         }
         // Not earlier: the objection may be that of a copy, whose original is about to connect.
         bootstrap.stop_for(bootstrap.verifier.objections(transport))?;
-        let rejections = self.present_rejections();
-        let is_second = rejections.contains(&HandshakeRejection::Duplicate);
+        let refusals = self.present_refusals();
+        let is_second =
+            refusals.iter().any(|refusal| refusal.rejection == HandshakeRejection::Duplicate);
         if !is_second && bootstrap.is_majority(is_connected) {
             self.groups.accept_all().await;
             return Ok(Stage::Complete);
         }
         // Only a majority of the system group outweighs a peer that has known another copy.
-        let is_disputed =
-            rejections.iter().any(|rejection| matches!(rejection, HandshakeRejection::Diverged(_)));
+        self.stop_if_forked(&refusals)?;
+        let is_disputed = refusals
+            .iter()
+            .any(|refusal| matches!(refusal.rejection, HandshakeRejection::Diverged(_)));
         if !is_second && !is_disputed && !planted::active(Bug::HomeAwaitsSystemGroup) {
             self.accept_homes().await;
         }
@@ -138,16 +144,28 @@ impl<'a> Acceptance<'a> {
         Ok(Stage::AwaitsMajority)
     }
 
-    /// Returns why nodes that are not connected reject this one at present.
-    fn present_rejections(&self) -> Vec<HandshakeRejection> {
+    /// Returns the present refusals of this node by nodes that are not connected.
+    fn present_refusals(&self) -> Vec<Refusal> {
         let mut refusals = self.bootstrap.verifier.refusals();
         refusals.retain(|refusal| {
             self.bootstrap.is_present(refusal) && !self.transport.is_connected(refusal.node)
         });
-        refusals.into_iter().map(|refusal| refusal.rejection).collect()
+        refusals
     }
 
-    async fn accept_homes(&self) {
+    /// Fails if a home runs on this directory, and a peer has known another copy of it. A dispute about another node's
+    /// directory says nothing against the homes here. Nothing is stored, since the peer may have known the wrong copy.
+    fn stop_if_forked(&self, refusals: &[Refusal]) -> Result<(), BootstrapError> {
+        let own_fork = HandshakeRejection::Diverged(self.groups.node());
+        match refusals.iter().find(|refusal| refusal.rejection == own_fork) {
+            Some(refusal) if self.has_opened_home => {
+                Err(BootstrapError::Forked { by: refusal.node })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn accept_homes(&mut self) {
         let Some(catalog) = self.groups.catalog().borrow().clone() else { return };
         // The only voter of a home is a majority, but cannot notice that its own directory is old.
         let peers = self.bootstrap.verifier.other_members();
@@ -162,6 +180,7 @@ impl<'a> Acceptance<'a> {
             {
                 tracing::info!(%group, "the voters of a home have accepted this node");
                 self.groups.accept(group).await;
+                self.has_opened_home = true;
             }
         }
     }

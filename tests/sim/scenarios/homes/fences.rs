@@ -71,12 +71,22 @@ fn home_serves_when_its_region_is_cut_off_at_the_fence_of_a_change() {
     run_with(regions(7), async |cluster| {
         let (zone, group) = create_distant_home(cluster).await;
         fence_without_system_group(cluster, zone, group, &change(&json!({"quota": 10_000}))).await;
+        let region = nodes_in(cluster, zone);
+        let behind = cluster.world.node_run(*region.first().unwrap()).unwrap().up().unwrap();
+        let state = behind.groups().state();
+        let applied_before = state.applied_index(SYSTEM);
         let inside = async {
-            for node in nodes_in(cluster, zone) {
-                assert_serves(cluster, node).await;
+            for node in &region {
+                assert_serves(cluster, *node).await;
             }
         };
         cut_off_zone(&cluster.world, zone, inside).await;
+
+        let has_new_checkpoint = || {
+            let checkpoint = state.current_checkpoint(SYSTEM);
+            checkpoint.is_some_and(|checkpoint| checkpoint.applied().index > applied_before)
+        };
+        cluster.wait_until("a checkpoint has the copied catalog", has_new_checkpoint).await;
     });
 }
 
@@ -105,7 +115,7 @@ fn restarted_region_has_the_catalog_of_a_revocation_also_at_a_node_that_was_down
             for node in &region {
                 assert_serves(cluster, *node).await;
                 let refusal = cluster.send_once(*node, &revoked).await.unwrap();
-                assert_eq!(refusal.status, 503, "node {node} takes a revoked token");
+                assert_eq!(refusal.status, 401, "node {node}: {}", refusal.text());
             }
         };
         cut_off_zone(&cluster.world, zone, inside).await;

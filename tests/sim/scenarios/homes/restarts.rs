@@ -81,6 +81,8 @@ fn region_that_restarts_while_cut_off_serves_its_home() {
                 assert_eq!(accepted_groups(cluster, node), [group]);
                 assert_eq!(cluster.decide_at(node, &Call::get(&order_path("k"))).await.text(), "v");
                 check_stale_read(cluster, node, &key_path("shared")).await;
+                let readiness = cluster.send_once(node, &Call::get("/readyz")).await.unwrap();
+                assert_eq!(readiness.json()["serves"]["stale"], json!(true), "node {node}");
             }
             let has_shared_usage = nodes
                 .iter()
@@ -204,7 +206,7 @@ fn old_disks_of_a_whole_region_are_refused_by_idle_regions() {
 
 #[test]
 #[ignore = "long: seven nodes start twice"]
-fn region_that_is_restored_while_cut_off_never_joins_the_others() {
+fn region_that_is_restored_while_cut_off_stops_when_it_meets_the_others() {
     run_with(regions(7), async |cluster| {
         let nodes = nodes_in(cluster, HOME);
         let cluster = &restart_with_old_disks(cluster, &nodes).await;
@@ -215,10 +217,11 @@ fn region_that_is_restored_while_cut_off_never_joins_the_others() {
             }
         };
         cut_off_zone(&cluster.world, HOME, inside).await;
-        sleep(WATCHED).await;
-        for node in nodes.iter().copied() {
-            assert!(!accepted_groups(cluster, node).contains(&GroupId::SYSTEM.0));
-        }
+        let has_stopped = |node: &u64| {
+            assert!(!accepted_groups(cluster, *node).contains(&GroupId::SYSTEM.0));
+            cluster.world.node_run(*node).is_none()
+        };
+        cluster.wait_until("the restored nodes stop", || nodes.iter().all(has_stopped)).await;
 
         restart(cluster, &nodes);
         sleep(WATCHED).await;
