@@ -109,7 +109,7 @@ fn mirror_loads_at_a_node_that_has_restarted_alone() {
         cluster.expect(201, &Call::put(&key_path("old"), "v")).await;
         poll_until(cluster, ALONE, "read=stale", "since=start", "put").await;
         // A later entry makes the commit of the first one durable.
-        cluster.expect(200, &Call::put(&key_path("old"), "w")).await;
+        cluster.expect(204, &Call::put(&key_path("old"), "w")).await;
         sleep(NOTICED).await;
         let outage = cluster.fail(ALONE, Failure::Partition);
         let _ends_with_the_partition = cluster.fail(ALONE, Failure::Crash);

@@ -68,7 +68,7 @@ async fn assert_serves(cluster: &Cluster, node: u64) {
 
 #[test]
 fn home_serves_when_its_region_is_cut_off_at_the_fence_of_a_change() {
-    run_with(regions(7), async |cluster| {
+    run_with(regions(8), async |cluster| {
         let (zone, group) = create_distant_home(cluster).await;
         fence_without_system_group(cluster, zone, group, &change(&json!({"quota": 10_000}))).await;
         let region = nodes_in(cluster, zone);

@@ -48,8 +48,12 @@ fn restart(cluster: &Cluster, nodes: &[u64]) {
 
 /// Writes a key so often that each replica has logged a commit of it, and each peer a newer batch of the voters.
 async fn write_and_settle(cluster: &Cluster, path: &str, value: &str) {
-    for _ in 0..12 {
-        assert!(cluster.decide_at(1, &Call::put(path, value)).await.status < 300);
+    for number in 0..12 {
+        // A cluster that has started from snapshots would repeat the keys of the first one.
+        let put =
+            Call::put(path, value).header("idempotency-key", &format!("{path}-{value}-{number}"));
+        let written = cluster.decide_at(1, &put).await;
+        assert!(written.status < 300, "{}", written.text());
     }
     sleep(SETTLED).await;
 }
@@ -212,8 +216,8 @@ fn region_that_is_restored_while_cut_off_stops_when_it_meets_the_others() {
         let cluster = &restart_with_old_disks(cluster, &nodes).await;
         // Nothing in the region can tell this from a restart. It writes more batches than it has lost.
         let inside = async {
-            for _ in 0..3 {
-                write_and_settle(cluster, &order_path("k"), "forked").await;
+            for value in ["fork-1", "fork-2", "fork-3"] {
+                write_and_settle(cluster, &order_path("k"), value).await;
             }
         };
         cut_off_zone(&cluster.world, HOME, inside).await;
