@@ -53,6 +53,23 @@ impl AccessChanges {
 /// The groups that have not confirmed a minimum epoch yet.
 type PendingGroups = Arc<Mutex<BTreeSet<GroupId>>>;
 
+/// Returns the error of a change that a group has not confirmed. A removal has a `refusal` if its name is unknown.
+fn unconfirmed(refusal: Option<&ServiceError>) -> ErrorKind {
+    let cause = refusal.map_or_else(
+        || "the catalog has the change, but not every group has confirmed it".to_owned(),
+        |refusal| {
+            format!(
+                "this request has changed nothing ({refusal}): check the name. If an earlier request has removed it, \
+                 not every group has confirmed that"
+            )
+        },
+    );
+    let reason = format!(
+        "{cause}, so a node that is cut off may still use the earlier permissions there: retry the request"
+    );
+    ErrorKind::OutcomeUnknown { reason }
+}
+
 impl Admin {
     /// Records that this node runs with `--admin-token-file`, so that no node lets the cluster serve
     /// requests without a token.
@@ -99,8 +116,11 @@ impl Admin {
         });
         let stopped = || ErrorKind::OutcomeUnknown { reason: "the node is stopping".to_owned() };
         let (result, fence) = changed.await.map_err(|_stopped| stopped())?;
-        if let Some(epoch) = fence {
-            self.wait_for_fence(epoch, &pending, context).await?;
+        if let Some(epoch) = fence
+            && !self.wait_for_fence(epoch, context).await
+        {
+            let error = ServiceError::from(unconfirmed(result.as_ref().err()));
+            return Err(ServiceError { group: pending.lock().first().copied(), ..error });
         }
         result
     }
@@ -175,24 +195,16 @@ impl Admin {
         }
     }
 
-    async fn wait_for_fence(
-        &self,
-        epoch: u64,
-        pending: &PendingGroups,
-        context: &Context,
-    ) -> Result<(), ServiceError> {
+    /// Returns whether all groups have confirmed an epoch in time.
+    async fn wait_for_fence(&self, epoch: u64, context: &Context) -> bool {
         let confirmed = self.state.access_changes.confirmed.subscribe();
         let remaining = context.deadline.since(self.service.env().clock.now());
         let fenced =
             tokio::time::timeout(remaining, wait_until(confirmed, |known| *known >= epoch));
         tokio::select! {
-            fenced = fenced => if fenced.is_ok() { return Ok(()) },
-            () = self.service.env().tasks.retries_ended() => {}
+            fenced = fenced => fenced.is_ok(),
+            () = self.service.env().tasks.retries_ended() => false,
         }
-        let reason = "the catalog has the change, but not every group has confirmed it, so a node that is cut \
-            off may still use the earlier permissions there: retry the request";
-        let error = ServiceError::from(ErrorKind::OutcomeUnknown { reason: reason.to_owned() });
-        Err(ServiceError { group: pending.lock().first().copied(), ..error })
     }
 
     /// Checks that every group with keys has a leader with a majority.

@@ -66,8 +66,8 @@ impl Coordinator {
     /// Returns that sentence for the voters of a home, a namespace with a group of its own. Its loss needs no recovery
     /// of the cluster.
     pub fn describe_unreachable_home(&self, silent: &[&NodeId]) -> String {
-        let remedy = "if that region is lost for good, save any copy that is left with `tetrarch kv export --ns NAME \
-            --stale`, and only then delete the namespace, remove these nodes with --drop-writes, and restore it from a \
+        let remedy = "only if their disks are lost for good, save any copy that is left with `tetrarch kv export --ns NAME \
+            --stale`, then delete the namespace, remove these nodes with --drop-writes, and restore it from a \
             backup";
         self.describe_unreachable_with(silent, remedy)
     }

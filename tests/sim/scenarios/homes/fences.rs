@@ -91,6 +91,28 @@ fn home_serves_when_its_region_is_cut_off_at_the_fence_of_a_change() {
 }
 
 #[test]
+fn revocation_of_a_mistyped_token_claims_no_change_during_a_partition() {
+    run_with(Plan { features: vec![access::NAME], ..regions(8) }, async |cluster| {
+        let admin = json!({"user": "admin", "token": access::token("admin")});
+        assert!(cluster.decide(&Call::post("/v1/auth/require", &admin)).await.status < 300);
+        let (zone, _) = create_distant_home(cluster).await;
+        let leader = cluster.world.leader(SYSTEM).unwrap();
+        let outside = async {
+            let other = json!({"user": "admin", "token": access::token("other")});
+            assert!(
+                cluster.decide_at(leader, &Call::post("/v1/auth/tokens", &other)).await.status
+                    < 300
+            );
+            let revocation = Call::delete("/v1/auth/tokens/000000000000");
+            let answer = cluster.send_once(leader, &revocation).await.unwrap();
+            assert_eq!(answer.status, 504);
+            assert!(answer.text().contains("has changed nothing"), "{}", answer.text());
+        };
+        cut_off_zone(&cluster.world, zone, outside).await;
+    });
+}
+
+#[test]
 fn restarted_region_has_the_catalog_of_a_revocation_also_at_a_node_that_was_down() {
     run_with(Plan { features: vec![access::NAME], ..regions(11) }, async |cluster| {
         let admin = json!({"user": "admin", "token": access::token("admin")});

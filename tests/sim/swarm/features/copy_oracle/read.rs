@@ -52,10 +52,20 @@ async fn expiry_of(user: &User, id: &str) -> Verdict<Option<CopiedExpiry>> {
 pub(super) async fn export(user: &User, writer: &Writer<'_>) -> Result<Copy, Stop> {
     sleep(Duration::from_millis(user.rng().u64(..1_000))).await;
     let began = user.now();
-    let is_snapshot = user.rng().bool();
-    let client = user.client(user.rng().bool()).with_snapshot_scans(is_snapshot);
-    let stream = client.export(&writer.namespace, ScanRequest::default(), 1);
-    let exported: Vec<_> = Box::pin(stream.try_collect()).await.map_err(|error| chain(&error))?;
+    let mut is_snapshot = user.rng().bool();
+    let client = user.client(user.rng().bool());
+    let exported: Vec<_> = loop {
+        let client = client.clone().with_snapshot_scans(is_snapshot);
+        let stream = client.export(&writer.namespace, ScanRequest::default(), 1);
+        let may_be_erasing = || is_snapshot && writer.erasure.get().is_some();
+        match Box::pin(stream.try_collect()).await {
+            // A snapshot is refused while the history is off.
+            Err(error) if error.code() == Some("watch_off") && may_be_erasing() => {
+                is_snapshot = false
+            }
+            exported => break exported.map_err(|error| chain(&error))?,
+        }
+    };
     let keys = exported.into_iter().map(|key| copied_key(user, key)).collect::<Verdict<_>>()?;
     // A namespace without a history has no views, but its few keys are one page.
     let is_one_state = writer.is_in_one_group() || is_snapshot;
