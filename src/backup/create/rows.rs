@@ -106,7 +106,6 @@ impl BackupReader<'_> {
             let read = download.next().await;
             let read = read.map_err(|source| BackupError::Group { group, source })?;
             let bytes = read.ok_or_else(|| lost(None))?;
-            self.received(&bytes, &what).await;
             reader.push(&bytes);
             while let Some(part) = reader.part().map_err(|error| lost(Some(error)))? {
                 match part {
@@ -134,6 +133,8 @@ impl BackupReader<'_> {
                     RowPart::End(_) => is_whole = true,
                 }
             }
+            // This pauses for the rate limit, so the hold on the index of the rows comes first.
+            self.received(&bytes, &what).await;
         }
         // The node frees its permit, and the connection can be used again. The rows are whole in any case.
         drop(download.next().await);
