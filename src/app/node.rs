@@ -118,11 +118,10 @@ impl Node {
             machine::describe(config, root, certificate, backups.as_ref(), &groups, &verifier);
         let admin =
             Admin::new(service.clone(), Box::new(move || node_storage.log.poisoned()), machine);
-        let jobs = Jobs::new(service.clone());
+        let (jobs, etcd) = (Jobs::new(service.clone()), EtcdStore::new(admin.clone()));
         let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
         peers.set_inbox(dispatcher(&consensus_rpc, &groups, &streams, &service, &admin, &jobs));
-        let etcd = EtcdStore::new(admin.clone());
         let (loader, options) = (Arc::new(etcd.clone()), http_options(config, security, env)?);
         Ok(Self {
             env: env.clone(),

@@ -239,7 +239,7 @@ fn node_line(node: &NodeView, status: &ClusterStatus, is_drained: bool, scheme: 
         let may_lead =
             |group: &GroupView| group.leader.is_none() && group.voters.contains(&node.id);
         if !node.reachable && groups().any(may_lead) {
-            format!("{reader}votes in {held}, leads: not known")
+            format!("{reader}leads unknown")
         } else {
             format!("{reader}leads {} of {held}", groups_led(&status.view, node.id))
         }

@@ -92,7 +92,7 @@ pub use keys::idempotency::inherited::InheritedLines;
 pub use local_groups::{LocalGroups, LocalRow};
 pub use locks::lease::KeyCount;
 pub use locks::lease_keys::{Dependent, DependentPage};
-pub use locks::list::{LeasePage, ListedLease, LockPage};
+pub use locks::list::{LeasePage, ListedLease, LockNames, LockPage};
 pub use locks::silent_groups::SilentGroups;
 pub use metrics::ServiceMetrics;
 pub use namespaces::Namespaces;

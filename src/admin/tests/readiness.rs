@@ -54,7 +54,7 @@ async fn home_is_ready_in_a_cut_off_region() {
     close_links(&world, &[4]);
     let reason = node.namespace_obstacles("near", false).concat();
     assert!(reason.contains("does not reach nodes 4 and 5"), "{reason}");
-    assert!(reason.contains("--stale`, and only then delete"), "{reason}");
+    assert!(reason.contains("--stale`, then delete"), "{reason}");
     assert!(!reason.contains("recover") && !reason.contains("near"), "{reason}");
 }
 

@@ -22,7 +22,7 @@ use crate::request::parse::{Query, namespace_path};
 use tetrarch_model::etcd::lease_text;
 use tetrarch_model::rows::{DATA, LOCK};
 use tetrarch_model::{LeaseId, LockRow};
-use tetrarch_service::{ErrorCode, ceil_ms};
+use tetrarch_service::{ErrorCode, LockNames, ceil_ms};
 use tetrarch_wire::{
     LeaseKey, LeaseKeys, LeaseList, LeaseView, ListedLease, LockHolder, LockList, LockView,
 };
@@ -115,10 +115,9 @@ pub(crate) async fn locks(
         None => Some(prefix.to_vec()),
     };
     let from = from.ok_or_else(invalid_cursor)?;
-    let (found, next) = state
-        .service
-        .lock_list(&namespace, &prefix, &from, limit, paging.silent.as_mut(), &context)
-        .await?;
+    let names = LockNames { prefix: &prefix, from: &from };
+    let (found, next) =
+        state.service.lock_list(&namespace, names, limit, paging.silent.as_mut(), &context).await?;
     let mut list = LockList::default();
     list.locks = found.iter().map(|(name, row)| view(name, row)).collect();
     list.next = next.map(|name| paging.cursor(URL_SAFE_NO_PAD.encode(name)));

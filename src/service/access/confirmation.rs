@@ -37,7 +37,7 @@ impl Service {
     /// Returns whether this node has just started, and should call no credentials wrong before the system group has
     /// confirmed its catalog. In a region that is cut off, that could take days.
     pub fn expects_confirmation(&self) -> bool {
-        !self.has_confirmed_access() && !self.is_known_to_be_cut_off()
+        !self.has_confirmed_access() && !is_known_to_be_cut_off(self)
     }
 
     /// Returns the time for one confirmation. It takes two round trips, and may wait for an earlier one.
@@ -101,7 +101,7 @@ impl Service {
                 let reason = "the system group did not respond a moment ago".to_owned();
                 return Err(ErrorKind::Unavailable { reason }.into());
             }
-            if self.is_known_to_be_cut_off() {
+            if is_known_to_be_cut_off(self) {
                 let reason = "this node is cut off from the system group".to_owned();
                 return Err(ErrorKind::Unavailable { reason }.into());
             }
@@ -123,23 +123,6 @@ impl Service {
         Ok(())
     }
 
-    /// Returns whether too few voters of the system group are connected, and not just for a moment: the group has been
-    /// silent for a while, or a home has begun to work without it after a start.
-    fn is_known_to_be_cut_off(&self) -> bool {
-        let is_lasting = if self.has_confirmed_access() {
-            let age = self.coordinator.groups.staleness(GroupId::SYSTEM);
-            age.is_some_and(|age| age > ACCESS_CONFIRM_PAUSE)
-        } else {
-            self.has_heard_from_a_home()
-        };
-        is_lasting && self.coordinator.lacks_majority(GroupId::SYSTEM)
-    }
-
-    fn has_heard_from_a_home(&self) -> bool {
-        let Some(catalog) = self.catalog() else { return false };
-        catalog.live_homes().any(|home| self.coordinator.leader_confirmed_ago(home.group).is_some())
-    }
-
     /// Makes one attempt that no client's timeout ends. On slow links, every request would otherwise spend half of
     /// its time on an attempt that cannot succeed.
     fn confirm_in_background(&self) {
@@ -157,6 +140,23 @@ impl Service {
             confirmation.is_trying_in_background.store(false, Ordering::Relaxed);
         });
     }
+}
+
+/// Returns whether too few voters of the system group are connected, and not just for a moment: the group has been
+/// silent for a while, or a home has begun to work without it after a start.
+fn is_known_to_be_cut_off(service: &Service) -> bool {
+    let is_lasting = if service.has_confirmed_access() {
+        let age = service.coordinator.groups.staleness(GroupId::SYSTEM);
+        age.is_some_and(|age| age > ACCESS_CONFIRM_PAUSE)
+    } else {
+        has_heard_from_a_home(service)
+    };
+    is_lasting && service.coordinator.lacks_majority(GroupId::SYSTEM)
+}
+
+fn has_heard_from_a_home(service: &Service) -> bool {
+    let Some(catalog) = service.catalog() else { return false };
+    catalog.live_homes().any(|home| service.coordinator.leader_confirmed_ago(home.group).is_some())
 }
 
 impl Homes<'_> {

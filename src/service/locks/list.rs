@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::lease_access::lease_user;
-use super::silent_groups::SilentGroups;
+use super::silent_groups::{SilentGroups, find_silent_groups};
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{
     LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX, LIST_READS_MAX, LIST_STEP_MAX,
@@ -86,6 +86,15 @@ impl OwnedIds {
     }
 }
 
+/// The names that a list of locks covers.
+#[derive(Clone, Copy, Debug)]
+pub struct LockNames<'a> {
+    /// What they begin with.
+    pub prefix: &'a [u8],
+    /// The first one, which has that prefix.
+    pub from: &'a [u8],
+}
+
 /// Returns the groups that a page of a partial list from an id on may need. These are all that are left, since silent
 /// groups do not count for the length of a page.
 fn groups_for_page(catalog: &Catalog, from: LeaseId) -> BTreeSet<GroupId> {
@@ -119,7 +128,7 @@ impl Service {
         let silent = partial.unwrap_or(&mut no_groups);
         if is_partial {
             let groups = groups_for_page(&routes.catalog, from);
-            self.find_silent_groups(groups, silent, context).await;
+            find_silent_groups(self, groups, silent, context).await;
         } else if !from.is_of_home() {
             // This node's catalog may lack a home that has leases already.
             self.newest_routes(context).await?;
@@ -267,8 +276,8 @@ impl Service {
         Ok(holders)
     }
 
-    /// Lists the held locks whose names have a prefix, from a name with that prefix on. With `partial`, the list goes
-    /// without these groups, and adds others that do not respond.
+    /// Lists the held locks with some names. With `partial`, the list goes without these groups, and adds others that do
+    /// not respond.
     ///
     /// # Errors
     ///
@@ -277,19 +286,19 @@ impl Service {
     pub async fn lock_list(
         &self,
         namespace: &str,
-        prefix: &[u8],
-        from: &[u8],
+        names: LockNames<'_>,
         limit: usize,
         partial: Option<&mut SilentGroups>,
         context: &Context,
     ) -> Result<LockPage, ServiceError> {
+        let LockNames { prefix, from } = names;
         assert!(from.starts_with(prefix), "the rights were checked for the prefix");
         let limit = limit.min(LIST_ITEMS_MAX);
         let mut silent = SilentGroups::new();
         if let Some(known) = partial {
             let routes = self.coordinator.linearizable_routing_table(namespace, context).await?;
             let groups = routes.catalog.groups_of(routes.namespace(namespace)?);
-            self.find_silent_groups(groups.into_iter().collect_btree(), known, context).await;
+            find_silent_groups(self, groups.into_iter().collect_btree(), known, context).await;
             silent.clone_from(known);
         }
         let attempt = async || {

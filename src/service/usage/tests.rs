@@ -192,7 +192,7 @@ async fn counted(source: &Fake, usage: &Usage, reports: Vec<GroupUsage>) -> u64 
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_group_counts_with_its_last_usage_also_at_a_node_that_has_started() {
+async fn silent_group_counts_with_its_last_usage_also_after_a_start() {
     let (source, usage) = (at_ceiling(), Usage::default());
     refresh(&*source, &NoLocalShards::default(), &usage).await;
     StoredUsage::default().update(&*source, &usage).await;

@@ -121,7 +121,8 @@ impl Service {
             &context,
             match request.units {
                 true if accepts_stale(request.read) => {
-                    Box::pin(self.begin_stale_unit_watch(name, &request, &context)).await
+                    Box::pin(units::stale::begin_stale_unit_watch(self, name, &request, &context))
+                        .await
                 }
                 true => Box::pin(self.begin_unit_watch(name, &request, &context)).await,
                 false => self.begin_watch(name, request.clone(), context.clone()).await,
@@ -222,7 +223,7 @@ impl Service {
             let floors = namespace.groups.iter().map(|group| self.coordinator.min_epoch(*group));
             let floor = floors.max().unwrap_or(0);
             if self.query_context.is_current(&namespace, floor, context.deadline).await? {
-                if !(accepts_stale(read) && self.has_history_start(&namespace)) {
+                if !(accepts_stale(read) && has_history_start(self, &namespace)) {
                     self.wait_for_history_enabled(&namespace, context).await?;
                 }
                 if !namespace.recorded {
@@ -231,16 +232,6 @@ impl Service {
                 return Ok(namespace);
             }
         }
-    }
-
-    /// Returns whether the catalog has the start of this history. That is recorded after the epoch fence of
-    /// [`Self::wait_for_history_enabled`], so all changes after the start are in the history.
-    fn has_history_start(&self, namespace: &NamespaceGroups) -> bool {
-        self.catalog().is_some_and(|catalog| {
-            let entry = catalog.namespace(&namespace.name);
-            entry.is_some_and(|entry| entry.recorded_since == namespace.recorded_since)
-                && catalog.history_start_ms(namespace.id).is_some()
-        })
     }
 
     /// Makes every group reject requests that were routed before the history was enabled: a node
@@ -270,6 +261,16 @@ impl Service {
     pub fn end_watches(&self) {
         self.query_context.hub.close();
     }
+}
+
+/// Returns whether the catalog has the start of this history. That is recorded after the epoch fence of
+/// [`Service::wait_for_history_enabled`], so all changes after the start are in the history.
+fn has_history_start(service: &Service, namespace: &NamespaceGroups) -> bool {
+    service.catalog().is_some_and(|catalog| {
+        let entry = catalog.namespace(&namespace.name);
+        entry.is_some_and(|entry| entry.recorded_since == namespace.recorded_since)
+            && catalog.history_start_ms(namespace.id).is_some()
+    })
 }
 
 /// Returns the refusal of a watch for which this node is too far behind in a group.

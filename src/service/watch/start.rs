@@ -68,7 +68,7 @@ impl WatchStart<'_> {
         let Self { service, namespace, request, context } = *self;
         let needs_leaders = accepts_stale(request.read)
             && namespace.recorded_since > 0
-            && !service.has_history_start(namespace);
+            && !super::has_history_start(service, namespace);
         let read_indexes = match needs_leaders {
             true => service.indexes(&namespace.groups, context).await?,
             false => SnapshotPosition::new(),

@@ -6,7 +6,7 @@
 //! The memory of a watch does not grow with its units. Relies on [`crate::causal_cut`] for the first position.
 
 mod sequencer;
-mod stale;
+pub(super) mod stale;
 mod start;
 #[cfg(test)]
 mod tests;

@@ -103,7 +103,7 @@ fn disk_is_too_small_long_before_it_is_full() {
 }
 
 #[test]
-fn no_problem_says_that_all_keys_can_be_written_while_a_group_completes_no_writes() {
+fn no_problem_calls_all_keys_writable_while_writes_stall() {
     let mut facts = healthy();
     kill(&mut facts, 3, 60_000);
     elect(&mut facts, 1);

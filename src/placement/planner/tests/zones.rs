@@ -71,7 +71,7 @@ fn explanation_names_the_zone_that_a_group_needs() {
 }
 
 #[test]
-fn leaders_follow_the_writers_of_a_region_in_which_another_zone_has_the_replica() {
+fn leaders_follow_the_writers_to_a_replica_in_their_region() {
     let mut cluster = Cluster::in_zones("eu/a eu/b eu/c us/a us/b us/c ap/a ap/b ap/c", 9, 3);
     cluster.set_leader_zone(tetrarch_model::zone::WRITERS);
     cluster.settle();

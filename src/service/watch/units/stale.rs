@@ -18,43 +18,40 @@ use crate::watch::limits::UNIT_VERIFY_MAX;
 use crate::watch::{EndReason, Since, Watch, WatchRequest};
 use crate::{Context, ErrorKind, ExpiredCursor, Service, ServiceError};
 
-impl Service {
-    pub(in crate::watch) async fn begin_stale_unit_watch(
-        &self,
-        name: &str,
-        request: &WatchRequest,
-        context: &Context,
-    ) -> Result<Watch, ServiceError> {
-        let namespace = self.groups_with_history(name, request.read, context).await?;
-        // The leaders may have been lost a moment ago, so they get only half of the time.
-        let now = self.env().clock.now();
-        let deadline = now + context.deadline.since(now) / 2;
-        let of_leaders = Context { deadline, ..context.clone() };
-        if let Since::Cursor(text) = &request.since {
-            if !is_of_stale_view(text, &namespace) {
-                return Box::pin(self.begin_unit_watch(name, request, context)).await;
-            }
-        } else if namespace.slot.is_none() && self.query_context.hub.has_leaders(&namespace.groups)
-        {
-            match Box::pin(self.begin_unit_watch(name, request, &of_leaders)).await {
-                Ok(watch) => return Ok(watch),
-                Err(error) => tracing::debug!(%error, "a watch in units starts from a stale view"),
-            }
+pub(in crate::watch) async fn begin_stale_unit_watch(
+    service: &Service,
+    name: &str,
+    request: &WatchRequest,
+    context: &Context,
+) -> Result<Watch, ServiceError> {
+    let namespace = service.groups_with_history(name, request.read, context).await?;
+    // The leaders may have been lost a moment ago, so they get only half of the time.
+    let now = service.env().clock.now();
+    let deadline = now + context.deadline.since(now) / 2;
+    let of_leaders = Context { deadline, ..context.clone() };
+    if let Since::Cursor(text) = &request.since {
+        if !is_of_stale_view(text, &namespace) {
+            return Box::pin(service.begin_unit_watch(name, request, context)).await;
         }
-        let begun = Box::pin(self.begin_watch(name, request.clone(), context.clone())).await;
-        let mut watch = begun.map_err(without_restart)?;
-        if watch.namespace.slot.is_some() {
-            let catalog = self.query_context.catalog_at(0, context.deadline).await?;
-            let open = watch.initial.is_some().then_some(OpenUnit { head: None, done: None });
-            watch.begin_units(&catalog, open, Vec::new());
-            return Ok(watch);
+    } else if namespace.slot.is_none() && service.query_context.hub.has_leaders(&namespace.groups) {
+        match Box::pin(service.begin_unit_watch(name, request, &of_leaders)).await {
+            Ok(watch) => return Ok(watch),
+            Err(error) => tracing::debug!(%error, "a watch in units starts from a stale view"),
         }
-        watch.verifier = Some(self.clone());
-        if watch.initial.is_none() {
-            Box::pin(watch.verify(&of_leaders)).await?;
-        }
-        Ok(watch)
     }
+    let begun = Box::pin(service.begin_watch(name, request.clone(), context.clone())).await;
+    let mut watch = begun.map_err(without_restart)?;
+    if watch.namespace.slot.is_some() {
+        let catalog = service.query_context.catalog_at(0, context.deadline).await?;
+        let open = watch.initial.is_some().then_some(OpenUnit { head: None, done: None });
+        watch.begin_units(&catalog, open, Vec::new());
+        return Ok(watch);
+    }
+    watch.verifier = Some(service.clone());
+    if watch.initial.is_none() {
+        Box::pin(watch.verify(&of_leaders)).await?;
+    }
+    Ok(watch)
 }
 
 impl Watch {

@@ -113,7 +113,7 @@ fn revocation_of_a_mistyped_token_claims_no_change_during_a_partition() {
 }
 
 #[test]
-fn restarted_region_has_the_catalog_of_a_revocation_also_at_a_node_that_was_down() {
+fn restarted_region_knows_a_revocation_also_at_a_node_that_was_down() {
     run_with(Plan { features: vec![access::NAME], ..regions(11) }, async |cluster| {
         let admin = json!({"user": "admin", "token": access::token("admin")});
         assert!(cluster.decide(&Call::post("/v1/auth/require", &admin)).await.status < 300);

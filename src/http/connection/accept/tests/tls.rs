@@ -321,7 +321,7 @@ async fn an_open_connection_ends_with_the_certificate_of_its_client() {
 }
 
 #[tokio::test]
-async fn nodes_and_probes_connect_while_silent_clients_hold_all_spare_connections() {
+async fn nodes_and_probes_connect_while_clients_hold_all_spare_connections() {
     let certificates = Certificates::new();
     let router = Router::new().fallback(|| async { "done" });
     let limits = ConnectionLimits { connections: 0, ..high_limits() };
