@@ -63,7 +63,7 @@ pub async fn follow(world: &World) {
         };
         world.fail(violation);
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 /// Returns the minimum epoch of a node's replica: it refuses requests that were routed by an older catalog.

@@ -61,7 +61,7 @@ pub(super) async fn export(user: &User, writer: &Writer<'_>) -> Result<Copy, Sto
         match Box::pin(stream.try_collect()).await {
             // A snapshot is refused while the history is off.
             Err(error) if error.code() == Some("watch_off") && may_be_erasing() => {
-                is_snapshot = false
+                is_snapshot = false;
             }
             exported => break exported.map_err(|error| chain(&error))?,
         }
